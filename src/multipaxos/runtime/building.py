@@ -1,4 +1,4 @@
-"""Building a server from what it is started with: its state machine, storage, protocol object."""
+"""Builds a server from its options: state machine, storage and protocol object."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -37,8 +37,8 @@ def build_server(
     """
     Return the server that *options* describe, with its state loaded, on *reactor*.
 
-    What happens goes to *sinks*, too; *on_halt* is told why, should it stop by itself, and *tell*
-    what else whoever runs it should know. Raises NotStartedError, ConfigError or StorageError.
+    Trace events go to *sinks*. *on_halt* receives the reason if the server stops by itself, and
+    *tell* receives warnings for the operator. Raises NotStartedError, ConfigError or StorageError.
     """
     clock = BootTimeClock(reactor)
     machine = _find_machine(options.state)
@@ -68,7 +68,7 @@ def build_server(
 
 
 def _give_backup(replica: BaseReplicatedValue, path: Path) -> None:
-    """Let a new chain begin with the backup at *path*, if any; one that has begun needs none."""
+    """Seed a new chain with the backup at *path*, if any; delete it if the chain is founded."""
     if replica.founding is None:
         replica.backup = read_beginning(path, replica.newest_machine)
     else:
@@ -97,7 +97,7 @@ def _load_certificate(
 ) -> "ServerCertificate | None":
     if options.config.tls is None:
         return None
-    from multipaxos.runtime.tls.certificate import ServerCertificate  # noqa: PLC0415 - it is large
+    from multipaxos.runtime.tls.certificate import ServerCertificate  # noqa: PLC0415 - slow import
 
     return ServerCertificate(options.config.tls, tell=tell)
 
@@ -118,7 +118,7 @@ def _make_monitor(
 ) -> Unmonitored:
     if options.metrics_address is None:
         return Unmonitored()
-    from multipaxos.runtime.monitoring.monitor import Monitor  # noqa: PLC0415 - it imports much
+    from multipaxos.runtime.monitoring.monitor import Monitor  # noqa: PLC0415 - slow import
 
     return Monitor(options.metrics_address, seconds=clock.seconds, machine=machine)
 

@@ -1,8 +1,8 @@
 """
-The newest changes of the state, for those who watch it.
+Recent state changes, kept for watchers.
 
-A change's *position* is its link, and its place among the changes of that link, from 0 on. Equal
-chains give equal positions, so whoever watched at one server can go on at another.
+A change's *position* is its link and its zero-based index within that link. Positions are the same
+on all servers, so a watcher can resume on another server.
 """
 
 from collections import deque
@@ -15,16 +15,16 @@ from multipaxos.chain.effects import Applied, Changes
 from multipaxos.machines.state_machine import State, changes_of
 
 CHANGES_MAX = 10_000
-"""So many changes are kept at most ..."""
+"""The maximum number of changes kept."""
 CHARACTERS_MAX = 16 * 2**20
-"""... and about so many characters in them."""
+"""The approximate limit on their total size."""
 
 END_OF_LINK = 2**53 - 1
-"""As the place of a position: after all changes of its link."""
+"""A *place* that sorts after all changes of a link."""
 
 
 class Position(NamedTuple):
-    """Where in the chain a change stands: *link*, and its *place* in it."""
+    """A change's position in the chain: its *link*, and its *place* within that link."""
 
     link: int
     place: int
@@ -32,7 +32,7 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PlacedChange:
-    """What was *changed* at a *position*: a *key* (None: the machine has none) has *value* now."""
+    """The change at *position*: *key* now has *value*. The key is None in an unkeyed machine."""
 
     position: Position
     key: str | None
@@ -40,11 +40,11 @@ class PlacedChange:
 
 
 class ChangesMissingError(Exception):
-    """Not all changes after a position are known here; the message says from where on they are."""
+    """Some changes after a position are unavailable; the message says up to which link."""
 
 
 def is_watched(changed: str | None, key: str | None, prefix: str) -> bool:
-    """Tell whether who watches *key*, those with *prefix*, or all, is told of what *changed*."""
+    """Return whether the key *changed* matches a watch on *key*, on *prefix* or on everything."""
     if prefix and changed is not None:
         return changed.startswith(prefix)
     return key in (None, changed)
@@ -52,16 +52,15 @@ def is_watched(changed: str | None, key: str | None, prefix: str) -> bool:
 
 class ChangeLog:
     """
-    Remembers the newest changes, and wakes those who wait for the next.
+    Keeps recent changes, and wakes watchers when new ones arrive.
 
-    What a link changed is found out when somebody asks. State: the changes, each with its number
-    since this server's start; what was *applied* since, in links and characters; the position after
-    which no change is missing (*complete_after*); those who listen, those to wake; whether it was
-    closed.
+    A link's changes are computed lazily. State: the changes, numbered from this server's start; the
+    links *applied* but not yet examined, and their size; the position after which no change is
+    missing (*complete_after*); the listeners and wake-up callbacks; whether the log is closed.
     """
 
     def __init__(self, instance: int) -> None:
-        """Begin at link *instance*: of what is before nothing is known."""
+        """Start at link *instance*; earlier changes are unknown."""
         self._complete_after = Position(instance - 1, END_OF_LINK)
         self._applied: deque[tuple[Applied, int]] = deque()
         self._applied_commands = self._applied_characters = 0
@@ -73,7 +72,7 @@ class ChangeLog:
         self.is_closed = False
 
     def take(self, news: Changes | Applied) -> None:
-        """Remember what a link changed; where links were skipped, what was known has a gap."""
+        """Record a link's changes; skipped links leave a gap."""
         if isinstance(news, Applied):
             characters = sum(map(len, chain.from_iterable(news.commands)))
             self._applied.append((news, characters))
@@ -94,7 +93,7 @@ class ChangeLog:
         self._wake_for(news)
 
     def close(self) -> None:
-        """Take no more: whoever waits learns that nothing will come."""
+        """Close the log and wake all watchers."""
         self.is_closed = True
         self._wake_all(self.next_number)
 
@@ -112,15 +111,15 @@ class ChangeLog:
 
     def number_after(self, position: Position) -> int:
         """
-        Return the number of the first change after *position*, be it yet to come.
+        Return the number of the first change after *position*, which may not exist yet.
 
-        Raises ChangesMissingError where one after it may be missing.
+        Raises ChangesMissingError if a change after *position* may be missing.
         """
         if position < self.complete_after:
             raise ChangesMissingError(
                 f"the changes up to link {self.complete_after.link} are not known to this server"
             )
-        # The newest come last, and most of those who ask want only them.
+        # Search backwards: most callers want only the newest changes.
         number = self.next_number
         for change in reversed(self._changes):
             if change.position <= position:
@@ -136,17 +135,17 @@ class ChangeLog:
                 f"the changes up to link {self.complete_after.link} are no longer kept"
             )
         count = self.next_number - number
-        # Who takes them may cause more: they are cut out first.
+        # Copy first: the consumer may cause more changes.
         yield from [self._changes[place] for place in range(-count, 0)]
 
     def wake(
         self, who: object, action: Callable[[int], None] | None, key: str | None = None
     ) -> None:
         """
-        Call *action* for *who* after each link that changes *key*, None: anything; None: no more.
+        Call *action* for *who* after each link that changes *key*, or any key if that is None.
 
-        It is given the number of the link's first change. Links that change other keys cost nothing
-        here, however many wait.
+        *action* receives the number of the link's first change; pass None to unregister. Watchers
+        of one key add no cost to links that change other keys.
         """
         if action is not None:
             self._wake.setdefault(key, {})[who] = action
@@ -156,7 +155,7 @@ class ChangeLog:
                 del self._wake[key]
 
     def listen(self, who: object, listener: Callable[[Changes], None] | None) -> None:
-        """Hand all changes to *listener* as they come; None: no more."""
+        """Pass all future changes to *listener*; None unregisters it."""
         if listener is None:
             self._listeners.pop(who, None)
         else:
@@ -169,7 +168,7 @@ class ChangeLog:
         self._remember(Changes(link=forgotten.link, changes=None))
 
     def _find_out(self) -> Changes:
-        """Find out what was changed by all that was put off; return the newest link's changes."""
+        """Compute the changes of all deferred links; return those of the newest."""
         newest = Changes(link=0, changes=())
         while self._applied:
             applied, _ = self._applied.popleft()
@@ -182,7 +181,7 @@ class ChangeLog:
     def _remember(self, changes: Changes) -> None:
         if changes.changes is None:
             self._forget(len(self._changes))
-            # The skip itself has a number, so that whoever is up to date misses it.
+            # The gap uses up a number, so that even an up-to-date watcher notices it.
             self._first += 1
             self._complete_after = Position(changes.link, END_OF_LINK)
         else:
@@ -209,7 +208,7 @@ class ChangeLog:
         self._changes.append(change)
         self._characters += _characters(change)
         while len(self._changes) > CHANGES_MAX or self._characters > CHARACTERS_MAX:
-            # What is left of a link of which one is forgotten is not all of it.
+            # A link is incomplete once any of its changes is dropped.
             self._complete_after = max(self._complete_after, self._changes[0].position)
             self._forget(1)
 

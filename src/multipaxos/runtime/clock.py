@@ -1,7 +1,7 @@
 """
 The real clock: boot time from the operating system, scheduling from the reactor.
 
-Nobody sets boot time, and no sleep stops it.
+Boot time cannot be set, and keeps running while the machine is suspended.
 """
 
 import secrets
@@ -17,11 +17,12 @@ from multipaxos.runtime.reactor import DelayedCall, Scheduler
 
 def choose_clock(platform: str) -> int:
     """
-    Return the clock of *platform* that also counts the time for which the machine was asleep.
+    Return the clock of *platform* that keeps running while the machine is suspended.
 
-    A lease ends for the others while its holder sleeps. On Linux that is CLOCK_BOOTTIME, and both
-    monotonic clocks stand still. On macOS it is CLOCK_MONOTONIC_RAW, and the one that Python's
-    ``time.monotonic`` reads stands still. Elsewhere the monotonic clock is all there is.
+    The peers see a lease expire while its holder is suspended, so the holder must count that time
+    too. On Linux, CLOCK_BOOTTIME does, and neither monotonic clock does. On macOS,
+    CLOCK_MONOTONIC_RAW does, and the clock behind ``time.monotonic`` does not. Other platforms have
+    only the monotonic clock.
     """
     name = "CLOCK_MONOTONIC_RAW" if platform == "darwin" else "CLOCK_BOOTTIME"
     clock: int = getattr(time, name, time.CLOCK_MONOTONIC)
@@ -29,20 +30,20 @@ def choose_clock(platform: str) -> int:
 
 
 boot_seconds: Callable[[], float] = partial(time.clock_gettime, choose_clock(sys.platform))
-"""Return the seconds since the machine booted, or since another moment that stays the same."""
+"""Return the seconds since boot, or since some other fixed moment."""
 
 
 def wall_milliseconds() -> int:
-    """Return the time of day, since 1970. Somebody may set it, back as well."""
+    """Return the wall-clock time since 1970. It can jump, even backwards."""
     return time.time_ns() // 1_000_000
 
 
 def clock_name() -> str:
     """
-    Return what names the clock of :func:`boot_seconds`: readings of clocks of one name compare.
+    Identify the clock behind :func:`boot_seconds`; readings with the same name are comparable.
 
-    On Linux that is this boot of the machine, with the time namespace, which shifts the clock.
-    Elsewhere no two processes are known to have the same clock: each gets a name of its own.
+    On Linux the name is the boot id plus the time namespace, which offsets the clock. Elsewhere we
+    cannot tell whether two processes share a clock, so each gets a random name.
     """
     try:
         boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
@@ -55,8 +56,8 @@ class BootTimeClock:
     """
     The :class:`~multipaxos.runtime.ports.Clock` of a real server.
 
-    Invariant (NeverEarly): an action runs when *seconds* itself says so. The reactor only wakes us;
-    where it wakes us too early, we go on waiting.
+    Invariant (NeverEarly): an action runs only once *seconds* has reached its deadline. If the
+    reactor wakes us too early, we keep waiting.
     """
 
     def __init__(self, reactor: Scheduler, *, seconds: Callable[[], float] = boot_seconds) -> None:
@@ -65,7 +66,7 @@ class BootTimeClock:
         self._reactor = reactor
 
     def call_later(self, delay_seconds: float, action: Callable[[], None]) -> Callable[[], None]:
-        """Call *action* in *delay_seconds* or later; return what cancels it, at any time."""
+        """Call *action* after at least *delay_seconds*; return a function that cancels the call."""
         deadline = self.seconds() + delay_seconds
         call: DelayedCall
 
@@ -87,13 +88,13 @@ class BootTimeClock:
 
 def make_count(reactor: Any, seconds: Callable[[], float] = boot_seconds) -> None:
     """
-    Let *reactor*, on which nothing may be scheduled yet, go by *seconds* instead of the wall clock.
+    Make *reactor* use *seconds* instead of the wall clock. Nothing may be scheduled on it yet.
 
-    If somebody set that back by an hour, it would wake nobody for an hour. Only for a process that
-    is a server and nothing else: the reactor of another program is not ours to change.
+    Otherwise, setting the wall clock back by an hour would delay every timer by an hour. Use this
+    only in a dedicated server process: an embedding program's reactor is not ours to change.
     """
     if reactor.getDelayedCalls():
         raise RuntimeError("make the clock before anything is scheduled on its reactor")
-    # The reactor asks this attribute for the time everywhere; replacing it is the known way around
-    # Twisted's issue 2424, programs that misbehave when the system clock is changed.
+    # The reactor always reads the time through this attribute. Replacing it is the usual workaround
+    # for Twisted's issue 2424 (programs misbehave when the system clock changes).
     reactor.seconds = seconds

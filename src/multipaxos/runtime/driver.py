@@ -1,5 +1,5 @@
 """
-The driver: it hands events to the protocol and performs the effects, in the one right order.
+The driver: it hands events to the protocol and performs their effects in a safe order.
 
 The same driver runs on a real server and, with simulated ports, in the simulator.
 """
@@ -28,48 +28,48 @@ Ts = TypeVarTuple("Ts")
 
 
 class Observer(Protocol):
-    """Sees everything that a driver does; a trace writer or a checker. Changes nothing."""
+    """Observes a driver without changing anything: a trace writer or a checker."""
 
     def delivered(self, envelope: Envelope) -> None:
-        """Tell of *envelope*'s arrival, before the protocol sees it."""
+        """Report that *envelope* arrived, before the protocol sees it."""
 
     def sent(self, envelope: Envelope) -> None:
-        """Tell of *envelope*'s departure."""
+        """Report that *envelope* is being sent."""
 
     def saved(self, outbox: Outbox) -> None:
-        """Tell that *outbox.save* is durable."""
+        """Report that *outbox.save* is durable."""
 
     def happened(self, event: Event) -> None:
-        """Tell what the protocol says of itself."""
+        """Report a protocol event."""
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
-        """Tell that *timer* will fire in *seconds*."""
+        """Report that *timer* will fire in *seconds*."""
 
     def timer_cancelled(self, timer: Timer) -> None:
-        """Tell that *timer*, which ran, will not fire."""
+        """Report that the running *timer* was cancelled."""
 
     def timer_fired(self, timer: Timer) -> None:
-        """Tell that *timer* fired."""
+        """Report that *timer* fired."""
 
     def answered(self, answer: Answer) -> None:
-        """Tell of a client's answer."""
+        """Report an answer to a client."""
 
     def halted(self, reason: str) -> None:
-        """Tell that the server stops for good, with a sentence that says why."""
+        """Report that the server has halted, and why."""
 
 
 class Driver:
     """
     Runs one server's protocol object on its ports.
 
-    State: the timers that run, each with its deadline; whether it *is saving*, and what may leave
-    before that leaves; and whether the driver has *halted*, after which it neither takes nor causes
-    any event. It has *halted for good* if the protocol said so: a restart would change nothing.
-    Invariant (SavedBeforeSent): nothing of an outbox leaves before its save has returned, but for
-    what the protocol lets go early.
+    State: the running timers and their deadlines; whether it *is saving*, which includes performing
+    the early effects; and whether it has *halted*, after which it neither handles nor causes
+    events. It has *halted for good* if the protocol asked for the halt: a restart would not help.
+    Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
+    protocol marks as early.
     """
 
-    def __init__(  # noqa: PLR0913 - a port each, and what comes of the events
+    def __init__(  # noqa: PLR0913 - the ports and callbacks
         self,
         replica: BaseReplicatedValue,
         *,
@@ -85,13 +85,12 @@ class Driver:
         on_warning: Callable[[str], None] = lambda _: None,
     ) -> None:
         """
-        Take the ports; nothing happens before :meth:`start`. Without an *observer* nobody watches.
+        Store the ports and the optional *observer*; nothing happens before :meth:`start`.
 
-        *on_answer* gets what clients are to be told, *on_halt* the sentence with which the server
-        stops, *on_changes* what the decided links make of the state. *on_fault* is
-        called when an exception has stopped the driver; it is raised all the same. *on_charter* is
-        told the chain's members before anything is sent to them, *on_warning* what whoever runs the
-        server should know.
+        *on_answer* receives answers to clients, *on_halt* the reason for a halt, *on_changes* the
+        state changes of decided links, and *on_warning* warnings for the operator. *on_charter*
+        receives the chain's members before anything is sent to them. *on_fault* is called when an
+        exception stops the driver; the exception still propagates.
         """
         self.replica = replica
         self.storage = storage
@@ -108,28 +107,28 @@ class Driver:
         self.halted_for_good = False
         self.is_saving = False
         self.event_began = 0.0
-        """What the clock showed when the event in hand began; its timers count from there."""
+        """When the current event began; its timers count from then."""
         self._deadlines: dict[Timer, float] = {}
         self._cancel: dict[Timer, Callable[[], None]] = {}
 
     def start(self) -> None:
-        """Begin: the protocol sets its first timers and sends its first messages."""
+        """Start the protocol, which sets its first timers and sends its first messages."""
         self.run(self.replica.start)
 
     def submit(self, request_id: RequestID, command: Command, since: int | None = None) -> None:
         """
-        Take a request of a client of this server; its answer comes through *on_answer*.
+        Submit a local client's request; the answer arrives through *on_answer*.
 
-        *since* is what the client says of when it first asked, see :class:`Update`.
+        *since* indicates when the client first sent the request; see :class:`Update`.
         """
         self.run(self.replica.propose_update, request_id, command, since)
 
     def receive(self, *envelopes: Envelope) -> None:
         """
-        Take messages that arrived. Those that waited together are one event, with one save.
+        Handle a batch of incoming messages as one event, with one save.
 
-        To the others it looks as if the first had been under way until the last arrived. In this
-        way a server with a slow disk keeps up: it does not save for each message.
+        To the peers, this looks as if the network had delayed the first message until the last
+        arrived. It lets a server with a slow disk keep up.
         """
         if not self.halted:
             if self.observer is not None:
@@ -139,7 +138,7 @@ class Driver:
 
     def stop(self, reason: str | None = None) -> None:
         """
-        Stop all timers and take no more events; a *reason* is told to whoever watches.
+        Cancel all timers and ignore further events; report *reason*, if any, to the observer.
 
         Storage stays open: its owner closes it.
         """
@@ -152,29 +151,29 @@ class Driver:
             self.observer.halted(reason)
 
     def seconds_left(self, timer: Timer) -> float:
-        """Return how long *timer* still runs, by the clock; zero or less when it does not."""
+        """Return the seconds until *timer* expires; zero or less if it is not running."""
         deadline = self._deadlines.get(timer)
         return 0.0 if deadline is None else deadline - self.clock.seconds()
 
     def run(self, event: Callable[[*Ts], None], *arguments: *Ts) -> None:
-        """Let *event*, a method of the protocol object, happen, and perform its effects."""
+        """Call *event*, a method of the protocol object, and perform its effects."""
         if self.halted:
             return
         assert not self.is_saving, "SavedBeforeSent: an event within another, before its save"
-        # Timers count from here, before the save and the sends that the event causes: a master's
-        # lease must not begin later than the proposal that renews it leaves.
+        # Timers count from here, before the event's save and sends: a master's lease must start no
+        # later than the moment its renewal is sent.
         started_at = self.event_began = self.replica.now = self.clock.seconds()
         try:
             event(*arguments)
             self._perform(self.replica.take_outbox(), started_at)
         except Exception:
-            # A fault of our own has left an event half done. Nothing may be built on that.
+            # A bug has left the event half done, so the state can no longer be trusted.
             if not self.halted:
                 self.stop()
                 self.on_fault()
             raise
 
-    def _perform(self, outbox: Outbox, started_at: float) -> None:  # noqa: C901 - one after the other
+    def _perform(self, outbox: Outbox, started_at: float) -> None:  # noqa: C901 - a flat sequence
         if outbox.charter is not None:
             self.on_charter(outbox.charter)
         if outbox.save is not None and not self._save(outbox, started_at):
@@ -206,18 +205,18 @@ class Driver:
             self._halt(outbox.halt)
 
     def _save(self, outbox: Outbox, started_at: float) -> bool:
-        """Let out what may leave early, then save; tell whether all that is done."""
+        """Perform the early effects, then save; return whether both completed."""
         assert outbox.save is not None
         self.is_saving = True
         if outbox.early is not None:
             self._perform(outbox.early, started_at)
         if self.halted:
-            return False  # Whoever was answered has stopped the server.
+            return False  # An answer's callback stopped the server.
         try:
             self.storage.save(outbox.save)
             self.is_saving = False
         except StorageError as error:
-            # What is in memory may now be ahead of the disk; it must never be seen by anyone.
+            # Memory may now be ahead of the disk, and must never be exposed.
             self._halt(str(error))
             return False
         if self.observer is not None:

@@ -1,9 +1,9 @@
 """
-Joint requests: what several clients ask in one turn of the reactor goes through the chain as one.
+Joint requests: the requests of one reactor turn go through the chain as a single request.
 
-What a request costs beside its own work, a name, a session, a place in the queue, a message's part,
-is then paid once for all of them. A client that names its requests may ask again by that name, so
-those go alone.
+The per-request overhead (an id, a session, a queue entry, part of a message) is then paid only
+once. Requests with a client-supplied id are never joined, because the client may retry with that
+id.
 """
 
 import secrets
@@ -16,7 +16,7 @@ from multipaxos.machines.state_machine import Command, StateMachine
 
 COMMANDS_MAX = 64
 READS_MAX = 16
-"""Another server may have to send all that they find in one message: so many values fit one."""
+"""A peer may have to return all the results in one message; this many values fit."""
 CHARACTERS_MAX = 16 * 1024
 
 Waiting: TypeAlias = tuple[RequestID, Command]
@@ -24,10 +24,11 @@ Waiting: TypeAlias = tuple[RequestID, Command]
 
 class JointRequests:
     """
-    Joins requests without a name of their own, and tells each what came of it.
+    Joins requests that have no client-supplied id, and splits the outcome among them.
 
-    State: what *waits* for the end of the turn; whom each joint request that is *under way* is for,
-    None for who gave up; and the names that none of them uses, each with its last number.
+    State: the requests waiting for the end of the turn; the members of each joint request *under
+    way*, with None for one that was withdrawn; and the free client names, each with its last
+    sequence number.
     """
 
     def __init__(self, machine: StateMachine) -> None:
@@ -39,9 +40,9 @@ class JointRequests:
 
     def take(self, at_most: int | None = None, *, joined: bool = True) -> list[Waiting]:
         """
-        Return the oldest *at_most* that wait, as few requests; the others wait on.
+        Remove the oldest *at_most* waiting requests, and return them as a few joint ones.
 
-        Unless they are *joined*, each has its own name.
+        If *joined* is false, return them unchanged.
         """
         end = len(self.waits) if at_most is None else max(0, at_most)
         waits, self.waits = self.waits[:end], self.waits[end:]
@@ -64,7 +65,7 @@ class JointRequests:
     def outcomes(
         self, request_id: RequestID, outcome: Outcome
     ) -> Iterable[tuple[RequestID, Outcome]]:
-        """Return what the *outcome* of *request_id* is for each that joined it; itself if none."""
+        """Split *outcome* among the members of *request_id*; pass an ordinary request's through."""
         joined = self._under_way.pop(request_id, None)
         if joined is None:
             return ((request_id, outcome),)
@@ -85,7 +86,8 @@ class JointRequests:
         """
         Drop *request_id*, whose client gave up.
 
-        Return the request that nobody waits for any more, which may be *request_id* itself.
+        Return the request to withdraw from the protocol, which may be *request_id* itself, or None
+        if others still wait for it.
         """
         self.waits = [each for each in self.waits if each[0] != request_id]
         for joint, joined in self._under_way.items():
@@ -93,13 +95,13 @@ class JointRequests:
                 joined[joined.index(request_id)] = None
                 if any(joined):
                     return None
-                # Its name goes with it: it may be proposed already.
+                # Do not reuse its name: it may already have been proposed.
                 del self._under_way[joint]
                 return joint
         return request_id
 
     def _apart(self, writes: Iterable[Waiting]) -> Iterable[Sequence[Waiting]]:
-        """Return *writes* in groups that are short."""
+        """Split *writes* into groups of limited size."""
         groups: list[list[Waiting]] = []
         characters = 0
         for each in writes:

@@ -1,4 +1,4 @@
-"""Several observers of one driver: each sees everything, what nobody listens to costs nothing."""
+"""Fans a driver's events out to several observers; an event without listeners costs nothing."""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
@@ -8,14 +8,14 @@ Call = Callable[..., None]
 
 class Observers:
     """
-    Tells *observers*, in this order, what a driver and a client port do.
+    Forwards the events of a driver and a client port to *observers*, in order.
 
-    Each may have any of the methods of :class:`~multipaxos.runtime.driver.Observer` and of
-    :class:`~multipaxos.runtime.client_port.service.CallObserver`; what it lacks is not missed.
+    Each may implement any subset of the methods of :class:`~multipaxos.runtime.driver.Observer` and
+    :class:`~multipaxos.runtime.client_port.service.CallObserver`.
     """
 
     def __init__(self, *observers: object) -> None:
-        """Find out, once for all, who listens to what."""
+        """Look up each event's listeners in advance."""
         self.delivered: Call = together(calls_of("delivered", observers))
         self.sent: Call = together(calls_of("sent", observers))
         self.saved: Call = together(calls_of("saved", observers))
@@ -35,7 +35,7 @@ def calls_of(
     """
     Return the methods called *name* of those *observers* that have one.
 
-    A method that is one of *idle*, functions known to do nothing, is left out.
+    Methods in *idle*, which are known to do nothing, are skipped.
     """
     found: list[Call] = []
     for observer in observers:
@@ -46,7 +46,7 @@ def calls_of(
 
 
 def together(calls: Sequence[Call]) -> Call:
-    """Return one call that makes all of *calls*, in order."""
+    """Return a function that calls each of *calls*, in order."""
     if len(calls) == 1:
         return calls[0]
 

@@ -1,4 +1,4 @@
-"""What a server is started with."""
+"""A server's start-up options."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,23 +10,22 @@ from multipaxos.runtime.config import Address, Config
 from multipaxos.runtime.storage.base import SUFFIXES
 
 KEEPS_UP = ("sync",)
-"""Without these a server would fall behind the others, who count on its vote, for good."""
+"""Strategies that stay on: without them, a server whose vote is needed could lag forever."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerOptions:
     """
-    What is said of a server to run, on the command line or where it is embedded.
+    A server's options, from the command line or from an embedding program.
 
-    *directory* is where its state lies, *state* names its state machine. *transport* is "auto",
-    which goes by the size of a message, or "tcp", which sends no datagram. It *listens* at another
-    address than the configured one, such as 0.0.0.0, but at the same ports. It is *without* some of
-    the usual strategies, and has *extra* ones. What it says is written as *log_format*, "text" or
-    "json".
+    *directory* holds its state, and *state* names its state machine. *transport* is "auto", which
+    chooses by message size, or "tcp", which sends no datagrams. *listen* overrides the configured
+    host, for example with 0.0.0.0, but keeps the ports. *without* removes default strategies and
+    *extra* adds others. *log_format* is "text" or "json".
 
-    One that *takes faults* was started for the lab: through its standard input, its network can be
-    made worse. Such a one, and one that *ends with its input*, ends when nobody can write there any
-    more. Of one that *is managed*, a service manager wants to know when it is ready.
+    With *takes_faults*, the lab can inject network faults through standard input. With that or
+    *ends_with_input*, the server exits when standard input closes. *is_managed* means that a
+    service manager expects to be notified of readiness.
     """
 
     config: Config
@@ -50,7 +49,7 @@ class ServerOptions:
 
     @property
     def peer_address(self) -> Address:
-        """Where the server listens for the others."""
+        """Where the server listens for peers."""
         return self._own(self.config.server(self.uid).peer)
 
     @property
@@ -60,24 +59,24 @@ class ServerOptions:
 
     @property
     def metrics_address(self) -> Address | None:
-        """Where the server tells how it is: as the command line says, or the configuration."""
+        """Where the server serves metrics; the command line overrides the configuration."""
         configured = self.config.server(self.uid).metrics
         return self.metrics or (None if configured is None else self._own(configured))
 
     @property
     def is_https(self) -> bool:
-        """Whether it tells that with TLS."""
+        """Whether metrics are served over TLS."""
         return self.config.tls is not None and self.config.tls.https
 
     @property
     def strategies(self) -> tuple[str, ...]:
-        """The names of its strategies; of those to be left out, the ones that must stay stay."""
+        """The names of its strategies; those in KEEPS_UP cannot be left out."""
         without = tuple(name for name in self.without if name not in KEEPS_UP)
         return strategy_names(master=self.is_master, without=without, extra=self.extra)
 
     @property
     def state_path(self) -> Path:
-        """The file that its state is in."""
+        """The path of its state file."""
         return self.directory / f"{self.uid}{SUFFIXES[self.storage]}"
 
     def _own(self, address: Address) -> Address:
@@ -85,4 +84,4 @@ class ServerOptions:
 
 
 class NotStartedError(MultipaxosError):
-    """The server cannot start; the message is a sentence for the person who started it."""
+    """The server cannot start; the message tells the operator why."""

@@ -1,4 +1,4 @@
-"""A server as a process: its reactor, its output, its signals, its end."""
+"""A server as a process: reactor, output, signals and exit codes."""
 
 import gc
 import os
@@ -45,14 +45,14 @@ EXIT_STOPPED = 0
 EXIT_HALTED = 1
 EXIT_NOT_STARTED = 2
 EXIT_HALTED_FOR_GOOD = 5
-"""The others can do without this server, and it must not be started again as it is."""
+"""The cluster can continue without this server, which must not be restarted unchanged."""
 
 
 def run_server(options: ServerOptions) -> int:
     """
     Run one server until a signal, or a fault, ends it; return the process's exit code.
 
-    SIGINT and SIGTERM end it cleanly. Whether anybody takes what it prints makes no difference.
+    SIGINT and SIGTERM stop it cleanly. It keeps running even if nobody reads its output.
     """
     if options.log_format == "json":
         free_output(lambda words: line_of_json(options.uid, "warning", MESSAGE, words, {}))
@@ -76,14 +76,14 @@ def run_server(options: ServerOptions) -> int:
 
 def _tune_collector(uid: str) -> None:
     """
-    Let Python look for garbage more rarely.
+    Make the garbage collector run less often.
 
-    Next to nothing in a server is part of a cycle, and what it holds is looked through in vain: the
-    state, the sessions, the program itself. With the default, after each 700 objects, a server that
-    is busy spends an eighth of its time on that, in pauses of up to 100 ms.
+    A server creates almost no reference cycles, so scanning its state, sessions and code is wasted
+    work. At the default threshold of 700 objects, a busy server spends an eighth of its time
+    collecting, in pauses of up to 100 ms.
 
-    What was looked through twice is not looked at again before tens of millions of objects later.
-    With a million keys that takes half a second; so the servers do it at different times.
+    A full collection runs only after tens of millions of allocations. With a million keys it takes
+    half a second, so each server uses a different threshold.
     """
     gc.collect()
     gc.freeze()
@@ -91,7 +91,7 @@ def _tune_collector(uid: str) -> None:
 
 
 class _Process:
-    """The running program around a server: its reactor, its output, its end."""
+    """The process around a server: its reactor, output and shutdown."""
 
     def __init__(self, options: ServerOptions) -> None:
         self.manager = ServiceManager(os.environ, os.getpid(), self._complain)
@@ -108,7 +108,7 @@ class _Process:
         self._server: Server | None = None
 
     def start(self) -> Server:
-        # Until then, Twisted writes to the standard error that it found.
+        # Until logging begins, Twisted writes to the original standard error.
         globalLogBeginner.beginLoggingTo(
             [cast("ILogObserver", self._watch_log)], redirectStandardIO=False, discardBuffer=True
         )
@@ -141,18 +141,18 @@ class _Process:
         return server
 
     def end_at_signals(self) -> None:
-        # Twisted's own handlers are gone before the process is: a second signal, such as Ctrl+C to
-        # the terminal's whole group and then the parent's SIGTERM, would cut the end short.
+        # Twisted removes its own handlers before the process exits. A second signal, such as the
+        # parent's SIGTERM after Ctrl+C reached the whole group, would then interrupt the shutdown.
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda *_: self.reactor.callFromThread(self._stop_as_told))
         if os.getpid() == 1:
-            # In a container, whatever loses its parent becomes a child of ours, which has none of
-            # its own: so the kernel may forget it as soon as it ends.
+            # As process 1 of a container we inherit orphans. We start no children ourselves, so the
+            # kernel may reap them all.
             signal.signal(signal.SIGCHLD, signal.SIG_IGN)
 
     def end_undisturbed(self) -> None:
-        # All is saved and closed. The interpreter takes our handlers away before it has ended, and
-        # a late signal would then count as the cause of the end.
+        # Everything is saved and closed. The interpreter removes our handlers before it exits, and
+        # a late signal would then replace our exit code.
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, signal.SIG_IGN)
 
@@ -164,7 +164,7 @@ class _Process:
 
     def stop(self) -> None:
         if not self._is_ended and self.reactor.running:
-            # Not at once: the driver may be in the midst of the event that ends the server.
+            # Defer it: the driver may be in the middle of the event that stops the server.
             self.reactor.callLater(0, self.reactor.stop)
         self._is_ended = True
         self.manager.stop()
@@ -172,7 +172,7 @@ class _Process:
     def halt(self, reason: str) -> None:
         path = self.options.state_path
         where = "" if str(path) in reason else f" (Its state: {path}, as {self.options.storage}.)"
-        # Whoever started a server by themselves was promised the other code.
+        # Without a service manager, the documented exit code is EXIT_HALTED.
         is_for_good = (
             self.manager.is_there
             and self._server is not None
@@ -190,7 +190,7 @@ class _Process:
         return exit_code
 
     def _stop_as_told(self) -> None:
-        # One signal may come twice: Ctrl+C reaches a parent, too, which passes it on.
+        # The signal may arrive twice: Ctrl+C also reaches the parent, which forwards it.
         if not (self._is_ended or self._is_finishing):
             assert self._server is not None, "the reactor runs for a server"
             self._is_finishing = True
@@ -209,7 +209,7 @@ class _Process:
         return sinks
 
     def _heed_input(self, server: Server) -> None:
-        """Take what whoever started this server says of faults, and end with him."""
+        """Read fault settings from standard input, and exit with the parent."""
         take = server.take_faults if self.options.takes_faults else lambda _: None
         lines = FaultLines(take, self._complain, lambda: self._end_with_parent(server))
         StandardInput(lines, self.reactor)
@@ -237,7 +237,7 @@ class _Process:
             says(Text(f"  cluster's keys: {keys}"))
 
     def _cautions(self, server: Server) -> Iterator[str]:
-        """Yield what whoever started the server may have meant otherwise."""
+        """Yield warnings about settings that may be unintended."""
         options = self.options
         if options.listen is None:
             yield from filter(None, [why_unreachable(options.config, options.uid)])
@@ -248,11 +248,11 @@ class _Process:
         yield from differences(options.config, server.replica.snapshot.charter)
 
     def _watch_log(self, event: LogEvent) -> None:
-        # An exception that nobody expected may have left an event half done. What this server would
-        # say from now on could not be relied upon, so it says nothing more.
+        # An unexpected exception may have left an event half done. The server can no longer be
+        # trusted, so it halts.
         if event.get("log_level") is not LogLevel.critical:
             return
-        # Under the second name where the reactor itself caught it, as in what a socket received.
+        # The key is "failure" if the reactor caught the exception, as when reading a socket.
         failure = event.get("log_failure") or event.get("failure")
         if failure is not None:
             sys.stderr.write("".join(traceback.format_exception(failure.value)))

@@ -1,4 +1,4 @@
-"""Twisted's reactor, without the TLS that it brings along wherever that is installed."""
+"""Imports Twisted's reactor without its optional TLS support."""
 
 import sys
 from typing import Any
@@ -10,15 +10,15 @@ def import_reactor() -> Any:
     """
     Return the reactor of this process.
 
-    To import Twisted's TLS takes as long as all the rest of a server, and only one with a
-    certificate needs it. Such a one imports it before it asks for the reactor, or later.
+    Importing Twisted's TLS support takes as long as importing the rest of the server. Only a server
+    with a certificate needs it, and imports it separately, before or after this call.
     """
     is_spared = TLS not in sys.modules
     if is_spared:
-        # None lets the import fail, and Twisted goes on without.
+        # None makes the import fail, and Twisted continues without TLS.
         sys.modules[TLS] = None  # type: ignore[assignment]
     try:
-        from twisted.internet import reactor  # noqa: PLC0415 - to import it makes it
+        from twisted.internet import reactor  # noqa: PLC0415 - importing installs it
     finally:
         if is_spared:
             del sys.modules[TLS]

@@ -1,4 +1,4 @@
-"""What this package asks of Twisted's reactor, so that a test can offer less than a whole one."""
+"""The parts of Twisted's reactor that this package uses, so that tests can supply a small fake."""
 
 import socket
 from collections.abc import Callable
@@ -8,23 +8,23 @@ from typing import Any, Protocol
 
 
 class DelayedCall(Protocol):
-    """A call that was scheduled."""
+    """A scheduled call."""
 
     def active(self) -> bool:
-        """Tell whether it is still to come."""
+        """Return whether the call is still pending."""
 
     def cancel(self) -> None:
-        """Prevent it."""
+        """Cancel the call."""
 
     def reset(self, seconds: float, /) -> None:
-        """Put it off: it comes in *seconds* from now. Twisted moves no timer for a later time."""
+        """Reschedule the call for *seconds* from now. Postponing is cheap in Twisted."""
 
     def getTime(self) -> float:  # noqa: N802
-        """Return when it comes."""
+        """Return when the call is due."""
 
 
 class Scheduler(Protocol):
-    """Tells the time, in seconds from any start, and wakes us later."""
+    """Tells the time, in seconds from an arbitrary origin, and schedules calls."""
 
     def seconds(self) -> float:
         """Return the time now."""
@@ -51,7 +51,7 @@ class Reactor(Scheduler, Protocol):
     def listenTCP(  # noqa: N802
         self, port: int, factory: Any, backlog: int = 50, interface: str = ""
     ) -> Any:
-        """Let *factory* make a protocol of each connection to *interface* and *port*."""
+        """Accept connections on *interface* and *port*; *factory* builds their protocols."""
 
     def connectTCP(  # noqa: N802
         self,
@@ -61,7 +61,7 @@ class Reactor(Scheduler, Protocol):
         timeout: float = 30,
         bindAddress: tuple[str, int] | None = None,  # noqa: N803
     ) -> Any:
-        """Connect to *host* and *port*, and let *factory* make a protocol of the connection."""
+        """Connect to *host* and *port*; *factory* builds the protocol."""
 
 
 class TcpTransport(Protocol):
@@ -78,34 +78,34 @@ class TcpTransport(Protocol):
         """Return the socket."""
 
     def write(self, data: bytes, /) -> object:
-        """Send *data*, when the network takes it."""
+        """Buffer *data* for sending."""
 
     def loseConnection(self) -> object:
-        """Close once all is sent."""
+        """Close after flushing the write buffer."""
 
     def abortConnection(self) -> object:
         """Close now."""
 
     def pauseProducing(self) -> object:
-        """Leave what arrives with the operating system."""
+        """Stop reading; incoming data stays in the operating system's buffer."""
 
     def resumeProducing(self) -> object:
-        """Read again."""
+        """Resume reading."""
 
     def registerProducer(self, producer: object, streaming: bool, /) -> object:  # noqa: FBT001
         """
-        Tell *producer* when too much waits to be sent, and when it does no more.
+        Pause *producer* when the write buffer fills, and resume it when the buffer drains.
 
-        If it is not *streaming*, ask it for more whenever all that was written is on its way.
+        If it is not *streaming*, ask it for more data whenever the buffer is empty.
         """
 
     def unregisterProducer(self) -> object:
-        """Tell it no more."""
+        """Unregister the producer."""
 
     def setTcpNoDelay(self, enabled: bool, /) -> object:  # noqa: FBT001
         """Send small replies at once."""
 
     def setTcpKeepAlive(self, enabled: bool, /) -> object:  # noqa: FBT001
-        """Let the operating system find out that a silent machine is gone."""
+        """Let the operating system detect a dead peer."""
 
     # ruff: enable[N802]

@@ -1,4 +1,4 @@
-"""One server: the protocol object with its ports, from its start to its stop."""
+"""One server: the protocol object and its ports, from start to stop."""
 
 import os
 from collections.abc import Callable, Sequence
@@ -58,39 +58,39 @@ if TYPE_CHECKING:
 
 GATHERED_MAX = 64
 """
-More requests of one turn than these do not wait for its end.
+Once this many requests are gathered, they are submitted before the reactor turn ends.
 
-The others then work on the first of them while this server reads the rest; with one link for all,
-everybody would wait for everybody else in turn.
+The peers then work on the first batch while this server reads the next. With a single link for all
+requests, the servers would take turns waiting for each other.
 """
 ROOM_SECONDS = 0.002
-"""So often a server looks whether the protocol has room for those that wait for it."""
+"""How often to check whether the protocol's queue has room for waiting requests."""
 BACKLOG = 4096
-"""So many connections may wait to be taken up: thousands of clients may all come at once."""
+"""The listen backlog: thousands of clients may connect at once."""
 
 SILENT_SECONDS = 5.0
-"""If a member was silent for longer, a server that is watched asks so often whether it is there."""
+"""A monitored server probes at this interval once a member has been silent for this long."""
 
 FINISHING_SECONDS_MAX = 1.0
-"""So long a server that is told to stop goes on for what its clients have asked already."""
+"""The grace period in which a stopping server finishes its clients' pending requests."""
 FINISHING_LOOKS = 100
-"""How often it looks meanwhile whether that is done."""
+"""Polls per grace period."""
 
 FAULT = "there is a bug in the program, shown in the log; please report it"
-"""Why a server stops that cannot go on after an exception."""
+"""The reason that a server gives when an exception stops it."""
 
 
 class Server:
     """
-    Holds one server's parts together, and speaks for it to the client port.
+    Wires one server's parts together, and is their interface to the client port.
 
-    State: when each peer was *last heard* of, and where it was when it was *first heard*; who is
-    *waiting* for the outcome of which request: connections, or the program that the server is
-    embedded in; the requests *gathered* in this turn of the reactor, and whether it *looks for
-    room* for more. That the server is *stopped* is for good.
+    State: when each peer was *last heard* from, and its position when *first heard*; the callbacks
+    *waiting* for each request's outcome, of connections or of an embedding program; the requests
+    *gathered* in this reactor turn; and whether a check for room in the queue is scheduled. A
+    stopped server cannot be restarted.
     """
 
-    def __init__(  # noqa: PLR0913 - its parts, and whom it tells what
+    def __init__(  # noqa: PLR0913 - its parts and callbacks
         self,
         options: ServerOptions,
         *,
@@ -107,8 +107,8 @@ class Server:
         """
         Put the parts together; nothing happens before :meth:`listen`.
 
-        *on_halt* gets the sentence with which the server stops by itself, *tell* what else the
-        person who runs it should know.
+        *on_halt* receives the reason if the server stops by itself; *tell* receives warnings for
+        the operator.
         """
         self.options = options
         self.config = options.config
@@ -137,7 +137,7 @@ class Server:
         self.monitor = monitor
         self.certificate = certificate
         watching = monitor.watching(observer)
-        # What the protocol says of itself costs time, and most servers have nobody to listen.
+        # Protocol events take time to create, and most servers have no observer.
         replica.is_watched = watching is not None
         self.change_log = ChangeLog(self.replica.instance)
         self.port = ClientPort(
@@ -181,8 +181,8 @@ class Server:
         self.monitor.listen(self)
 
     def encrypted(self, port: Any, to_others: bytes, *, is_for_anybody: bool = False) -> Any:
-        """Put TLS around *port*; who speaks without reads *to_others*."""
-        from multipaxos.runtime.tls.connections import TlsConnections  # noqa: PLC0415 - it is large
+        """Wrap *port* in TLS; a client that connects without TLS is sent *to_others*."""
+        from multipaxos.runtime.tls.connections import TlsConnections  # noqa: PLC0415 - slow import
 
         assert self.certificate is not None, "only who has a certificate encrypts"
         return TlsConnections(
@@ -194,7 +194,7 @@ class Server:
         )
 
     def listen_tcp(self, address: Address, factory: Any) -> Any:
-        """Listen for *factory* at *address*; return what listens. NotStartedError if it cannot."""
+        """Serve *factory* at *address*; return the listening port, or raise NotStartedError."""
         try:
             _, (host, port) = look_up_own(address)
             return self.reactor.listenTCP(port, factory, backlog=BACKLOG, interface=host)
@@ -204,7 +204,7 @@ class Server:
             ) from error
 
     def start(self) -> None:
-        """Serve."""
+        """Start serving."""
         self._started_at = self.clock.seconds()
         self.observer.header(
             "server",
@@ -228,7 +228,7 @@ class Server:
             self.certificate.start(self.reactor)
 
     def finish(self, then: Callable[[], None]) -> None:
-        """Take no more clients, answer those that are there, and call *then*, soon in any case."""
+        """Stop accepting clients; call *then* when all are answered or the grace period ends."""
         if self._tcp is not None:
             self._tcp.stopListening()
             self._tcp = None
@@ -236,7 +236,7 @@ class Server:
         self._await_clients(FINISHING_LOOKS, then)
 
     def stop(self) -> None:
-        """Take and send nothing more, and release the state; the reactor closes the sockets."""
+        """Stop receiving and sending, and close the storage; the reactor closes the sockets."""
         is_running = self._started_at is not None and not self.driver.halted
         self.driver.stop()
         self.key_watch.stop()
@@ -257,14 +257,14 @@ class Server:
         self.observer.close()
 
     def halt(self, reason: str) -> None:
-        """Take and send nothing more, for a *reason* that the protocol does not know of."""
+        """Stop receiving and sending, for a *reason* outside the protocol."""
         self.driver.stop(reason)
 
     # -- what the client port and the monitor ask --------------------------------------------------
 
     @property
     def value_bytes_max(self) -> int:
-        """How large a value may be, as JSON."""
+        """The maximum size of a value, as JSON."""
         return self.config.value_bytes_max
 
     @property
@@ -274,12 +274,12 @@ class Server:
 
     @property
     def uid(self) -> str:
-        """Which of the cluster's servers it is."""
+        """The server's name."""
         return self.options.uid
 
     @property
     def machine(self) -> StateMachine:
-        """Which commands there are."""
+        """The state machine, which defines the commands."""
         return self.replica.newest_machine
 
     @property
@@ -289,7 +289,7 @@ class Server:
 
     @property
     def password(self) -> str | None:
-        """What clients must know; None: nothing."""
+        """The clients' password, or None if none is required."""
         return self.config.client_password
 
     @property
@@ -307,12 +307,12 @@ class Server:
         may_join: bool = False,
     ) -> None:
         """
-        Hand *command* to the protocol, together with all that comes in this turn.
+        Hand *command* to the protocol, batched with the other requests of this reactor turn.
 
-        *on_outcome* is told what comes of it. One that *may join* others goes through the chain
-        under a name that they share; nobody can ask for its outcome again. While somebody watches
-        the trace, it has its own, so that who asked what can be read there. Where the protocol has
-        no room for more, such a request waits for it, and others are refused.
+        *on_outcome* receives the outcome. With *may_join*, the request may share an id with others,
+        so its outcome cannot be asked for again. While tracing is on it keeps its own id, so that
+        the trace shows who asked for what. If the protocol's queue is full, such a request waits;
+        other requests are refused.
         """
         self._waiting.setdefault(request_id, []).append(on_outcome)
         if command[0] in MAY_WALK and self._long_reads.takes(command):
@@ -320,18 +320,18 @@ class Server:
             return
         joins = self._joint.waits
         if not (self._gathered or joins):
-            # The next turn begins at once: a lone request does not wait for company.
+            # The next turn starts at once, so a lone request is not delayed.
             self.reactor.callLater(0, self._submit_gathered)
         if may_join:
             joins.append((request_id, command))
         else:
             self._gathered.append((request_id, command, since))
-        # Who was just answered may ask again within the event that answered, before its save.
+        # A client that was answered early may submit again before that event's save.
         if len(self._gathered) + len(joins) >= GATHERED_MAX and not self.driver.is_saving:
             self._submit_gathered()
 
     def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
-        """Tell *on_outcome* nothing of the request any more, which goes on all the same."""
+        """Unregister *on_outcome*; the request itself continues."""
         waiting = self._waiting.get(request_id, [])
         if on_outcome in waiting:
             waiting.remove(on_outcome)
@@ -340,14 +340,14 @@ class Server:
             self._long_reads.end(request_id)
 
     def withdraw(self, request_id: RequestID) -> None:
-        """Let the protocol propose a request no more, if it has not done so yet."""
+        """Withdraw a request, unless the protocol has already proposed it."""
         self._gathered = [each for each in self._gathered if each[0] != request_id]
         left = self._joint.leave(request_id)
         if left is not None:
             self.driver.run(self.replica.withdraw_update, left)
 
     def read_stale(self, command: Command) -> Chosen | None:
-        """Read in this server's own state; None while it has no memory."""
+        """Read from this server's local state; return None while it has no memory."""
         replica = self.replica
         if replica.memoryless:
             return None
@@ -356,13 +356,13 @@ class Server:
         return Chosen(link=replica.instance - 1, result=result)
 
     def stale_steps(self, command: Command) -> Steps[Chosen] | None:
-        """Return the steps in which that is read, if *command* looks at all keys."""
+        """Return the steps of a stale read if *command* scans all keys, otherwise None."""
         if self.replica.memoryless or not self._long_reads.takes(command):
             return None
         return self._long_reads.steps(command)
 
     def status(self) -> str:
-        """Return as JSON how the server is."""
+        """Return the server's status as JSON."""
         return report.status(
             self.replica,
             seconds_left=self.driver.seconds_left,
@@ -375,11 +375,11 @@ class Server:
         )
 
     def alarms(self) -> dict[str, str]:
-        """Return what is wrong, in words, by the names of the alarms."""
+        """Return the description of each active alarm, by name."""
         return alarms_of(self)
 
     def members(self, *, asks_around: bool) -> str:
-        """Return as JSON who the members are; *asking around* finds out who is there by and by."""
+        """Return the members as JSON; *asks_around* also probes them, for later calls."""
         if asks_around:
             self._ask_around()
         return report.members(
@@ -389,7 +389,7 @@ class Server:
         )
 
     def go_on_alone(self, chain_id: str) -> str:
-        """Go on as the only member of the chain; return its new name, or raise CannotGoOnError."""
+        """Continue as the chain's only member; return its new id, or raise CannotGoOnError."""
         replica = self.replica
         if not replica.chain_id or chain_id != replica.chain_id:
             raise CannotGoOnError(
@@ -408,11 +408,11 @@ class Server:
         return replica.chain_id
 
     def history(self, count: int) -> str:
-        """Return as JSON the newest *count* links that are kept, or as many as fit an answer."""
+        """Return the newest *count* stored links as JSON, or as many as fit in a reply."""
         return report.history(self._newest_links, count)
 
     def role(self) -> Role:
-        """Return the part that this server plays just now, as Redis' clients see it."""
+        """Return this server's current role, as Redis clients see it."""
         return role_of(
             self.replica,
             self.client_addresses(),
@@ -420,17 +420,17 @@ class Server:
         )
 
     def client_addresses(self) -> dict[PeerID, Address]:
-        """Return where the clients of each server connect, as far as this one knows."""
+        """Return each server's client address, where known."""
         return {
             uid: where.client for uid, where in self.addresses().items() if where.client is not None
         }
 
     def addresses(self) -> dict[PeerID, report.Addresses]:
-        """Return the addresses of each server, as far as this one knows."""
+        """Return each server's addresses, where known."""
         return report.addresses(self.replica.snapshot.charter, self.config)
 
     def info(self) -> Info:
-        """Return what Redis' INFO tells of this server."""
+        """Return the server's sections of the INFO reply."""
         now = self.clock.seconds()
         return info_of(
             self.replica,
@@ -440,12 +440,12 @@ class Server:
         )
 
     def refused_files(self) -> tuple[str, ...]:
-        """Return what is wrong with files that were changed, and that it does not use therefore."""
+        """Return an error for each changed key or certificate file that could not be loaded."""
         watches = (self.key_watch, self.certificate)
         return tuple(each.trouble for each in watches if each is not None and each.trouble)
 
     def silence_seconds(self) -> dict[str, float | None]:
-        """Return for each other server how long ago it was heard of, None if never."""
+        """Return the seconds since each peer was last heard from, or None if it never was."""
         now = self.clock.seconds()
         return {
             uid: round(now - self.last_heard[uid], 3) if uid in self.last_heard else None
@@ -453,15 +453,15 @@ class Server:
         }
 
     def why_not_ready(self) -> str | None:
-        """Return in words what the server waits for; None if it can decide with the others."""
+        """Describe what the server is waiting for; return None if it is ready."""
         return why_not_ready(self.replica, self._majority.waits_for(), self.first_heard_at)
 
     def take_faults(self, line: bytes) -> None:
-        """Let the network be as *line* says: FaultLineError. Only of one that takes faults."""
+        """Inject the network faults in *line*, or raise FaultLineError. Needs *takes_faults*."""
         assert self.faulty is not None, "a server that takes no faults is told of none"
         self.faulty.faults = parse_faults(line, self.replica.membership.servers)
 
-    # -- own affairs -------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _make_faulty(self) -> FaultyMessenger:
         return FaultyMessenger(
@@ -497,7 +497,7 @@ class Server:
             self._ask_around()
 
     def _somebody_is_silent(self) -> bool:
-        # In an idle cluster, one that is there and one that is not are silent alike.
+        # In an idle cluster, a live peer is as silent as a dead one.
         return self.monitor.is_watching and any(
             seconds is None or seconds > SILENT_SECONDS
             for seconds in self.silence_seconds().values()
@@ -517,12 +517,12 @@ class Server:
         self.driver.run(self.replica.ask_around)
 
     def _find_members(self, charter: Charter) -> None:
-        """Know the servers that the configuration does not list by the addresses in the chain."""
+        """Take the addresses of members that the configuration does not list from the chain."""
         peers = {member.uid: address_or_none(member.peer) for member in charter.members}
         self.messenger.know({uid: where for uid, where in peers.items() if where is not None})
 
     def _newest_links(self, count: int) -> list[DecidedLink]:
-        # Whoever was just told of a link finds it, though it may be saved with the next vote only.
+        # Include unsaved links: a client may know of one that is only saved with the next vote.
         links = [*self.storage.history(count), *self.replica.unsaved_links]
         return links[max(0, len(links) - min(count, self.config.history_max)) :]
 
@@ -536,7 +536,7 @@ class Server:
             self._looks_for_room = True
             self.reactor.callLater(ROOM_SECONDS, self._look_for_room)
         if self.replica.founding is not None and self.replica.snapshot.charter is None:
-            # Servers of the first release may vote and apply still.
+            # Servers of the first release may still be voting and applying links.
             gathered = [(name, without_bounds(asked), since) for name, asked, since in gathered]
         if gathered:
             self.driver.run(self.replica.propose_updates, gathered)

@@ -1,6 +1,6 @@
 """
-The TCP port for clients: it speaks the protocol of Redis.
+The TCP port for clients, which speaks the Redis protocol.
 
-Read it in this order: request_reader and request_lines take bytes apart; commands, with its tables,
-says what a request asks for; connection performs that; port has the connections.
+Reading order: request_reader and request_lines parse bytes; commands and its tables turn a request
+into an action; connection performs the action; port owns the connections.
 """

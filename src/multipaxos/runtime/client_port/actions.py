@@ -1,4 +1,4 @@
-"""Who asks, and what there is to ask for: a client's session, and the actions of a connection."""
+"""A client's session, and the actions that a connection can perform."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -11,22 +11,21 @@ from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.resp import Encoding
 
 TELLING_STATUS = frozenset({"TYPE"})
-"""The commands whose texts are no data, but a status, as ``OK`` is."""
+"""Commands that reply with a simple string, like ``OK``, instead of a bulk string."""
 
 DRAWN = frozenset({"RANDOMKEY"})
-"""The commands that need a random number: all servers must be told the same one."""
+"""Commands that need a random number, which must be the same on all servers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Session:
     """
-    One connection, as far as a command may depend on it or change it.
+    The per-connection state that commands can read or change.
 
-    It has a *number* of its own, counted from 1 since the server started; *peer* and *own* are the
-    addresses of its two ends. A client *is trusted* if there is no password, or once it gave it.
-    Between MULTI and EXEC, actions are *queued*, the newest first; the transaction *is spoilt* by
-    one that makes no sense. *watched* are keys with the texts that they held, None if these have
-    changed since.
+    *number* counts connections from 1 since the server started; *peer* and *own* are the remote and
+    local addresses. A client *is trusted* once it has authenticated, or if there is no password.
+    Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets *is_spoilt*.
+    *watched* maps keys to the values that they held, and is None once one has changed.
     """
 
     number: int = 0
@@ -60,10 +59,11 @@ class Session:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
     """
-    What a server's clients have in common: the commands of its *machine*, and the bounds.
+    The settings shared by a server's clients: the state *machine* and the limits.
 
-    Each argument of a command may take *value_bytes_max* bytes as JSON. A *password* of None asks
-    nobody for one. *names* are those of the machine's commands, by what clients usually write.
+    Each argument may take up to *value_bytes_max* bytes as JSON. If *password* is None, clients
+    need not authenticate. *names* maps the common spellings of the machine's commands to their
+    canonical names.
     """
 
     machine: StateMachine
@@ -73,7 +73,7 @@ class Rules:
     names: Mapping[bytes, str] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
-        """Find the names of the machine's commands, as clients usually write them."""
+        """Index the machine's commands by their upper-case and lower-case names."""
         plain = self.machine.forms.keys() - TELLING_STATUS - DRAWN
         cases = {written.encode(): name for name in plain for written in (name, name.lower())}
         object.__setattr__(self, "names", cases)
@@ -88,7 +88,7 @@ class Say:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Become:
-    """Go on as *session*; *reply* in its encoding."""
+    """Switch to *session*, and send *reply*, which is in that session's encoding."""
 
     session: Session
     reply: resp.Reply
@@ -96,7 +96,7 @@ class Become:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Welcome:
-    """Go on as *session*, and reply with what this server is."""
+    """Switch to *session*, and send the reply to HELLO."""
 
     session: Session
 
@@ -105,10 +105,10 @@ class Propose(NamedTuple):
     """
     Hand *command* to the protocol; when it is chosen, reply with its result in *encoding*.
 
-    With None for that, reply with its link, too, and the result's exact type.
+    If *encoding* is None, the reply also includes the link and preserves the result's exact type.
 
-    The request has an id if the client gave it one; otherwise the connection does (None). *since*
-    is the client's word for a link that no earlier one can hold it in; None: it says nothing.
+    If *request_id* is None, the connection assigns one. *since*, if the client supplies it, is the
+    earliest link that could contain the request.
     """
 
     request_id: RequestID | None
@@ -119,7 +119,7 @@ class Propose(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadStale:
-    """Reply with what *command* reads in this server's own state, however old that is."""
+    """Reply with the result of *command* on this server's local state, however stale."""
 
     command: Command
 
@@ -127,9 +127,9 @@ class ReadStale:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Watch:
     """
-    Tell each change behind *position* from now on, and nothing else.
+    Dedicate the connection to streaming the changes after *position*.
 
-    That is those of *key*, of all keys that begin with *prefix*, or of all there is.
+    The watch covers *key*, all keys that start with *prefix*, or everything.
     """
 
     position: Position
@@ -144,14 +144,14 @@ class TellStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TellMembers:
-    """Reply with the chain's members and rules; with *asks_around*, find out how they are."""
+    """Reply with the chain's members and rules; with *asks_around*, also probe the members."""
 
     asks_around: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GoOnAlone:
-    """Go on as the only member of *chain_id*, whose majority is gone for good."""
+    """Continue as the only member of *chain_id*, whose majority is permanently lost."""
 
     chain_id: str
 
@@ -165,28 +165,28 @@ class TellHistory:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TellBackup:
-    """Begin a backup, and reply with a link that it will hold; or reply with its *next* part."""
+    """Start a backup and reply with a link that it covers; with *is_next*, send its next part."""
 
     is_next: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TellInfo:
-    """Reply with these *sections* of what Redis' INFO tells; all if none is named."""
+    """Reply with these *sections* of INFO, or with all if the set is empty."""
 
     sections: frozenset[str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TellClients:
-    """Reply with a line about each connection; with *numbers*, of these only."""
+    """Reply with one line per connection, optionally only for those in *numbers*."""
 
     numbers: frozenset[int] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TellSentinel:
-    """Reply to a *question* that clients ask sentinels, of the *service* if they name one."""
+    """Answer the Sentinel subcommand *question*, about *service* if given."""
 
     question: str
     service: str | None
@@ -194,26 +194,26 @@ class TellSentinel:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Follow:
-    """Tell on these *channels* from now on, and nothing else."""
+    """Dedicate the connection to a subscription to *channels*."""
 
     channels: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class TellRole:
-    """Reply with the part that this server plays."""
+    """Reply with this server's role."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchKeys:
-    """Reply that *keys* are watched from now on: note what they hold."""
+    """Watch *keys* for a transaction by recording their current values."""
 
     keys: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Execute:
-    """Do all *actions* in one step, if no key that is watched has changed."""
+    """Perform *actions* atomically, unless a watched key has changed."""
 
     actions: tuple["Action", ...]
 
@@ -221,9 +221,9 @@ class Execute:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Greet:
     """
-    Reply with the link in progress, if this is server *uid* of *cluster* (None: whoever it is).
+    Reply with the link in progress if this is server *uid* of *cluster*, or if *uid* is None.
 
-    Otherwise say who this is, and serve nothing more.
+    Otherwise reply with this server's identity and close the connection.
     """
 
     cluster: str | None = None
@@ -261,12 +261,12 @@ Action: TypeAlias = (
 )
 
 Queued: TypeAlias = tuple[()] | tuple["Queued", Action]
-"""What was queued, as a chain from the newest back: to add one takes the same time always."""
+"""Queued actions as a linked list, newest first, so that adding one takes constant time."""
 
 
 NO_MAJORITY = "too few servers answer to decide anything"
-"""Why a request is refused, in a word that Redis' clients know, or its outcome unknown."""
+"""The reason given for a CLUSTERDOWN error, or for an unknown outcome."""
 
 
 class RefusedError(Exception):
-    """The request means nothing; the message is the error to reply with."""
+    """The request is invalid; the message is the error reply."""

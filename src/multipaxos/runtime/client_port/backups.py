@@ -1,4 +1,4 @@
-"""A backup on its way to a client: one link's state, part by part, while the links go on."""
+"""Streams a backup to a client: the state at one link, in parts, while the chain advances."""
 
 from collections.abc import Iterator
 from dataclasses import asdict
@@ -15,32 +15,32 @@ from multipaxos.runtime.clock import wall_milliseconds
 from multipaxos.speed.transfer import characters_of_state
 
 BACKUPS_MAX = 4
-"""So many clients may fetch a backup from one server at a time: each holds a state in memory."""
+"""The limit on concurrent backups per server: each holds a state in memory."""
 PART_CHARACTERS = 2**17
-"""A part has about so many: others wait for some milliseconds while it is made."""
+"""The approximate size of a part. Building one blocks other clients for a few milliseconds."""
 BACKUP_SECONDS_MAX = 300.0
-"""A client that does not ask for the next part for so long has given up."""
+"""A backup is dropped if its client does not ask for the next part within this time."""
 
 LOOK: Command = pipelines.pack((), reads=True)
-"""A read of nothing: its answer names a link, and all that was acknowledged before is below."""
+"""An empty read. Its answer names a link that covers every write acknowledged before it."""
 
 
 class OutgoingBackup:
     """
     The state after *link* or a later one, for one client.
 
-    The server may still be behind that link. Once it is not, its state of that moment is held,
-    which costs nothing but what changes. State: the parts still to come, if they have begun.
+    The server may not have reached that link yet. Once it has, its current state is pinned, which
+    costs memory only for entries that change later. State: the remaining parts, once started.
     """
 
     def __init__(self, replica: BaseReplicatedValue, link: int) -> None:
-        """Hold nothing yet."""
+        """Start without a pinned state."""
         self._replica = replica
         self._link = link
         self._parts: Iterator[bytes] | None = None
 
     def next_part(self) -> bytes | None:
-        """Return the next lines of the file; empty behind the last; None: not yet."""
+        """Return the file's next lines: empty at the end, None while the server is behind."""
         if self._parts is None:
             if self._replica.instance <= self._link:
                 return None
@@ -51,7 +51,7 @@ class OutgoingBackup:
 def parts_of(
     replica: BaseReplicatedValue, part_characters: int = PART_CHARACTERS
 ) -> Iterator[bytes]:
-    """Yield the lines of a backup of what *replica* knows now, without the last one."""
+    """Yield a backup of *replica*'s current state in parts, without the final line."""
     snapshot, charter = replica.snapshot, replica.snapshot.charter
     state = snapshot.value
     entries = iter(state.items()) if isinstance(state, Map) else iter([(None, state)])

@@ -1,7 +1,7 @@
 """
-How a command is written: its arguments, and the tables of those that no state machine has.
+Command syntax: argument parsing, and tables for the commands outside the state machine.
 
-Arguments are bytes, some of which should be numbers; errors are in Redis' words.
+Arguments arrive as bytes. Errors use Redis' wording.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -17,12 +17,12 @@ NOT_THERE = "(there are no lists, hashes, sets, streams or scripts here)"
 
 
 def shown(argument: bytes) -> str:
-    """Return the beginning of *argument* as text, whatever it is."""
+    """Return the start of *argument* as text, escaping invalid bytes."""
     return argument[:SHOWN_CHARACTERS_MAX].decode(errors="backslashreplace")
 
 
 def values(arguments: Sequence[bytes], value_bytes_max: int) -> tuple[str, ...]:
-    """Return *arguments* as texts, each of which takes *value_bytes_max* bytes at most as JSON."""
+    """Decode *arguments*; refuse any that takes more than *value_bytes_max* bytes as JSON."""
     texts = tuple(map(text_of, arguments))
     sizes = tuple(map(value_bytes, texts))
     for size, most in ((max(sizes, default=0), value_bytes_max), (sum(sizes), COMMAND_BYTES_MAX)):
@@ -35,7 +35,7 @@ def values(arguments: Sequence[bytes], value_bytes_max: int) -> tuple[str, ...]:
 
 
 def client_id(argument: bytes) -> str:
-    """Return the name of a client."""
+    """Parse a client id."""
     client = shown(argument)
     if not is_client_id(client):
         raise RefusedError(
@@ -45,21 +45,21 @@ def client_id(argument: bytes) -> str:
 
 
 def integer(argument: bytes, name: str, maximum: int, *, minimum: int = 1) -> int:
-    """Return the number *name*, from *minimum* to *maximum*."""
+    """Parse the integer argument *name*, which must be from *minimum* to *maximum*."""
     digits_max = len(str(maximum))
-    # Python would read more than ASCII digits, and blanks and underscores between them.
+    # int() alone would also accept signs, spaces and underscores.
     if argument.isdigit() and len(argument) <= digits_max and minimum <= int(argument) <= maximum:
         return int(argument)
     raise RefusedError(f"ERR {name} must be a whole number from {minimum} to {maximum}")
 
 
 def wrong_number(command: str) -> RefusedError:
-    """Say that *command*, with its subcommand behind a bar, has other arguments."""
+    """Return the arity error for *command*, written as ``name`` or ``name|subcommand``."""
     return RefusedError(f"ERR wrong number of arguments for '{command}' command")
 
 
 def unknown_command(name: bytes, arguments: Sequence[bytes]) -> RefusedError:
-    """Say that there is no command *name*."""
+    """Return the error for the unknown command *name*."""
     beginning = ""
     for argument in arguments:
         room = SHOWN_CHARACTERS_MAX - len(beginning)
@@ -72,7 +72,7 @@ def unknown_command(name: bytes, arguments: Sequence[bytes]) -> RefusedError:
 
 
 def unknown_subcommand(name: bytes) -> RefusedError:
-    """Say that a command has no subcommand *name*."""
+    """Return the error for the unknown subcommand *name*."""
     return RefusedError(f"ERR unknown subcommand '{shown(name)}'.")
 
 
@@ -80,7 +80,7 @@ def unknown_subcommand(name: bytes) -> RefusedError:
 
 
 class Request(NamedTuple):
-    """The arguments of a command that has their form, and on what its meaning may depend."""
+    """A command's arguments, with the context needed to interpret them."""
 
     arguments: Sequence[bytes]
     session: Session
@@ -88,7 +88,7 @@ class Request(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A command: its *form*, and what a request of that form asks for."""
+    """A command's syntax, and the function that turns a request into an action."""
 
     form: CommandForm
     interpret: Callable[[Request], Action]
@@ -98,7 +98,7 @@ class Container(NamedTuple):
     """
     A command whose first argument is one of its *subcommands*, which are named in capitals.
 
-    Without arguments it is *alone*; None: then it is incomplete.
+    *alone* handles a call without arguments; if it is None, such a call is an error.
     """
 
     subcommands: Mapping[str, Entry]
@@ -110,7 +110,7 @@ Table: TypeAlias = Mapping[str, Entry | Container]
 
 
 def interpret_by(table: Table, name: str, request: Request) -> Action | None:
-    """Return what the command *name* asks for with its arguments; None if *table* has no such."""
+    """Return the action for the command *name*, or None if it is not in *table*."""
     entry = table.get(name)
     if entry is None:
         return None
@@ -135,7 +135,7 @@ def _unpack(container: Container, name: str, request: Request) -> tuple[str, Ent
 
 
 def forms(table: Table) -> dict[str, CommandForm]:
-    """Return how each command in *table* is written, subcommands one by one: ``CLIENT|ID``."""
+    """Return the syntax of each command and subcommand (``CLIENT|ID``) in *table*."""
     found = {}
     for name, entry in table.items():
         if isinstance(entry, Entry):

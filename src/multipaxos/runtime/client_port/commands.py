@@ -1,8 +1,8 @@
 """
-What clients can ask, and what it means: bytes in, actions out; no connection is touched here.
+Interprets client requests: bytes in, actions out, no I/O.
 
-The commands about the connection and the server are Redis'; those of the state machine are its own;
-``MULTIPAXOS`` is what neither has.
+Connection and server commands follow Redis. The state machine defines its own commands, and
+``MULTIPAXOS`` covers the rest.
 """
 
 from collections.abc import Mapping, Sequence
@@ -54,12 +54,12 @@ class Intake(RequestReader):
     """
     Reads actions, and finds those that may go through the chain together.
 
-    State, beside that of the reader: the client's *session*, and the action that was read *ahead*.
-    The longest request has *bytes_max* bytes.
+    State, in addition to the reader's: the client's *session*, and the action read *ahead*.
+    *bytes_max* is the size limit of a request.
     """
 
     def __init__(self, rules: Rules, session: Session) -> None:
-        """Begin without any byte, for a client with this *session*."""
+        """Start with an empty buffer, for a client with this *session*."""
         self.rules = rules
         self.ahead: Action | None = None
         self._limits_of_trusted = limits_for(rules.value_bytes_max)
@@ -68,12 +68,12 @@ class Intake(RequestReader):
         self.become(session)
 
     def become(self, session: Session) -> None:
-        """Go on for a client with this *session*; nothing was read ahead."""
+        """Switch to *session*. Nothing may have been read ahead."""
         self.session = session
         self.limits = self._limits_of_trusted if session.is_trusted else LIMITS_OF_STRANGERS
 
     def next_action(self) -> Action | None:
-        """Return what is asked next, None if that is not there yet; what is no request ends all."""
+        """Return the next action, or None if it is incomplete; a protocol error yields Quit."""
         ahead, self.ahead = self.ahead, None
         if ahead is not None:
             return ahead
@@ -89,10 +89,10 @@ class Intake(RequestReader):
 
     def gather(self, first: Propose) -> list[Propose]:
         """
-        Return *first* with the commands right behind it that can go through the chain with it.
+        Return *first* and the following commands that can go through the chain with it.
 
-        They are those that were sent without waiting for an answer, and have no id of their own. A
-        read that looks at all keys goes alone: nobody else's work waits for it.
+        These are pipelined commands without an id of their own. A read that scans all keys goes
+        alone, so that it delays nothing else.
         """
         gathered = [first]
         if first.command[0] in WALKING:
@@ -118,9 +118,9 @@ def _characters(propose: Propose) -> int:
 
 def interpret(request: Sequence[bytes], *, session: Session, rules: Rules) -> Action:
     """
-    Return what *request* asks for; a request that makes no sense gets an error as its reply.
+    Return the action for *request*; an invalid request gets an error reply.
 
-    The *session* says whose it is, the *rules* what there is to ask for.
+    *session* describes the client, and *rules* the available commands.
     """
     name, *arguments = request
     known = rules.names.get(name)
@@ -139,11 +139,11 @@ def interpret(request: Sequence[bytes], *, session: Session, rules: Rules) -> Ac
 
 
 def _plain_command(name: str, request: Sequence[bytes], rules: Rules) -> Command | None:
-    """Return the command of the state machine that is asked for, None if there may be a fault."""
+    """Return the state machine command by the fast path, or None if it needs the full checks."""
     # As JSON, no character takes more bytes than a control character, which takes six.
     if name in TABLE or 6 * sum(map(len, request)) > rules.value_bytes_max:
         return None
-    # Nearly all that is asked is plain ASCII, and decoded in less time.
+    # Nearly all requests are ASCII, which decodes faster.
     decode = bytes.decode if all(map(bytes.isascii, request)) else text_of
     command = (name, *map(decode, request[1:]))
     command = rules.machine.bounded(command, rules.value_bytes_max)
@@ -153,7 +153,7 @@ def _plain_command(name: str, request: Sequence[bytes], rules: Rules) -> Command
 def _interpret(name: bytes, arguments: Sequence[bytes], session: Session, rules: Rules) -> Action:
     known = shown(name).upper()
     if known in _OF_BROWSERS:
-        # A web page made the browser behind a firewall talk to us; its next lines may be commands.
+        # A cross-protocol attack: a web page can make a browser send commands in an HTTP body.
         return Quit(reply=b"")
     if not session.is_trusted and known not in OPEN_TO_STRANGERS:
         raise RefusedError("NOAUTH Authentication required.")
@@ -171,7 +171,7 @@ def _interpret(name: bytes, arguments: Sequence[bytes], session: Session, rules:
 
 
 def _forms(rules: Rules) -> Mapping[str, CommandForm]:
-    """Return how each command is written, one with subcommands as a whole."""
+    """Return the syntax of each top-level command."""
     any_arguments = CommandForm(usage="", arguments_min=1, arguments_max=None)
     own = {
         name: entry.form if isinstance(entry, Entry) else any_arguments
@@ -240,7 +240,7 @@ def _row(name: str, form: CommandForm, *, is_of_state: bool) -> resp.Reply:
         flags = ["readonly"] if form.reads else ["write", "denyoom"]
     else:
         flags = ["loading", "stale", "fast"]
-    # Redis counts from the name; what counts from the end stays as it is.
+    # Redis counts the name as position 0; negative positions need no shift.
     first = 0 if form.first_key is None else form.first_key + 1
     last = form.last_key + (form.last_key >= 0) if first else 0
     step = form.key_step if first else 0
@@ -250,14 +250,14 @@ def _row(name: str, form: CommandForm, *, is_of_state: bool) -> resp.Reply:
             resp.integer(arity),
             resp.array([resp.simple(flag) for flag in flags]),
             *map(resp.integer, (first, last, step)),
-            # Its categories, hints, key specifications and subcommands, which nobody needs.
+            # Categories, tips, key specifications and subcommands are left empty.
             *[resp.array([])] * 4,
         ]
     )
 
 
 def documentation(form: CommandForm, encoding: resp.Encoding, *, is_of_state: bool) -> resp.Reply:
-    """Return what COMMAND DOCS says of a command."""
+    """Return a command's entry for COMMAND DOCS."""
     group = "generic" if is_of_state else "connection"
     return encoding.mapping({"summary": resp.bulk(form.usage), "group": resp.bulk(group)})
 
@@ -293,7 +293,7 @@ TABLE: Table = {
     ),
     "MULTIPAXOS": MULTIPAXOS,
 }
-"""The commands that there are whatever the state machine; where it has one too, these go first."""
+"""The commands available with every state machine. They take precedence over the machine's."""
 
 YIELDING = frozenset({"TIME", "UNWATCH", "WATCH", *SCRIPT_COMMANDS, *SENTINEL_COMMANDS})
-"""Those that the first release did not have: a machine of somebody's own may have them since."""
+"""Commands added after the first release: a custom machine's command of the same name wins."""

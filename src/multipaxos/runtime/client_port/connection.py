@@ -1,4 +1,4 @@
-"""One client's connection: its requests are answered in the order in which they came."""
+"""One client's connection. Requests are answered in order."""
 
 import secrets
 from collections.abc import Callable, Sequence
@@ -52,23 +52,24 @@ if TYPE_CHECKING:
     from multipaxos.runtime.client_port.port import ClientPort
 
 IDLE_SECONDS_MAX = 300
-"""A connection that asks nothing for so long is closed."""
+"""The idle timeout of a connection."""
 ANSWER_SECONDS_MAX = 600
-"""A connection whose request finds no quorum for so long is closed: the outcome is unknown."""
+"""A connection is closed if its request finds no quorum in this time; the outcome is unknown."""
 GIVEN_UP_SECONDS = 0.5
 """
-Whoever ends its stream after so long without an answer has given up, and its request is dropped.
+A client that closes its stream after waiting this long has given up; its request is dropped.
 
-It looks the same as somebody who has sent all, and ended the stream at once, to read the replies.
+Only the timing distinguishes it from a client that half-closes right after sending, and then reads
+the replies.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Asked:
     """
-    What the protocol is asked for: one *command* under one id, for what one or more propose.
+    A request to the protocol: one *command* with one id, covering one or more *proposes*.
 
-    *reply* is what their client is told, if it is more than their results.
+    *reply*, if given, builds a custom reply from the outcome.
     """
 
     request_id: RequestID
@@ -82,15 +83,14 @@ class ClientConnection(Protocol):
     """
     One client's connection.
 
-    State: the *intake* with the bytes not yet served, and the session; what is *in_protocol*; what
-    ends a reply that is composed in slices; the *feed*, if the client watches; the *backup* that it
-    fetches, if any; whether the client leaves its replies unread, and whether it has sent its last
-    byte. One thing is in the protocol at a time, a request or a pipeline of them, so replies come
-    in the requests' order.
+    State: the *intake*, with the unserved bytes and the session; the request *in_protocol*; the
+    function that cancels a reply being built in slices; the *feed* or *backup*, if any; whether the
+    output buffer is full; and whether the input has ended. Only one request or pipeline is in the
+    protocol at a time, which keeps the replies in order.
     """
 
     def __init__(self, port: "ClientPort") -> None:
-        """Begin for *port*, not connected yet."""
+        """Create a connection for *port*, not yet connected."""
         self.port = port
         self.tcp: TcpTransport
         self.intake = Intake(port.rules, Session(is_trusted=port.rules.password is None))
@@ -98,7 +98,7 @@ class ClientConnection(Protocol):
         self.feed: WatchFeed | SwitchFeed | None = None
         self.backup: OutgoingBackup | None = None
         self._letting_go: DelayedCall | None = None
-        # For requests without an id the connection is the client: they come one after the other.
+        # Requests without an id are sequential, so the connection can act as their client.
         self._client = f"tcp-{secrets.token_hex(8)}"
         self._sequence = 0
         self._output_is_full = self._input_is_stopped = self._input_has_ended = False
@@ -111,12 +111,12 @@ class ClientConnection(Protocol):
 
     @override
     def connectionMade(self) -> None:
-        """Take up the connection."""
+        """Set up the connection."""
         self.tcp = cast("TcpTransport", self.transport)
         self.tcp.setTcpNoDelay(True)
         self.tcp.setTcpKeepAlive(True)
-        # As the producer of its replies it is told when the client does not read them.
-        self.tcp.registerProducer(self, True)  # noqa: FBT003 - it pushes, unasked
+        # As a producer, we are paused when the client stops reading its replies.
+        self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
         session = replace(
             self.intake.session,
             number=self.port.opened(self),
@@ -128,12 +128,12 @@ class ClientConnection(Protocol):
 
     @override
     def dataReceived(self, data: bytes) -> None:
-        """Take bytes of the client."""
+        """Buffer *data* and serve the complete requests."""
         self.intake.feed(data)
         self._serve()
 
     def readConnectionLost(self) -> None:  # noqa: N802 - Twisted's name
-        """Serve what was sent and then close, for the client may read on; or it has given up."""
+        """Handle a half-close: serve the rest and close, or abort if the client has given up."""
         self._input_has_ended = True
         left_seconds = self._silence.getTime() - self.port.clock.seconds()
         waited_seconds = ANSWER_SECONDS_MAX - left_seconds
@@ -143,11 +143,11 @@ class ClientConnection(Protocol):
             self._serve()
 
     def writeConnectionLost(self) -> None:  # noqa: N802 - Twisted's name
-        """Take note of nothing: no connection is closed on this side only."""
+        """Do nothing: the server never half-closes a connection."""
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Forget the client. What is proposed of its request goes on: it may be chosen already."""
+        """Forget the client. A request that is already proposed continues: it may be chosen."""
         self._is_closing = True
         if self._silence.active():
             self._silence.cancel()
@@ -157,27 +157,27 @@ class ClientConnection(Protocol):
         self._give_up()
 
     def pauseProducing(self) -> None:  # noqa: N802 - Twisted's name
-        """Serve nothing while the client leaves its replies unread."""
+        """Stop serving while the output buffer is full."""
         self._output_is_full = True
         if self.feed is not None:
             self.feed.pause()
         self._regulate_input()
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
-        """Go on: the client has read."""
+        """Resume serving: the output buffer has drained."""
         self._output_is_full = False
         if self.feed is not None:
             self.feed.resume()
         self._serve()
 
     def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
-        """Close: there is nobody to read."""
+        """Close the connection: the client is gone."""
         self.close()
 
     # -- serving -----------------------------------------------------------------------------------
 
     def answer(self, outcome: Outcome) -> None:
-        """Write the *outcome* of what is in the protocol, and go on to the next."""
+        """Reply with the *outcome* of the pending request, and serve the next one."""
         asked, self.in_protocol = self.in_protocol, None
         assert asked is not None, "only what was asked is answered"
         if self.port.observer is not None:
@@ -185,14 +185,14 @@ class ClientConnection(Protocol):
         if asked.reply is not None:
             self._reply(asked.reply(outcome))
         elif isinstance(outcome, Chosen) and _is_long(outcome.result):
-            # No pipeline is as long.
+            # No pipeline has this many results, so this is a single command.
             ((_, _, encoding, _),) = asked.proposes
             self._compose(resp.list_in_steps(outcome.link, outcome.result, encoding))
         else:
             self._reply(_replies(asked.proposes, outcome))
 
     def _compose(self, steps: Steps[resp.Reply]) -> None:
-        """Reply with what *steps* lead to, and serve nothing before."""
+        """Reply with the result of *steps*; serve nothing else until then."""
 
         def reply(composed: resp.Reply) -> None:
             self._end_composing = None
@@ -206,17 +206,17 @@ class ClientConnection(Protocol):
         if self._is_serving:
             return
         if self.intake.ahead is not None or len(self.intake):
-            # Not at once: the driver is in the midst of the event that gave this answer.
+            # Defer it: the driver is in the middle of the event that produced this answer.
             self.port.clock.callLater(0, self._serve)
         elif self._input_has_ended:
             self.close()
 
     def majority_lost(self) -> None:
         """
-        Answer a request that has no name, for that may take for ever now.
+        Fail a pending request without a client-supplied id, which could otherwise wait forever.
 
-        A write may be proposed already, and be chosen when the others are back; a read does not
-        matter then.
+        A write's outcome is unknown: it may already be proposed, and be chosen when the peers
+        return. A read can safely be refused.
         """
         asked = self.in_protocol
         if asked is not None and asked.proposes[0].request_id is None:
@@ -225,15 +225,15 @@ class ClientConnection(Protocol):
             self.answer(Refused(reason=NO_MAJORITY) if is_read else Unknown(reason=NO_MAJORITY))
 
     def finish(self) -> None:
-        """Close as soon as the client is told all that it has asked."""
-        # What arrives until then is served, too: if it stayed unread, the system would take back
-        # replies that are on their way.
+        """Close as soon as all of the client's requests are answered."""
+        # Requests that arrive meanwhile are served too: closing with unread input resets the
+        # connection, which discards replies in transit.
         if not (self._is_closing or self._input_has_ended):
             self._input_has_ended = True
             self._serve()
 
     def close(self) -> None:
-        """Close once all that was written is with the client."""
+        """Close after flushing the output."""
         self._is_closing = True
         self._end_watch()
         self.tcp.unregisterProducer()
@@ -321,13 +321,13 @@ class ClientConnection(Protocol):
         if greeting.uid is None or greeting == Greet(cluster=service.cluster, uid=service.uid):
             send(self.tcp, resp.integer(service.instance))
             return
-        # What stands behind the greeting, in the same packet even, was meant for somebody else.
+        # Whatever follows the greeting, even in the same packet, was meant for another server.
         send(self.tcp, resp.error(f"OTHER server {service.uid} of cluster {service.cluster}"))
         self.close()
 
     def _propose(self, first: Propose) -> None:
         if self.intake.session.watched and first.encoding is not None:
-            # What comes next depends on what this finds: nothing is read ahead.
+            # The next request depends on this result, so do not read ahead.
             self._propose_beside_watch(first)
             return
         proposes = self.intake.gather(first) if len(self.intake) else [first]
@@ -386,7 +386,7 @@ class ClientConnection(Protocol):
         return self.intake.session.encoding.null if part is None else resp.bulk(part)
 
     def _hold(self, backup: OutgoingBackup | None) -> None:
-        """Hold *backup* until the client asks for its next part, but not for long."""
+        """Keep *backup* until the client asks for the next part or times out."""
         self.backup = backup
         if self._letting_go is not None and self._letting_go.active():
             self._letting_go.cancel()
@@ -410,7 +410,7 @@ class ClientConnection(Protocol):
         self._submit(propose.command, [propose], reply)
 
     def _propose_beside_watch(self, propose: Propose) -> None:
-        """Propose one request, and look in the same step whether a watched key has changed."""
+        """Propose one request, and check in the same step whether a watched key has changed."""
         session = self.intake.session
         look = transactions.watching(session, ())
 
@@ -487,7 +487,7 @@ class ClientConnection(Protocol):
         self.feed.start()
 
     def _write_push(self, push: resp.Reply) -> None:
-        # Who watches asks nothing, and is there as long as it reads.
+        # A watcher sends no requests, so it counts as active as long as it reads.
         self._begin_silence()
         send(self.tcp, push)
 
@@ -511,14 +511,14 @@ class ClientConnection(Protocol):
     def _withdraw(self, asked: Asked) -> None:
         self.port.service.forget(asked.request_id, self.answer)
         if asked.proposes[0].request_id is None:
-            # Nobody else can ask for its outcome. One with a name may come again.
+            # Only a request with a client-supplied id can be retried.
             self.port.service.withdraw(asked.request_id)
 
     def _regulate_input(self) -> None:
         if self._is_closing or self._input_has_ended:
             return
-        # While a request is in the protocol, reading goes on: a client's end must be noticed. More
-        # unserved bytes than the longest request stay with the system, and so with the client.
+        # Keep reading while a request is pending, to notice a disconnect. Apply backpressure once
+        # the buffer holds more than the largest allowed request.
         is_full = self._output_is_full or len(self.intake) > self.intake.bytes_max
         if is_full != self._input_is_stopped:
             self._input_is_stopped = is_full
@@ -536,15 +536,15 @@ class ClientConnection(Protocol):
 
 def send(transport: TcpTransport, data: bytes) -> None:
     """
-    Send *data* now, as far as the network takes it; the rest when it does.
+    Write as much of *data* as the socket takes now, and buffer the rest.
 
-    A Twisted transport keeps what it is given for the reactor's next round: to wait there for the
-    socket, which is nearly always ready, costs more than to send. Where the transport holds nothing
-    back, what is sent directly overtakes nothing. One that encrypts is asked by its class, for it
-    would lend the method of the transport below it, which sends all as it is.
+    A Twisted transport buffers writes until the next reactor turn, and polling a socket that is
+    nearly always ready costs more than the send. A direct write keeps the order as long as the
+    transport's buffer is empty. ``writeSomeData`` is looked up on the class, because a TLS wrapper
+    would delegate it to the underlying transport and send plaintext.
     """
     twisted: Any = transport
-    # What a lost connection is given Twisted drops; its socket is gone.
+    # A lost connection has no socket; Twisted drops writes to it.
     if (
         not hasattr(type(transport), "writeSomeData")
         or twisted.dataBuffer
@@ -554,19 +554,19 @@ def send(transport: TcpTransport, data: bytes) -> None:
         transport.write(data)
         return
     sent = twisted.writeSomeData(data)
-    # What is no count is an error, which the transport meets again and reports in its own way.
+    # Anything but a count is an error, which the transport will hit again and report.
     sent = sent if isinstance(sent, int) and sent >= 0 else 0
     if sent < len(data):
         transport.write(data[sent:])
 
 
 def _replies(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply:
-    """Return the replies for requests that went through the chain as one, and to *outcome*."""
+    """Return the replies to requests that went through the chain together with *outcome*."""
     if not isinstance(outcome, Chosen):
         return _not_done(outcome) * len(proposes)
     results = outcome.result if len(proposes) > 1 else (outcome.result,)
     if not isinstance(results, tuple) or len(results) != len(proposes):
-        # Of what was done before, and was too much to be remembered, only that is told.
+        # A retry whose results were too large to remember gets the same notice for each command.
         results = (results,) * len(proposes)
     replies = b""
     for (_, command, encoding, _), result in zip(proposes, results, strict=True):
@@ -597,5 +597,5 @@ def _not_done(outcome: Refused | Unknown) -> resp.Reply:
 
 
 def _address_text(address: Any) -> str:
-    """Write one end of a connection as ``host:port``."""
+    """Format one end of a connection as ``host:port``."""
     return str(Address(host=getattr(address, "host", ""), port=getattr(address, "port", 0)))

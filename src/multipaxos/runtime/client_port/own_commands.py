@@ -1,4 +1,4 @@
-"""What Redis has no command for: requests with names, stale reads, and how a server is."""
+"""Commands that Redis lacks: requests with ids, stale reads and server status."""
 
 import secrets
 from collections.abc import Sequence
@@ -43,7 +43,7 @@ HISTORY_COUNT_MAX = 100_000
 
 
 def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Command:
-    """Return a command of the state machine, which finds no fault with its form."""
+    """Return a validated state machine command, or raise RefusedError."""
     known = shown(name).upper()
     if known == MULTIPAXOS_COMMAND and shown(b"".join(arguments[:1])).upper() == TOGETHER:
         return shared_pipeline(arguments[1:], rules)
@@ -68,7 +68,7 @@ def _checked(command: Command, machine: StateMachine, rules: Rules) -> Command:
 
 
 def change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
-    """Return a change of the chain's members or rules; the chain says whether it can be done."""
+    """Return a command that changes members or rules; the chain decides whether it is allowed."""
     words = values(arguments, rules.value_bytes_max)
     command = (MULTIPAXOS_COMMAND, *(word.upper() for word in words[:2]), *words[2:])
     fault = fault_of(command, rules.machine)
@@ -79,10 +79,9 @@ def change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
 
 def fault_of(command: Command, machine: StateMachine) -> str | None:
     """
-    Return what is wrong with a change of members or rules, as an error for clients; None: nothing.
+    Return the error reply for an invalid change of members or rules, or None.
 
-    The chain itself says whether the change can be done. It cannot judge addresses, or know which
-    versions of *machine* there are: this server does.
+    This checks only what the chain cannot: the addresses, and the available versions of *machine*.
     """
     match command:
         case (_, "MEMBERS", "ADD", _, _, peer, client, *_) | (

@@ -1,4 +1,4 @@
-"""The TCP port for clients: it makes the connections, and knows them all."""
+"""The TCP port for clients."""
 
 from collections import deque
 from collections.abc import Callable
@@ -26,11 +26,10 @@ CONNECTIONS_MAX = 10_000
 
 class ClientPort(Factory):
     """
-    Makes the connections, and knows them all.
+    Creates and tracks client connections.
 
-    State: the open *connections*; the watchers that are *to be told* of changes, one after the
-    other; whether a majority was missing before: only then the server is asked whether it is; and
-    some counts for people.
+    State: the open *connections*; the queue of watchers to notify; whether the majority was ever
+    lost (only then do requests check for it); and counters for INFO.
     """
 
     noisy = False
@@ -54,7 +53,7 @@ class ClientPort(Factory):
             connections_max=connections_max,
         )
         self.slices = Slices(clock)
-        # Apart from the others: no change waits for somebody who reads all keys.
+        # Scheduled separately, so that notifications never wait behind a scan of all keys.
         self._telling = Slices(clock)
         self._to_be_told: deque[Callable[[], None]] = deque()
         self.connections: set[ClientConnection] = set()
@@ -65,34 +64,34 @@ class ClientPort(Factory):
 
     @property
     def connections_max(self) -> int:
-        """How many connections there may be at a time."""
+        """The limit on concurrent connections."""
         return self.rules.connections_max
 
     @property
     def backups(self) -> int:
-        """How many clients fetch a backup."""
+        """The number of backups in progress."""
         return sum(each.backup is not None for each in self.connections)
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        """Return a connection, or one that only says that there are too many."""
+        """Return a new connection; above the limit, one that only reports an error."""
         if len(self.connections) >= self.connections_max:
             self._turned_away += 1
             return _OneTooMany()
         return ClientConnection(self)
 
     def opened(self, connection: ClientConnection) -> int:
-        """Take note of a *connection*; return its number."""
+        """Register *connection* and return its number."""
         self.connections.add(connection)
         self._opened += 1
         return self._opened
 
     def closed(self, connection: ClientConnection) -> None:
-        """Take note of the end of *connection*."""
+        """Unregister *connection*."""
         self.connections.discard(connection)
 
     def tell_soon(self, tell: Callable[[], None]) -> None:
-        """Call *tell* when it is its turn: thousands may watch what changes all the time."""
+        """Queue a call to *tell*: thousands of clients may be watching a busy key."""
         if not self._to_be_told:
             self._telling.begin(self._tell_each(), lambda _: None)
         self._to_be_told.append(tell)
@@ -104,13 +103,13 @@ class ClientPort(Factory):
             yield
 
     def majority_lost(self) -> None:
-        """Tell whoever waits, and cannot ask again for the same request, that nothing is known."""
+        """Fail all pending requests that have no client-supplied id."""
         self.has_lost_majority = True
         for connection in tuple(self.connections):
             connection.majority_lost()
 
     def info(self) -> Info:
-        """Return what INFO tells: of the server, of its clients, and of what they asked."""
+        """Return the INFO sections on the server, its clients and their requests."""
         return {
             **self.service.info(),
             "Clients": {
@@ -126,23 +125,23 @@ class ClientPort(Factory):
         }
 
     def finish(self) -> None:
-        """Close each connection as soon as its client is told all that it has asked."""
+        """Close each connection as soon as its requests are answered."""
         for connection in tuple(self.connections):
             connection.finish()
 
     def close(self) -> None:
-        """Close all connections; who waits for an outcome does not know it."""
+        """Abort all connections; the outcome of pending requests is unknown."""
         for connection in tuple(self.connections):
             connection.abort()
 
 
 def _alone(machine: StateMachine) -> StateMachine:
-    """Return the machine whose commands clients know, without pipelines as such."""
+    """Return *machine* without its pipelining wrapper."""
     return machine.machine if isinstance(machine, Pipelining) else machine
 
 
 class _OneTooMany(Protocol):
-    """A connection beyond the limit: told so, and closed."""
+    """A connection above the limit: it gets an error and is closed."""
 
     @override
     def connectionMade(self) -> None:

@@ -1,4 +1,4 @@
-"""The commands of Redis that are about the connection and the server, and not about the state."""
+"""The Redis commands that concern the connection or the server, not the state."""
 
 import re
 import time
@@ -24,7 +24,7 @@ from multipaxos.runtime.client_port.command_table import Container, Entry, Reque
 from multipaxos.runtime.client_port.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
-"""The version of Redis whose words and forms these commands have."""
+"""The Redis version whose syntax and messages these commands follow."""
 USER = "default"
 NAME_BYTES_MAX = 1024
 
@@ -32,7 +32,7 @@ _NAME = re.compile(r"[!-~]*")
 _INTEGER = re.compile(rb"-?[0-9]{1,18}")
 
 
-# -------------------------------------------------------------------------------------- small talk
+# ----------------------------------------------------------------------------------- basic commands
 
 
 def _ping(request: Request) -> Action:
@@ -57,7 +57,7 @@ def _select(request: Request) -> Action:
     return Say(reply=resp.OK)
 
 
-# --------------------------------------------------------------------------- who the client may be
+# ----------------------------------------------------------------------------------- authentication
 
 
 def _hello(request: Request) -> Action:
@@ -103,7 +103,7 @@ def _auth(request: Request) -> Action:
 
 
 def _trusted(session: Session, rules: Rules, user: bytes, password: bytes) -> Session:
-    # As in Redis, without a password any is the right one.
+    # As in Redis, any password is accepted if none is configured.
     wanted = password if rules.password is None else rules.password.encode()
     is_user = compare_digest(user, USER.encode())
     if not (compare_digest(password, wanted) and is_user):
@@ -162,7 +162,7 @@ def _client_list(request: Request) -> Action:
 
 
 def client_line(own: Session) -> str:
-    """Return the facts about the connection of a session, as Redis tells them."""
+    """Return a session's line for CLIENT LIST and CLIENT INFO."""
     fields = {
         "id": own.number,
         "addr": own.peer,
@@ -200,10 +200,10 @@ def _client_setinfo(request: Request) -> Action:
 
 def _config_get(request: Request) -> Action:
     parameters = {
-        "appendonly": "yes",  # What is answered is on disk.
+        "appendonly": "yes",  # Acknowledged writes are on disk.
         "databases": "1",
         "maxclients": str(request.rules.connections_max),
-        "replica-read-only": "no",  # It hands writes to the master.
+        "replica-read-only": "no",  # A replica forwards writes to the master.
         "proto-max-bulk-len": str(limits_for(request.rules.value_bytes_max).argument_bytes_max),
         "save": "",
     }
@@ -285,7 +285,7 @@ REDIS_COMMANDS: Table = {
     "SELECT": Entry(CommandForm(usage="SELECT 0", arguments_min=1, arguments_max=1), _select),
     "TIME": Entry(CommandForm(usage="TIME"), _time),
 }
-"""The commands, and how each is written."""
+"""The commands and their syntax."""
 
 OPEN_TO_STRANGERS = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
-"""What may be asked before the password is given."""
+"""The commands allowed before authentication."""

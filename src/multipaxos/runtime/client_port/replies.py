@@ -1,7 +1,7 @@
 """
-The replies that are there at once: they need no link, and change no connection.
+Immediate replies, which need no link and do not change the connection.
 
-In Redis' terms, HELLO, ROLE and INFO tell what the server is.
+HELLO, ROLE and INFO describe the server in Redis' terms.
 """
 
 import os
@@ -58,7 +58,7 @@ Question: TypeAlias = (
 def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
     question: Question, port: "ClientPort", session: Session
 ) -> resp.Reply:
-    """Return the reply to *question*, asked at *port*, as *session* wants it encoded."""
+    """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
     match question:
         case Say(reply=reply):
             return reply
@@ -118,9 +118,10 @@ def role_of(
     replica: BaseReplicatedValue, clients_of: Mapping[str, Address], *, is_followed: bool
 ) -> Role:
     """
-    Return the part that *replica* plays.
+    Return the role of *replica*.
 
-    *clients_of* says where each server's clients connect, *is followed* that another's lease runs.
+    *clients_of* has each server's client address. *is_followed* means that another server's lease
+    is running.
     """
     master = replica.master
     return Role(
@@ -164,7 +165,7 @@ def info_of(replica: BaseReplicatedValue, role: Role, *, port: int, uptime_secon
 
 
 def _memory_bytes() -> int:
-    """Return how much memory this process has; where the system does not say, the most it had."""
+    """Return this process's resident memory, or its peak if the current figure is unavailable."""
     try:
         pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
     except OSError:
@@ -173,7 +174,7 @@ def _memory_bytes() -> int:
 
 
 def info_text(info: Info, sections: frozenset[str]) -> str:
-    """Write those *sections* of *info*, all if none is named, as INFO does."""
+    """Format the given *sections* of *info*, or all if none is given, as INFO does."""
     parts = []
     for title, fields in info.items():
         if not sections or title.lower() in sections:
@@ -198,7 +199,7 @@ def welcome(session: Session, role: Role) -> resp.Reply:
 
 
 def role_reply(role: Role) -> resp.Reply:
-    """Return the reply to ROLE; what Redis counts in bytes of its log, links are here."""
+    """Return the reply to ROLE, with the link number as the replication offset."""
     if role.master is None:
         return resp.array([resp.bulk("master"), resp.integer(role.link), resp.array([])])
     return resp.array(

@@ -1,4 +1,4 @@
-"""A typed line cut into words, as Redis does: at blanks, with quotes of both kinds."""
+"""Splits an inline command into words as Redis does, honouring single and double quotes."""
 
 import re
 
@@ -17,7 +17,7 @@ _ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 
 def split_quoted(line: bytes) -> list[bytes] | None:
     r"""
-    Return the words of *line*, without the quotes that group them; None if one is left open.
+    Return the unquoted words of *line*, or None if its quotes are unbalanced.
 
     Between double quotes a backslash introduces ``\n``, ``\xff`` and the like.
     """

@@ -1,17 +1,17 @@
 """
-Requests out of a connection's bytes: arrays of bulk strings, and lines as a person types them.
+Parses a connection's bytes into requests: arrays of bulk strings, and inline commands.
 
-The arrays are parsed by hiredis. But hiredis was made for clients, which trust their server: it
-reserves memory for as many elements as an array announces before it has read one (17 bytes can
-hold it up for seconds), it takes types that no request has, and it knows no typed lines. So
+hiredis parses the arrays. But it was written for clients, which trust their server: it allocates
+memory for an array's announced length up front (17 bytes can stall it for seconds), accepts types
+that no request contains, and does not support inline commands. Therefore:
 
-- it is never given a large count that nobody has looked at: from where one might stand, the headers
-  of the request are followed first, and then it is given that request alone;
-- what it finds is taken as a request only if its own packer writes the very bytes that came;
-- whatever is no complete request by that is left to the headers to judge, in Redis' words.
+- it never sees a large count unchecked: where one might occur, we walk the request's headers first,
+  and then give it only that request;
+- its result counts as a request only if packing it again gives exactly the bytes received;
+- everything else is judged by walking the headers, with Redis' error messages.
 
-A request that is too large is passed over: its headers are followed, and none of it is kept. So its
-client can be told, and the connection goes on.
+An oversized request is skipped: we walk its headers and keep none of it. The client gets an error,
+and the connection stays open.
 """
 
 import re
@@ -26,46 +26,46 @@ from multipaxos.runtime.client_port.request_lines import split_quoted
 ARGUMENTS_MAX = 16 * 1024
 """A request has at most this many arguments, the command's name included."""
 ARGUMENT_BYTES_MAX = 1024 * 1024
-"""An argument has at most this many bytes; more, where a value may have more."""
+"""The size limit of an argument, unless the limit for values is higher."""
 REQUEST_BYTES_MAX = 2 * ARGUMENT_BYTES_MAX
-"""A request has at most this many: room to answer one that is too large with a clear error."""
+"""The size limit of a request; it leaves room to reject an oversized value with a clear error."""
 LINE_BYTES_MAX = 64 * 1024
-"""A typed line has at most this many bytes, its end included."""
+"""The size limit of an inline command, including its line ending."""
 STRANGERS_ARGUMENTS_MAX = 10
-"""The same for those who have not given the password yet ..."""
+"""The limit on the number of arguments before authentication, as in Redis."""
 STRANGERS_ARGUMENT_BYTES_MAX = 16 * 1024
-"""... as in Redis."""
+"""The size limit of an argument before authentication, as in Redis."""
 PASSED_ARGUMENTS_MAX = 1024 * 1024
-"""A request of more arguments is not even passed over: it ends the connection ..."""
+"""A request with more arguments is not skipped: it closes the connection."""
 PASSED_BYTES_MAX = 512 * 1024 * 1024
-"""... and so does one of more bytes. Redis takes no longer argument."""
+"""A larger request also closes the connection. This is Redis' limit for an argument."""
 
 _HEADER_BYTES_MAX = 32
 _PIECE_BYTES = 4096
-"""So much the parser is given at a time without a look at the headers."""
+"""How much the parser is fed at a time without checking the headers."""
 
 _ARRAY = ord("*")
 _TLS = 0x16
-"""A client of TLS begins with this byte, which no line has; without an answer it would wait."""
+"""The first byte of a TLS handshake, and of no command. Without a reply the client would hang."""
 _LARGE_COUNT = re.compile(rb"[*%~>|](?:[0-9]{3}|[0-9]{0,2}\Z)")
-"""Where an array, a map or the like of a hundred or more may begin, or will when more arrives."""
+"""Matches the possible start of an aggregate of 100 or more elements, even if still incomplete."""
 _NUMBER = re.compile(rb"0|-?[1-9][0-9]*")
 
-# Its type hint speaks of one argument; it takes any number.
+# Its type hint allows only a one-element tuple, but it takes any length.
 _pack: Any = hiredis.pack_command
 
 
 class RequestError(Exception):
-    """What was read is no request; the message is the one that Redis gives."""
+    """The input is not a valid request; the message matches Redis'."""
 
 
 class TooLargeError(Exception):
-    """A request was too large, and was passed over; the next one can be read."""
+    """An oversized request was skipped; the next one can be read."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """How large requests may be. Whoever exceeds that is told so; *strangers* are cut off."""
+    """Request size limits. Exceeding them is an error, and disconnects unauthenticated clients."""
 
     arguments_max: int
     argument_bytes_max: int
@@ -93,18 +93,18 @@ LIMITS_OF_STRANGERS = Limits(
 
 class RequestReader:
     """
-    Cuts a stream of bytes into requests.
+    Splits a byte stream into requests.
 
-    State: the *stream*, of which the next request *begins* at a known place; the requests from
-    there on that are *ready*, each with its length; the parser, and up to where it was *fed*; the
-    *headers* of the next request, as far as they were followed.
+    State: the *stream*, and the offset at which the next request *begins*; the parsed requests that
+    are *ready*, with their lengths; the parser, and how far it was *fed*; and the progress through
+    the next request's *headers*.
 
     Invariant: the parser has read exactly the requests before *begin* and those that are ready, and
     holds what follows them up to *fed*.
     """
 
     def __init__(self, limits: Limits = LIMITS) -> None:
-        """Begin without any byte. The *limits* may be changed between two requests."""
+        """Start with an empty buffer. The *limits* may be changed between requests."""
         self.limits = limits
         self._stream = bytearray()
         self._begin = 0
@@ -114,7 +114,7 @@ class RequestReader:
         self._ready: deque[tuple[list[bytes], int]] = deque()
 
     def __len__(self) -> int:
-        """Return how many bytes wait."""
+        """Return the number of unconsumed bytes."""
         return len(self._stream) - self._begin
 
     def feed(self, received: bytes) -> None:
@@ -134,8 +134,8 @@ class RequestReader:
         """
         Return the next request's arguments, at least one, or None while it is not complete.
 
-        Raises TooLargeError for one that exceeds the limits, once it was passed over, and
-        RequestError for anything that is no request; nothing after that can be read.
+        Raises TooLargeError after skipping a request that exceeds the limits. Raises RequestError
+        for invalid input, after which nothing more can be read.
         """
         if self._ready:
             first, length = self._ready.popleft()
@@ -154,7 +154,7 @@ class RequestReader:
     def _next_array(self) -> list[bytes] | None:
         if self._headers.excess is not None:
             return self._follow_headers()
-        # The limits may change with a request: a stranger's are read one by one.
+        # Authenticating changes the limits, so until then requests are parsed one at a time.
         if self.limits is not LIMITS_OF_STRANGERS and self._parse_all():
             return self.next_request()
         request = self._parse_ahead()
@@ -163,7 +163,7 @@ class RequestReader:
         return self._follow_headers()
 
     def _parse_all(self) -> bool:
-        """Make ready what of the next piece are requests; False if none is, or one may be wrong."""
+        """Queue the requests in the next chunk; return False if there are none, or in doubt."""
         self._feed_parser()
         gets = self._parser.gets
         found: list[Any] = []
@@ -187,7 +187,7 @@ class RequestReader:
         return bool(found)
 
     def _parse_ahead(self) -> list[bytes] | None:
-        """Return the next request, if it is one by all rules and harmless to parse at once."""
+        """Return the next request if it is valid and safe to parse directly."""
         try:
             found: Any = self._parser.gets()
             if found is False:
@@ -195,7 +195,7 @@ class RequestReader:
                 found = self._parser.gets()
             if found is False:
                 return None
-            # What has no bulk strings only is written otherwise, or cannot be written at all.
+            # Anything but an array of bulk strings packs differently, or not at all.
             packed: bytes = _pack(tuple(found))
         except (hiredis.HiredisError, TypeError):
             self._restart_parser()
@@ -229,7 +229,7 @@ class RequestReader:
         )
 
     def _follow_headers(self) -> list[bytes] | None:
-        """Return the next request once all is there; one that is too large is passed over."""
+        """Return the next request once it is complete; skip it if it is too large."""
         end = self._headers.follow(self._stream, self._begin, self.limits)
         if self._headers.excess is None:
             return None if end is None else self._parse_alone(end)
@@ -241,7 +241,7 @@ class RequestReader:
         raise TooLargeError(excess)
 
     def _parse_alone(self, end: int) -> list[bytes]:
-        """Return the request up to *end*, whose headers were found to be right."""
+        """Return the request that ends at *end*, whose headers have been validated."""
         parser = hiredis.Reader()
         parser.feed(bytes(self._stream[self._begin : end]))
         request = parser.gets() if self._headers.arguments else []
@@ -271,7 +271,7 @@ class RequestReader:
         self._fed = self._begin
         return words
 
-    # -- own affairs -------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _restart_parser(self) -> None:
         self._parser = hiredis.Reader()
@@ -280,10 +280,10 @@ class RequestReader:
 
 def _read_alone(received: bytes) -> list[bytes] | None:
     """
-    Return the arguments if *received* is one whole request, None if that is not plain to see.
+    Return the arguments if *received* is clearly one complete request, otherwise None.
 
-    That is what most clients send at a time. To cut it at the ends of lines takes a fifth of what
-    a parser does; where an argument holds such an end, the headers do not fit.
+    Most clients send one request at a time, and splitting it into lines is five times faster than
+    parsing it. If an argument contains a line ending, the headers will not match.
     """
     lines = received.split(b"\r\n")
     arguments = lines[2:-1:2]
@@ -294,11 +294,11 @@ def _read_alone(received: bytes) -> list[bytes] | None:
 
 class _Headers:
     """
-    The headers of one request, followed while its bytes arrive; what they announce is passed over.
+    Walks one request's headers as its bytes arrive, skipping the payloads.
 
-    State: how many *arguments* the first one announced, None before it is there; how many of them
-    were passed; the place of the next header, counted from where the request begins, or from where
-    what was not *forgotten* of it does; and the *excess*: what of it is too large, None if nothing.
+    State: the announced number of *arguments*, None until known; how many have been passed; the
+    offset of the next header from the first byte that is not *forgotten*; and *excess*, which
+    describes the exceeded limit, if any.
     """
 
     __slots__ = ("_forgotten", "_passed", "_place", "arguments", "excess")
@@ -311,7 +311,7 @@ class _Headers:
         self._forgotten = 0
 
     def follow(self, stream: bytearray, begin: int, limits: Limits) -> int | None:
-        """Return where the request that begins at *begin* ends, or None while it is not there."""
+        """Return the end of the request that starts at *begin*, or None while it is incomplete."""
         if self.arguments is None:
             header = _read_header(stream, begin, b"*")
             if header is None:
@@ -330,7 +330,7 @@ class _Headers:
             if length < 0:
                 raise RequestError("Protocol error: invalid bulk length")
             self._compare(length, "bytes in one argument", limits.argument_bytes_max, limits)
-            # As in Redis, nobody looks at the two bytes that end an argument.
+            # As in Redis, the two bytes that end an argument are not checked.
             self._place = place + length + len(b"\r\n") - begin
             self._passed += 1
             self._compare(
@@ -339,7 +339,7 @@ class _Headers:
         return None
 
     def forget(self, length: int) -> int:
-        """Return how many of the *length* bytes there were passed, and count on from there."""
+        """Return how many of the *length* buffered bytes can be dropped, and rebase the offset."""
         forgotten = min(self._place, length)
         self._place -= forgotten
         self._forgotten += forgotten
@@ -360,7 +360,7 @@ class _Headers:
 
 
 def _read_header(stream: bytearray, place: int, mark: bytes) -> tuple[int, int] | None:
-    """Return the number behind *mark* at *place*, and where it ends: None if it is not there."""
+    """Return the number after *mark* at *place* and the header's end, or None if incomplete."""
     found = bytes(stream[place : place + _HEADER_BYTES_MAX])
     if not found:
         return None

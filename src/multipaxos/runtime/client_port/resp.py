@@ -1,7 +1,7 @@
 """
-The client protocol's bytes: what a server replies, in RESP2 or RESP3, the protocols of Redis.
+Encodes replies in the Redis protocols RESP2 and RESP3.
 
-How requests are read, :mod:`multipaxos.runtime.client_port.request_reader` knows.
+Requests are parsed by :mod:`multipaxos.runtime.client_port.request_reader`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,19 +19,19 @@ from multipaxos.machines.walks import Steps
 Reply: TypeAlias = bytes
 
 ITEMS_TOGETHER = 1000
-"""A list with more is encoded in steps of so many."""
+"""Long lists are encoded in steps of this many items."""
 
 VERSIONS = (2, 3)
 NEWER_VERSION = 3
 
 
 def simple(text: str) -> Reply:
-    """Encode a short reply that is no data, such as ``OK``."""
+    """Encode a simple string, such as ``OK``."""
     return b"+%b\r\n" % text.encode()
 
 
 def error(text: str) -> Reply:
-    """Encode an error: its first word names it, the rest is for people; line ends become blanks."""
+    """Encode an error, whose first word is its code; line breaks become spaces."""
     line = text.replace("\r", " ").replace("\n", " ")
     return b"-%b\r\n" % line.encode(errors="backslashreplace")
 
@@ -42,33 +42,33 @@ def integer(number: int) -> Reply:
 
 
 def bulk(content: str | bytes) -> Reply:
-    """Encode bytes, or those that a text stands for."""
+    """Encode a bulk string."""
     if isinstance(content, str):
         content = content.encode() if content.isascii() else bytes_of(content)
     return b"$%d\r\n%b\r\n" % (len(content), content)
 
 
 def array(replies: Sequence[Reply]) -> Reply:
-    """Put encoded *replies* into one."""
+    """Combine encoded *replies* into an array."""
     return b"*%d\r\n%b" % (len(replies), b"".join(replies))
 
 
 OK = simple("OK")
 NO_ARRAY = b"*-1\r\n"
-"""What EXEC replies in the older version where it did nothing."""
+"""RESP2's null array: the reply of an aborted EXEC."""
 NOTHING = b"_\r\n"
-"""The same, and any other null, in the newer one."""
+"""RESP3's null."""
 
 
 @dataclass(frozen=True, slots=True)
 class Encoding:
-    """How a connection wants what the two versions of the protocol write differently."""
+    """Encodes the replies that differ between RESP2 and RESP3."""
 
     version: int = VERSIONS[0]
 
     @property
     def null(self) -> Reply:
-        """The reply that there is nothing."""
+        """The null reply."""
         return NOTHING if self.version >= NEWER_VERSION else b"$-1\r\n"
 
     def bulk(self, text: str | None) -> Reply:
@@ -76,21 +76,21 @@ class Encoding:
         return self.null if text is None else bulk(text)
 
     def mapping(self, replies: Mapping[str, Reply]) -> Reply:
-        """Encode *replies* by name: a map, or an array of names and replies in turn."""
+        """Encode *replies* as a map, or in RESP2 as an array of alternating names and replies."""
         items = b"".join(bulk(name) + reply for name, reply in replies.items())
         if self.version >= NEWER_VERSION:
             return b"%%%d\r\n%b" % (len(replies), items)
         return b"*%d\r\n%b" % (2 * len(replies), items)
 
     def verbatim(self, text: str) -> Reply:
-        """Encode *text* that people are to read as it stands."""
+        """Encode *text* as a verbatim string, for display."""
         if self.version < NEWER_VERSION:
             return bulk(text)
         encoded = b"txt:" + text.encode()
         return b"=%d\r\n%b\r\n" % (len(encoded), encoded)
 
     def result(self, told: Result) -> Reply:
-        """Encode what a state machine told: True as ``OK``, False and None as the null reply."""
+        """Encode a state machine's result: True as ``OK``, False and None as the null reply."""
         match told:
             case bool():
                 return OK if told else self.null
@@ -106,9 +106,9 @@ class Encoding:
                 assert_never(told)
 
     def items(self, told: tuple[Result, ...]) -> bytes:
-        """Encode the items of a list, one behind the other."""
+        """Encode the items of a list, without its header."""
         if {*map(type, told)} == {str}:
-            # What a list has most of, in a third of the time.
+            # The fast path for the most common list takes a third of the time.
             texts = "".join([f"${len(text)}\r\n{text}\r\n" for text in told])  # type: ignore[arg-type]
             if texts.isascii():
                 return texts.encode()
@@ -117,16 +117,16 @@ class Encoding:
 
 @dataclass(frozen=True, slots=True)
 class StatusEncoding(Encoding):
-    """The same for a command whose text is no data, but a status."""
+    """The encoding for a command whose result is a status."""
 
     @override
     def result(self, told: Result) -> Reply:
-        """Encode a text as simple as ``OK``."""
+        """Encode text as a simple string."""
         return simple(told) if isinstance(told, str) else super().result(told)
 
 
 def link_and_result(link: int, result: Result) -> Reply:
-    """Encode *result*, with its exact type as JSON, behind the *link* that has it."""
+    """Encode *link*, followed by *result* as JSON, which preserves its exact type."""
     return array([integer(link), bulk(msgspec.json.encode(result_to_plain(result)))])
 
 
@@ -134,7 +134,7 @@ def list_in_steps(link: int, items: tuple[Result, ...], encoding: Encoding | Non
     """
     Encode a list of many *items* in steps, and return the reply.
 
-    With None for *encoding*, as :func:`link_and_result` does.
+    If *encoding* is None, use the format of :func:`link_and_result`.
     """
     parts = [b"*%d\r\n" % len(items)]
     for begin in range(0, len(items), ITEMS_TOGETHER):

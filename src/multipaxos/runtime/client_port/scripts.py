@@ -1,4 +1,4 @@
-"""Scripts, of which there are three: those of redis-py's lock, which the state machine knows."""
+"""Script commands. Only the three scripts of redis-py's lock are supported."""
 
 from hashlib import sha1
 
@@ -13,7 +13,7 @@ NO_SCRIPTS = "ERR there are no scripts here, but for those of redis-py's lock()"
 
 
 def _digest(script: bytes) -> str:
-    """Return the digest of *script*, by which Redis names it."""
+    """Return the SHA-1 digest that identifies *script*; refuse an unsupported script."""
     digest = sha1(script, usedforsecurity=False).hexdigest()
     if digest not in SCRIPTS:
         raise RefusedError(NO_SCRIPTS)
@@ -65,4 +65,4 @@ SCRIPT_COMMANDS: Table = {
         }
     ),
 }
-"""The commands, and how each is written."""
+"""The commands and their syntax."""

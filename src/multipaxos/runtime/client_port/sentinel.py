@@ -1,8 +1,8 @@
 """
-What Redis Sentinel tells: where the master is, and when there is another.
+Emulates Redis Sentinel: reports the master's address, and announces a new master.
 
-Clients that know Sentinel fail over by that, unmodified: they take our servers for sentinels, and
-the cluster's name for that of the service.
+Sentinel clients fail over unmodified. They treat our servers as sentinels, and the cluster's name
+as the service name.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,22 +19,22 @@ from multipaxos.runtime.client_port.service import Role
 from multipaxos.runtime.reactor import DelayedCall, Scheduler
 
 SWITCH = "+switch-master"
-"""The channel on which a new master is told."""
+"""The channel that announces a new master."""
 LOOK_SECONDS = 0.1
 
 
 class Source(Protocol):
-    """Who knows the cluster."""
+    """Provides information about the cluster."""
 
     @property
     def cluster(self) -> str:
-        """Its name."""
+        """The cluster's name."""
 
     def role(self) -> Role:
-        """Return the part that this server plays."""
+        """Return this server's role."""
 
     def client_addresses(self) -> dict[str, Address]:
-        """Return where the clients of each server connect."""
+        """Return each server's client address."""
 
 
 # ---------------------------------------------------------------------------------------- questions
@@ -76,11 +76,11 @@ SENTINEL_COMMANDS: Table = {
         CommandForm(usage=f"SUBSCRIBE {SWITCH}", arguments_min=1, arguments_max=None), _subscribe
     ),
 }
-"""The commands, and how each is written."""
+"""The commands and their syntax."""
 
 
 def sentinel_reply(asked: TellSentinel, source: Source, session: Session) -> resp.Reply:
-    """Return the reply to a question that clients ask sentinels."""
+    """Return the reply to a SENTINEL subcommand."""
     own = own_address(session)
     master = master_of(source, own)
     encoding = session.encoding
@@ -104,7 +104,7 @@ def sentinel_reply(asked: TellSentinel, source: Source, session: Session) -> res
 
 
 def master_of(source: Source, own: Address) -> Address:
-    """Return where clients should write: this server takes writes, too, if no master is there."""
+    """Return where clients should write: the master, or this server if there is none."""
     role = source.role()
     return role.master if role.master is not None and role.is_followed else own
 
@@ -126,20 +126,20 @@ def _state(
 
 
 def own_address(session: Session) -> Address:
-    """Return where the client of *session* found this server."""
+    """Return the address that the client of *session* connected to."""
     host, _, port = session.own.rpartition(":")
     return Address(host=host.strip("[]"), port=int(port))
 
 
-# ---------------------------------------------------------------------------------------- a new one
+# -------------------------------------------------------------------------- announcing a new master
 
 
 @dataclass
 class SwitchFeed:
     """
-    Tells a client that has subscribed each new master, in the words of Sentinel.
+    Announces each new master to a subscriber, in Sentinel's format.
 
-    State: the master that it was told last.
+    State: the master announced last.
     """
 
     source: Source
@@ -152,7 +152,7 @@ class SwitchFeed:
     _look: DelayedCall | None = None
 
     def start(self) -> None:
-        """Confirm the channels, and begin to look."""
+        """Confirm the subscriptions and start polling."""
         for count, channel in enumerate(self.channels, 1):
             confirmed = [resp.bulk("subscribe"), resp.bulk(channel), resp.integer(count)]
             self._push(confirmed)
@@ -160,15 +160,15 @@ class SwitchFeed:
         self._plan()
 
     def stop(self) -> None:
-        """Tell nothing more."""
+        """Stop polling."""
         if self._look is not None and self._look.active():
             self._look.cancel()
 
     def pause(self) -> None:
-        """Go on: a few words now and then fill no connection."""
+        """Do nothing: announcements are too small and rare to need backpressure."""
 
     def resume(self) -> None:
-        """Go on."""
+        """Do nothing: the feed never pauses."""
 
     def _plan(self) -> None:
         self._look = self.clock.callLater(LOOK_SECONDS, self._tell)
@@ -177,7 +177,7 @@ class SwitchFeed:
         before, now = self._told, master_of(self.source, self.own)
         self._told = now
         self._plan()
-        # Who has subscribed has nothing to say.
+        # A subscriber sends nothing, so reset its idle timeout.
         self.on_look()
         if now != before and SWITCH in self.channels:
             text = f"{self.source.cluster} {before.host} {before.port} {now.host} {now.port}"
@@ -185,7 +185,7 @@ class SwitchFeed:
             self._push(message)
 
     def pong(self, reply: resp.Reply) -> resp.Reply:
-        """Return the *reply* to a PING as whoever has subscribed gets it."""
+        """Return the *reply* to a PING in the form that a subscriber expects."""
         if self.version >= resp.NEWER_VERSION:
             return reply
         said = reply if reply.startswith(b"$") else resp.bulk("")

@@ -1,4 +1,4 @@
-"""What the client port and its server tell each other."""
+"""The types shared by the client port and its server."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -9,16 +9,16 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.address import Address
 
 Info: TypeAlias = Mapping[str, Mapping[str, object]]
-"""What Redis' INFO tells: sections by title, each with its fields."""
+"""The content of an INFO reply: sections by title, each with its fields."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Role:
     """
-    The part that a server plays: it proposes itself, or hands its clients' requests to a master.
+    A server's role: it either proposes requests itself or forwards them to a master.
 
-    *master* is where that one's clients connect, None if nobody else is named; it *is followed*
-    while its lease is respected. *link* is the newest one that the server knows.
+    *master* is the master's client address, or None if no other server is master. *is_followed*
+    holds while its lease is respected. *link* is the newest link that the server knows.
     """
 
     link: int
@@ -27,18 +27,18 @@ class Role:
 
 
 STILL_ASKING = "it asks the other members first"
-"""How the reason begins of a server that does not know yet whether it is alone."""
+"""The start of the refusal from a server that does not yet know whether it is alone."""
 
 
 class CannotGoOnError(Exception):
-    """A server does not go on alone; the message says why."""
+    """The server refuses to continue alone; the message says why."""
 
 
 class CallObserver(Protocol):
-    """Sees what clients ask and are told; a trace writer. Changes nothing."""
+    """Observes client requests and replies without changing anything, as a trace writer does."""
 
     def called(self, request_id: RequestID, command: Command) -> None:
-        """Tell that a client asks for *command*."""
+        """Report that a client requested *command*."""
 
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """Tell that a client is told the *outcome*, or that it will never be told."""
+        """Report the *outcome* that a client received, or that it will never receive one."""

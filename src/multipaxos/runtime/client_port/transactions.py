@@ -1,9 +1,9 @@
 """
-Transactions: MULTI, EXEC and what belongs to them.
+Transactions: MULTI, EXEC, DISCARD and WATCH.
 
-What stands between them is queued, and goes through the chain as one. WATCH notes what keys hold.
-They are read again beside each command that the client asks for next, in one step with it; so a
-client that has seen another text, were it only for a moment, does not get its transaction done.
+Commands between MULTI and EXEC are queued, and go through the chain as one. WATCH records the
+values of keys. They are read again atomically with each later command of the client, so the
+transaction fails if the client could have seen a different value, however briefly.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -37,9 +37,9 @@ from multipaxos.runtime.client_port.command_table import Entry, Request, Table, 
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
 
 SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED")
-"""How the errors begin after which EXEC does nothing; any other one is the reply to its command."""
+"""Prefixes of the errors that abort a transaction; other errors become their command's reply."""
 AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
-"""What is never queued."""
+"""Commands that are never queued."""
 
 
 _ALONE = (
@@ -54,11 +54,11 @@ _ALONE = (
     GoOnAlone,
     TellBackup,
 )
-"""What changes the connection, or has the protocol do something by itself."""
+"""Actions not allowed in a transaction: they change the connection or use the protocol directly."""
 
 
 def queue(action: Action, session: Session) -> Action:
-    """Return what becomes of an *action* that is asked for in the transaction of *session*."""
+    """Return the action that queues *action* in the transaction of *session*, or rejects it."""
     fault = None
     if isinstance(action, Say) and action.reply.startswith(b"-"):
         fault = action.reply if action.reply[1:].decode().startswith(SPOILING) else None
@@ -87,7 +87,7 @@ def _actions(queued: Queued) -> tuple[Action, ...]:
 
 
 def command_of(execute: Execute, session: Session, rules: Rules) -> Command | None:
-    """Return what *execute* proposes; None if that is nothing."""
+    """Return the command to propose for *execute*, or None if there is none."""
     commands = [action.command for action in execute.actions if isinstance(action, Propose)]
     if session.watched:
         return pipelines.pack_transaction(session.watched, commands)
@@ -102,7 +102,7 @@ def reply_to(
     session: Session,
     reply_at_once: Callable[[Action], resp.Reply],
 ) -> resp.Reply:
-    """Return the reply to EXEC, where its commands had that *result*."""
+    """Return the reply to EXEC, given the *result* of its commands."""
     if isinstance(result, Failure):
         return resp.error(result.text)
     if not isinstance(result, tuple):
@@ -127,12 +127,12 @@ def _replies(
 
 
 def watching(session: Session, keys: Sequence[str]) -> Command:
-    """Return the command that reads those *keys* that are not watched yet, and those that are."""
+    """Return the command that reads *keys* and all keys that are already watched."""
     return ("MGET", *dict.fromkeys((*(session.watched or {}), *keys)))
 
 
 def noted(session: Session, command: Command, outcome: Outcome) -> Session:
-    """Return *session* after a *command* of :func:`watching` had that *outcome*."""
+    """Return *session* updated with the *outcome* of a *command* from :func:`watching`."""
     held: Mapping[str, str | None] | None = None
     if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
         texts = (text if isinstance(text, str) else None for text in outcome.result)

@@ -1,4 +1,4 @@
-"""A connection that watches: it is told of each change, in order, as long as it reads."""
+"""Streams changes to a watching connection, in order."""
 
 from collections import deque
 from collections.abc import Callable
@@ -18,21 +18,20 @@ from multipaxos.runtime.client_port.actions import Watch
 from multipaxos.runtime.reactor import DelayedCall, Scheduler
 
 BYTES_TOGETHER = 4096
-"""Whoever is behind is written so much at once, or one change that is longer."""
+"""The approximate size of each write to a lagging watcher; a change is never split."""
 PUSHES_KEPT = 64
-"""So many changes are kept encoded, if they are short: thousands may watch one key."""
+"""The size of the cache of short encoded changes: thousands of clients may watch one key."""
 BEAT_SECONDS = 1.0
-"""Without a change for so long, the watcher is told that this server is still there."""
+"""The heartbeat interval."""
 
 
 class WatchFeed:
     """
-    Writes the changes that a *watch* asks for, and a beat where there are none.
+    Writes the changes that match a *watch*, and heartbeats.
 
-    Nothing is written while the watcher does not read (:meth:`pause`); what it misses then waits in
-    the *log*, and when it is gone from there the watch ends with a gap. State: the number of the
-    next change, which counts on only where the watcher has not been told all; whether its turn is
-    due, whether the watcher does not read, and whether the watch is over.
+    Nothing is written while the feed is paused. Missed changes wait in the *log*; if they are
+    evicted, the watch ends with a gap. State: the number of the next change, maintained only while
+    the watcher lags; and whether the feed is scheduled, paused or over.
     """
 
     def __init__(
@@ -48,10 +47,10 @@ class WatchFeed:
         soon: Callable[[Callable[[], None]], None] = lambda action: action(),
     ) -> None:
         """
-        Find where to begin: ChangesMissingError where that is not known any more.
+        Find the starting point; raise ChangesMissingError if it is no longer in the log.
 
-        *write* is given what the watcher is told, *on_gap* is called after the last of it. *soon*
-        calls what it is given when it is this watcher's turn.
+        *write* sends to the watcher, and *on_gap* is called after a gap has been reported. *soon*
+        schedules a call for this watcher's turn.
         """
         self._log = log
         self._watch = watch
@@ -67,13 +66,13 @@ class WatchFeed:
         self._beat: DelayedCall | None = None
 
     def start(self) -> None:
-        """Tell what there is, and go on."""
+        """Send the backlog, then follow new changes."""
         self._log.wake(self, self._hear, self._watch.key)
         self._plan_beat()
         self._tell()
 
     def stop(self) -> None:
-        """Tell nothing more."""
+        """End the watch."""
         self._is_over = True
         self._log.wake(self, None, self._watch.key)
         if self._beat is not None and self._beat.active():
@@ -81,17 +80,17 @@ class WatchFeed:
         self._beat = None
 
     def pause(self) -> None:
-        """Wait: the watcher does not read."""
+        """Stop writing: the watcher is not reading."""
         self._is_paused = True
         self._lag_from(self._log.next_number)
 
     def resume(self) -> None:
-        """Go on: it reads."""
+        """Resume writing."""
         self._is_paused = False
         self._tell()
 
     def _hear(self, first: int) -> None:
-        """Tell of a link whose first change has that number; of those before, none was wanted."""
+        """Schedule a push for the link whose changes start at number *first*."""
         self._lag_from(first)
         if not self._is_due:
             self._is_due = True
@@ -116,7 +115,7 @@ class WatchFeed:
                 while changes and sum(map(len, pushes)) < BYTES_TOGETHER:
                     change = changes.popleft()
                     self._number += 1
-                    # A server that is behind is told by its watchers what it will come to yet.
+                    # On a lagging server, the watcher's position may still be ahead of the log.
                     is_wanted = is_watched(change.key, self._watch.key, self._watch.prefix)
                     if is_wanted and change.position > self._position:
                         pushes.append(_push(change, self._encoding))

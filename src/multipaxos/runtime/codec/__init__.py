@@ -19,13 +19,13 @@ in a TCP stream. Its ``type`` tells which message it is; the envelope's fields a
         },
     }
 
-The fields of each message and link, their character sets and ranges, stand in
-:mod:`multipaxos.runtime.codec.wire`. A proposal is ``[number, uid]``; ``null`` where there is none.
-A value may be any text except one with lone surrogates, which UTF-8 cannot write.
+:mod:`multipaxos.runtime.codec.wire` defines the fields of each message and link, with their
+character sets and ranges. A proposal is ``[number, uid]``, or ``null`` for none. A value may be any
+text without lone surrogates, which UTF-8 cannot encode.
 
-What is decoded equals what was encoded, exactly. Whatever is wrong with the bytes, decoding raises
-:class:`MalformedDatagramError`; encoding raises it for what decoding would refuse. Both storages
-write durable state in the same terms.
+Encoding and decoding round-trip exactly. Decoding raises :class:`MalformedDatagramError` for any
+invalid input, and encoding raises it for anything that decoding would refuse. Both storage formats
+use the same encoding for durable state.
 """
 
 import re
@@ -65,11 +65,11 @@ __all__ = [
 ]
 
 VALUE_BYTES_MAX = 64 * 2**20
-"""How many :func:`value_bytes` a value may have at most that a client sets, however configured."""
+"""The highest configurable limit on the :func:`value_bytes` of a client's value."""
 VALUE_BYTES_DEFAULT = 2 * 2**20
-"""The same where nothing else is configured; a larger one is refused."""
+"""The default limit; a larger value is refused."""
 COMMAND_BYTES_MAX = 72 * 2**20
-"""The same for all texts of a command together: with all that travels beside them, they fit."""
+"""The limit on a command's arguments in total, which leaves room for the rest of its message."""
 
 
 class _State(wire.Part):
@@ -119,7 +119,7 @@ def decode_state(text: bytes) -> DurableState:
 
 
 def value_bytes(value: str) -> int:
-    """Return how many bytes *value* takes in a message: as a JSON string, escapes and quotes."""
+    """Return the size of *value* in a message: as a JSON string, with escapes and quotes."""
     try:
         return len(msgspec.json.encode(value))
     except UnicodeEncodeError as error:
@@ -127,15 +127,15 @@ def value_bytes(value: str) -> int:
 
 
 def is_uid(text: str) -> bool:
-    """Tell whether *text* can name a server: 1 to 16 letters, digits, ``_-``."""
+    """Return whether *text* can name a server: 1 to 16 letters, digits, ``_-``."""
     return re.search(wire.UID_PATTERN, text) is not None
 
 
 def is_cluster_name(text: str) -> bool:
-    """Tell whether *text* can name a cluster: 1 to 32 letters, digits, ``_-.``."""
+    """Return whether *text* can name a cluster: 1 to 32 letters, digits, ``_-.``."""
     return re.search(wire.CLUSTER_PATTERN, text) is not None
 
 
 def is_client_id(text: str) -> bool:
-    """Tell whether *text* can name a client: 1 to 40 letters, digits, ``_-.:``."""
+    """Return whether *text* can name a client: 1 to 40 letters, digits, ``_-.:``."""
     return re.search(wire.CLIENT_PATTERN, text) is not None

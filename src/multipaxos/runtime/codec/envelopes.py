@@ -1,4 +1,4 @@
-"""Envelopes and messages, between JSON text and the protocol's own dataclasses."""
+"""Converts envelopes and messages between JSON and the protocol's dataclasses."""
 
 from typing import Any, TypeAlias, assert_never
 
@@ -45,9 +45,9 @@ _datagrams: msgspec.json.Decoder[wire.AnyDatagram] = msgspec.json.Decoder(wire.A
 
 def encode_envelope(envelope: Envelope) -> bytes:
     """
-    Return *envelope* as JSON; MalformedDatagramError if there can be none.
+    Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
 
-    How long it may be is for the transports to say.
+    The transports enforce the size limits.
     """
     head = {
         "cluster": envelope.cluster,
@@ -115,7 +115,7 @@ def _paxos_to_wire(message: paxos.Message, head: dict[str, Any]) -> wire.AnyData
             assert_never(message)
 
 
-def _chain_to_wire(  # noqa: C901, PLR0911 - one a message
+def _chain_to_wire(  # noqa: C901, PLR0911 - one case per message
     message: messages.ChainMessage, head: dict[str, Any]
 ) -> wire.AnyDatagram:
     match message:
@@ -206,7 +206,7 @@ def _message_from_wire(datagram: wire.AnyDatagram) -> AnyMessage:
             return _chain_from_wire(chain_datagram)
 
 
-def _chain_from_wire(  # noqa: C901, PLR0911 - one a message
+def _chain_from_wire(  # noqa: C901, PLR0911 - one case per message
     datagram: wire.Sync
     | wire.CatchUp
     | wire.Decided
@@ -273,8 +273,8 @@ def _chain_from_wire(  # noqa: C901, PLR0911 - one a message
             assert_never(datagram)
 
 
-# A server of release 0 refuses fields that it does not know, and gives a birth back as it came. So
-# the release stands behind the birth: after a colon in a question, after two in an answer.
+# A server of release 0 refuses unknown fields, but echoes a birth unchanged. So the release is
+# appended to the birth: after one colon in a question, after two in an answer.
 
 
 def _with_release(birth: str, release: int, *, is_answer: bool = False) -> str:
@@ -282,7 +282,7 @@ def _with_release(birth: str, release: int, *, is_answer: bool = False) -> str:
 
 
 def _without_release(name: str, *, is_answer: bool = False) -> tuple[str, int]:
-    """Return the birth and the release in *name*; an echo of a question tells of no release."""
+    """Split *name* into birth and release; a merely echoed question means release 0."""
     birth, colons, release = name.partition("::" if is_answer else ":")
     if colons and birth and release.isdigit() and len(release) < RELEASE_DIGITS_MAX:
         return birth, int(release)

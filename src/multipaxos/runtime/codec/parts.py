@@ -1,9 +1,9 @@
 """
-Links and durable state, between JSON text and the protocol's own dataclasses.
+Converts links and durable state between JSON and the protocol's dataclasses.
 
-What the structures cannot say field by field is checked here, before any dataclass is made: two
-founders or sessions of one name, an acceptance without its value, one above the promise. The
-dataclasses assert some of this; what came from outside must never reach an assertion.
+Constraints that span fields are checked here, before any dataclass is built: duplicate founders or
+sessions, an acceptance without a value, an acceptance above the promise. The dataclasses assert
+some of these, and external input must never reach an assertion.
 """
 
 from collections import OrderedDict
@@ -25,28 +25,26 @@ T = TypeVar("T")
 REASON_LENGTH_MAX = 200
 LINKS_MAX = 8
 """
-So many of the newest links are kept, each beside its text.
+The size of the cache of encoded links.
 
-A link is sent to several servers and saved, on its proposer and on each acceptor; its text is the
-same every time. Two a server are enough, one in flight and one just decided; a process may hold a
-few servers.
+A link is sent to several servers and saved on each, always with the same encoding. Two entries per
+server are enough, one in flight and one just decided; a process may host a few servers.
 """
 
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
-"""By identity, which is a link's own as long as the link is in here."""
+"""Keyed by ``id``, which stays unique because the cache keeps the link alive."""
 
 
 class MalformedDatagramError(Exception):
     """
-    Bytes that are no datagram of this protocol, or a message that cannot be written as one.
+    The bytes are not a valid datagram, or a message cannot be encoded as one.
 
-    Whatever is wrong with the bytes, decoding raises this and nothing else. The text says what, in
-    one short line of printable ASCII, whatever the bytes were.
+    Decoding raises no other exception. The message is always one short line of printable ASCII.
     """
 
     def __init__(self, reason: str) -> None:
-        """Keep *reason*, made printable and short."""
+        """Escape and truncate *reason*."""
         super().__init__(reason.encode("unicode_escape").decode("ascii")[:REASON_LENGTH_MAX])
 
 
@@ -73,7 +71,7 @@ def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
 
 
 def encode_link(link: links.Link) -> bytes:
-    """Return *link* as JSON; MalformedDatagramError if there can be none."""
+    """Return *link* as JSON; raise MalformedDatagramError if it cannot be encoded."""
     known = _newest.get(id(link))
     if known is not None:
         return known[1]
@@ -83,7 +81,7 @@ def encode_link(link: links.Link) -> bytes:
 
 
 def decode_link(written: bytes) -> links.Link:
-    """Return the link that is *written*; MalformedDatagramError for anything else."""
+    """Decode the link in *written*, or raise MalformedDatagramError."""
     link = link_from_wire(decode(written, _links))
     _remember(link, written)
     return link
@@ -99,7 +97,7 @@ def _remember(link: links.Link, written: bytes) -> None:
 
 
 def link_to_wire(link: links.Link) -> wire.Link:
-    """Return the structure that *link* is written as."""
+    """Convert *link* to its wire form."""
     match link:
         case links.Founding():
             return founding_to_wire(link)
@@ -117,7 +115,7 @@ def link_to_wire(link: links.Link) -> wire.Link:
 
 
 def link_from_wire(link: wire.Link) -> links.Link:
-    """Return the link that the structure stands for."""
+    """Convert *link* from its wire form."""
     match link:
         case wire.Founding():
             return founding_from_wire(link)
@@ -134,7 +132,7 @@ def link_from_wire(link: wire.Link) -> links.Link:
 
 
 def update_to_wire(update: links.Update) -> wire.Update:
-    """Return the structure that *update* is written as."""
+    """Convert *update* to its wire form."""
     return wire.Update(
         client=update.request_id.client,
         sequence=update.request_id.sequence,
@@ -144,13 +142,13 @@ def update_to_wire(update: links.Update) -> wire.Update:
 
 
 def update_from_wire(update: wire.Update) -> links.Update:
-    """Return the update that the structure stands for."""
+    """Convert *update* from its wire form."""
     request_id = links.RequestID(update.client, update.sequence)
     return links.Update(request_id=request_id, command=update.do, since=update.since)
 
 
 def founding_to_wire(link: links.Founding) -> wire.Founding:
-    """Return the structure that *link* is written as."""
+    """Convert the founding *link* to its wire form."""
     return wire.Founding(
         chain=link.chain_id,
         machine=link.machine_kind,
@@ -161,7 +159,7 @@ def founding_to_wire(link: links.Founding) -> wire.Founding:
 
 
 def founding_from_wire(link: wire.Founding) -> links.Founding:
-    """Return the link that the structure stands for."""
+    """Convert the founding *link* from its wire form."""
     return links.Founding(
         chain_id=link.chain,
         machine_kind=link.machine,
@@ -172,12 +170,12 @@ def founding_from_wire(link: wire.Founding) -> links.Founding:
 
 
 def founding_or_none_to_wire(link: links.Founding | None) -> wire.Founding | None:
-    """Return the structure that *link*, if it is known, is written as."""
+    """Convert the founding *link*, if any, to its wire form."""
     return None if link is None else founding_to_wire(link)
 
 
 def founding_or_none_from_wire(link: wire.Founding | None) -> links.Founding | None:
-    """Return the link that the structure, if any, stands for."""
+    """Convert the founding *link*, if any, from its wire form."""
     return None if link is None else founding_from_wire(link)
 
 
@@ -236,7 +234,7 @@ def _charter_from_wire(known: wire.Charter) -> charter.Charter:
 
 
 def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
-    """Return the structure that *snapshot* is written as."""
+    """Convert *snapshot* to its wire form."""
     sessions = tuple(
         (client, session.sequence, session.link, result_to_plain(session.result))
         for client, session in snapshot.sessions.items()
@@ -254,7 +252,7 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
 
 
 def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
-    """Return the snapshot that the structure stands for."""
+    """Convert *snapshot* from its wire form."""
     _check_unique("session", (client for client, *_ in snapshot.sessions))
     return links.Snapshot(
         value=state_machine_state_from_wire(snapshot.value),
@@ -271,7 +269,7 @@ def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
 
 
 def votes_to_wire(state: DurableState) -> wire.Votes:
-    """Return the structure that *state*, its snapshot excepted, is written as."""
+    """Convert *state*, without its snapshot, to its wire form."""
     acceptor = state.acceptor
     accepted, value = acceptance_to_wire(acceptor.accepted_id, acceptor.accepted_value)
     return wire.Votes(
@@ -287,7 +285,7 @@ def votes_to_wire(state: DurableState) -> wire.Votes:
 
 
 def state_from_wire(votes: wire.Votes, snapshot: links.Snapshot) -> DurableState:
-    """Return the durable state that *votes* and *snapshot* amount to."""
+    """Combine *votes* and *snapshot* into a durable state."""
     promised_id = proposal_id_from_wire(votes.promised)
     accepted_id, value = acceptance_from_wire(votes.accepted, votes.value, promised_id)
     return DurableState(
@@ -307,7 +305,7 @@ def state_from_wire(votes: wire.Votes, snapshot: links.Snapshot) -> DurableState
 
 
 def result_from_wire(result: wire.Result) -> Result:
-    """Return the result that was written as *result*; MalformedDatagramError for nonsense."""
+    """Convert *result* from its wire form; raise MalformedDatagramError if it is invalid."""
     try:
         return result_from_plain(result)
     except ValueError as error:
@@ -315,7 +313,7 @@ def result_from_wire(result: wire.Result) -> Result:
 
 
 def state_machine_state_from_wire(value: Any) -> State:
-    """Return the state that was written as *value*; MalformedDatagramError for an abyss of it."""
+    """Convert *value* to a state; raise MalformedDatagramError if it is nested too deeply."""
     try:
         return freeze(value)
     except RecursionError as error:
@@ -323,19 +321,19 @@ def state_machine_state_from_wire(value: Any) -> State:
 
 
 def proposal_or_none_to_wire(proposal_id: ProposalID) -> wire.Proposal | None:
-    """Write *proposal_id*, which is a pair already, and LOWEST as None."""
+    """Return *proposal_id*, which is already a pair, or None for LOWEST."""
     return None if proposal_id == LOWEST else proposal_id
 
 
 def proposal_id_from_wire(proposal: wire.Proposal | None) -> ProposalID:
-    """Return the proposal that the pair stands for; LOWEST for None."""
+    """Convert *proposal* from its wire form; None becomes LOWEST."""
     return LOWEST if proposal is None else ProposalID(*proposal)
 
 
 def acceptance_to_wire(
     accepted_id: ProposalID, value: Value
 ) -> tuple[wire.Proposal | None, wire.Link | None]:
-    """Write what was accepted last, or None and None."""
+    """Return the wire form of the last acceptance, or ``(None, None)``."""
     if accepted_id == LOWEST:
         return None, None
     return accepted_id, link_to_wire(value)
@@ -344,7 +342,7 @@ def acceptance_to_wire(
 def acceptance_from_wire(
     accepted: wire.Proposal | None, value: wire.Link | None, promised_id: ProposalID
 ) -> tuple[ProposalID, links.Link | None]:
-    """Return what was accepted last by who has promised *promised_id*; LOWEST and None: nothing."""
+    """Return the last acceptance, checked against *promised_id*, or ``(LOWEST, None)``."""
     if (accepted is None) != (value is None):
         raise MalformedDatagramError("an acceptance needs both a proposal and a value, or neither")
     if accepted is None or value is None:
@@ -356,7 +354,7 @@ def acceptance_from_wire(
 
 
 def founders_from_wire(founders: links.Founders) -> links.Founders:
-    """Return *founders* if each stands there once."""
+    """Return *founders* after checking for duplicates."""
     _check_unique("founder", (uid for uid, _ in founders))
     return founders
 

@@ -1,9 +1,9 @@
 """
-The wire format, field by field: one structure a message and a link, as it stands in the JSON text.
+The wire format, field by field: one structure for each kind of message and link.
 
-These structures hold nothing but what a reader of a packet capture sees; what a field means says
-the dataclass that it is made from. Every text has a
-character set and a length, every number a range. Nothing else passes: unknown fields do not.
+These structures mirror the JSON in a packet capture; the protocol's dataclasses document what the
+fields mean. Every name has a character set and a length limit, and every number a range. Anything
+else, including unknown fields, is refused.
 """
 
 from typing import Annotated, Any, TypeAlias
@@ -15,7 +15,7 @@ from multipaxos.machines.charter import ADDRESS_LENGTH_MAX, MEMBERS_MAX, UID_LEN
 NUMBER_MAX = 10**9
 """The highest proposal number: eleven days of a thousand rounds a second on one link."""
 INTEGER_MAX = 2**53 - 1
-"""The highest instance or sequence: what every reader of JSON reads exactly."""
+"""The highest instance or sequence number: the largest integer that is safe in any JSON parser."""
 LEASE_SECONDS_MAX = 3600.0
 DIGEST_MAX = 2**32 - 1
 SERVERS_MAX = MEMBERS_MAX
@@ -35,7 +35,7 @@ Name: TypeAlias = Annotated[str, Meta(pattern=NAME_PATTERN)]
 """A chain's id, a birth, a bid or a machine's kind."""
 ChainId: TypeAlias = Annotated[str, Meta(pattern=rf"\A[A-Za-z0-9_.:-]{{0,{NAME_LENGTH_MAX}}}\Z")]
 Address: TypeAlias = Annotated[str, Meta(max_length=ADDRESS_LENGTH_MAX)]
-"""``10.0.0.4:7101``; empty where the configuration has it."""
+"""``10.0.0.4:7101``; empty if the configuration supplies it."""
 Integer: TypeAlias = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
 Digest: TypeAlias = Annotated[int, Meta(ge=0, le=DIGEST_MAX)]
 Number: TypeAlias = Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
@@ -43,7 +43,7 @@ Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=INTEGER_MAX)]
 Lease: TypeAlias = Annotated[float, Meta(gt=0, le=LEASE_SECONDS_MAX)]
 
 Proposal: TypeAlias = tuple[Number, Uid]
-"""``[2,"A"]``. Where there may be none, ``null`` says so."""
+"""``[2,"A"]``. An absent proposal is ``null``."""
 Founders: TypeAlias = Annotated[tuple[tuple[Uid, Name], ...], Meta(max_length=SERVERS_MAX)]
 """``[["A","4f1c"],["B","a200"]]``: each founder with its birth."""
 
@@ -54,7 +54,7 @@ Session: TypeAlias = tuple[Client, Integer, Integer, Result]
 
 
 class Part(Struct, forbid_unknown_fields=True, kw_only=True):
-    """A JSON object without fields that its reader does not know."""
+    """A JSON object that allows no unknown fields."""
 
 
 # -------------------------------------------------------------------------------- updates and links
@@ -94,7 +94,7 @@ class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):
 
 
 class Updates(Part, tag_field="kind", tag="updates", omit_defaults=True):
-    """``{"kind":"updates","updates":[…],"passed":1500}``; no time that passed is left out."""
+    """``{"kind":"updates","updates":[…],"passed":1500}``; ``passed`` is omitted if zero."""
 
     updates: tuple[Update, ...]
     passed: Integer = 0
@@ -172,9 +172,9 @@ class Datagram(
     Part, rename={"sender": "from", "receiver": "to"}, tag_field="type", omit_defaults=True
 ):
     """
-    The envelope. Its fields and the message's stand side by side in one flat object.
+    The envelope. Its fields and the message's share one flat object.
 
-    ``"decided":[1,"A"]`` is there only if the sender says by what the link before was decided.
+    The optional ``"decided":[1,"A"]`` names the proposal that decided the previous link.
     """
 
     cluster: Cluster
@@ -201,7 +201,7 @@ class Promise(Datagram, tag="promise", kw_only=True):
 
 
 class Accept(Datagram, tag="accept", kw_only=True):
-    """``{"type":"accept",…,"proposal":[2,"A"],"value":{…}}``: the value is a link, read apart."""
+    """``{"type":"accept",…,"proposal":[2,"A"],"value":{…}}``; the link is decoded separately."""
 
     proposal: Proposal
     value: Raw
@@ -289,9 +289,9 @@ class IAmAt(Datagram, tag="i_am_at", kw_only=True):
     """
     Its ``voted`` is the highest link that the sender may have voted on.
 
-    ``"heard":[12,[2,"A"]]`` is there if the sender knows of a vote of the receiver: the newest one;
-    ``"has_backup":true`` if the sender is to begin a chain with one; ``"clock":86400.25`` if the
-    receiver understands that.
+    Optional fields: ``"heard":[12,[2,"A"]]``, the receiver's newest vote that the sender knows of;
+    ``"has_backup":true``, if the sender is to start a chain from a backup; ``"clock":86400.25``, if
+    the receiver supports it.
 
     ``{"type":"i_am_at",…,"asked_in":"…","birth":"…","newborn":false,"voted":12,"founders":[…],
     "founding":{…}}``

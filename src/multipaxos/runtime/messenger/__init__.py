@@ -1,6 +1,6 @@
 """
-The messenger of a real server: what fits a datagram goes over UDP, what does not, or all, over TCP.
+The messenger of a real server: UDP for messages that fit a datagram, TCP for the rest (or for all).
 
-Read it in this order: peers knows the addresses; peer_messenger checks what comes, and sends
-datagrams. It leaves the rest to frames, stream_port, sending_connection and stream_sender.
+Reading order: peers resolves addresses; peer_messenger validates incoming messages and sends
+datagrams; frames, stream_port, sending_connection and stream_sender handle TCP.
 """

@@ -1,4 +1,4 @@
-"""Why what another server sends, or is to be sent, is dropped; and who decides that."""
+"""The reasons for dropping a peer message, and the transports' interface to the messenger."""
 
 from collections.abc import Iterable
 from enum import StrEnum
@@ -33,13 +33,13 @@ class Arrivals(Protocol):
     """What the TCP connections between servers need of their messenger."""
 
     def receive(self, arrived: Iterable[Arrived], *, any_port: bool = False) -> None:
-        """Hand on, or refuse, what *arrived*."""
+        """Deliver or refuse the messages that *arrived*."""
 
     def seal(self, text: bytes, receiver: str) -> list[bytes]:
-        """Return the message *text* as it is sent to *receiver*, perhaps with copies."""
+        """Seal *text* for *receiver*; during key rotation there may be several copies."""
 
     def is_known_host(self, host: str) -> bool:
-        """Tell whether some other server of the cluster has the address *host*."""
+        """Return whether some other server of the cluster has the address *host*."""
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
-        """Count and tell that something from, or to, *where* was dropped."""
+        """Count and report a dropped message from or to *where*."""

@@ -1,11 +1,10 @@
 """
 The cipher behind the seals: AES-256-GCM-SIV (RFC 8452), from the library ``cryptography``.
 
-Its nonces may be drawn at random however many messages there are, and a nonce that comes twice, as
-after a virtual machine was copied, gives nothing away but that two equal messages were equal. Under
-plain AES-GCM it would give away the means to forge.
+Random nonces are safe for any number of messages. A repeated nonce, as after cloning a virtual
+machine, reveals only whether two messages are equal. With plain AES-GCM it would allow forgery.
 
-Only servers with a key import this module: the library takes a good part of a server's start.
+Only servers with a key import this module, because the library slows start-up noticeably.
 """
 
 import os
@@ -21,7 +20,7 @@ class Cipher:
     """Encrypts and authenticates texts with one *secret*."""
 
     def __init__(self, secret: bytes) -> None:
-        """Take the *secret*; ConfigError if the library lacks the cipher."""
+        """Use *secret* as the key; raise ConfigError if the library lacks the cipher."""
         try:
             self._cipher = AESGCMSIV(secret)
         except UnsupportedAlgorithm as error:
@@ -31,13 +30,13 @@ class Cipher:
             ) from error
 
     def encrypt(self, text: bytes, binding: bytes) -> bytes:
-        """Return a nonce, and *text* under it, to be read with the same *binding* only."""
+        """Return a nonce followed by the encrypted *text*; *binding* is the associated data."""
         nonce = os.urandom(NONCE_BYTES)
         return nonce + self._cipher.encrypt(nonce, text, binding)
 
     def decrypt(self, sealed: bytes, binding: bytes) -> bytes | None:
-        """Return the text that :meth:`encrypt` made *sealed* of; None if it did not."""
+        """Return the plaintext of *sealed*, or None if authentication fails."""
         try:
             return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], binding)
-        except (InvalidTag, ValueError):  # ValueError: not even the nonce is whole.
+        except (InvalidTag, ValueError):  # ValueError: the nonce is truncated.
             return None

@@ -1,8 +1,8 @@
 """
-Faults of the network on purpose, for the lab and for tests.
+Network fault injection, for the lab and for tests.
 
-A server that was not started for that has no such layer: its messages go straight to the messenger.
-Only whoever started the server can reach the layer, through the server's standard input.
+This layer exists only if it was requested at start-up; otherwise messages go straight to the
+messenger. It is controlled through standard input, so only the server's parent can reach it.
 """
 
 import json
@@ -25,16 +25,16 @@ CUT_OFF = "partition on purpose"
 
 
 class FaultLineError(MultipaxosError, ValueError):
-    """A line does not say which faults there are to be; the message says what is wrong."""
+    """A line of fault settings is invalid; the message says why."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkFaults:
     """
-    What is wrong with the network, on purpose.
+    The network faults to inject.
 
-    Nothing passes from the first to the second of each *blocked* pair; of the rest each message is
-    lost with the probability *loss*, and takes *delay_seconds* more than it would.
+    Each *blocked* pair is a sender and a receiver that it cannot reach. Every other message is lost
+    with probability *loss*, or else delayed by *delay_seconds*.
     """
 
     blocked: frozenset[tuple[str, str]] = frozenset()
@@ -42,7 +42,7 @@ class NetworkFaults:
     delay_seconds: float = 0.0
 
     def plain(self) -> dict[str, object]:
-        """Return the faults as JSON can hold them."""
+        """Return the faults as JSON-compatible data."""
         return {
             "blocked": [list(pair) for pair in sorted(self.blocked)],
             "loss": self.loss,
@@ -51,7 +51,7 @@ class NetworkFaults:
 
 
 def parse_faults(line: str | bytes, servers: Collection[str]) -> NetworkFaults:
-    """Read what :meth:`NetworkFaults.plain` gives, as JSON. Raises FaultLineError."""
+    """Parse the JSON form of :meth:`NetworkFaults.plain`. Raises FaultLineError."""
     try:
         told = json.loads(line)
     except (ValueError, RecursionError) as error:
@@ -60,7 +60,7 @@ def parse_faults(line: str | bytes, servers: Collection[str]) -> NetworkFaults:
 
 
 def faults_of(told: Any, servers: Collection[str]) -> NetworkFaults:
-    """Return the faults that *told*, read from JSON, stands for. Raises FaultLineError."""
+    """Return the faults that the decoded JSON *told* describes. Raises FaultLineError."""
     if not (isinstance(told, dict) and told.keys() <= FIELDS):
         raise FaultLineError(f"the object may only have {', '.join(sorted(FIELDS))}")
     return NetworkFaults(
@@ -93,10 +93,10 @@ def _number(told: Any, name: str, most: float) -> float:
 
 class FaultyMessenger:
     """
-    Sends through *messenger* what the faults let pass.
+    Wraps *messenger*, and drops or delays its messages.
 
-    *call_later* wakes it for what is late; *on_lost* is told of each message that will not arrive,
-    and why. State: the *faults*, none at first.
+    *call_later* schedules delayed messages; *on_lost* receives each dropped message and the reason.
+    State: the current *faults*.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class FaultyMessenger:
         rng: Random,
         on_lost: Callable[[Envelope, str], None],
     ) -> None:
-        """Let everything pass, until told otherwise."""
+        """Start without faults."""
         self.faults = NetworkFaults()
         self._messenger = messenger
         self._call_later = call_later

@@ -1,8 +1,8 @@
 """
-Messages in a stream of bytes: each is one frame, its length in four bytes (big-endian) before it.
+Framing for TCP: each message is prefixed with its length in four big-endian bytes.
 
-Twisted's Int32StringReceiver reads the same frames, but joins anew all that it has with each piece
-that arrives: a frame of 64 MiB takes it 15 seconds, in which a server could do nothing else.
+Twisted's Int32StringReceiver reads the same format, but copies its whole buffer for each chunk that
+arrives: a 64 MiB frame would block the server for 15 seconds.
 """
 
 import struct
@@ -10,12 +10,12 @@ import struct
 from multipaxos.runtime.messenger.seals import SEAL_BYTES
 
 DATAGRAM_BYTES_MAX = 65_507
-"""What one UDP datagram over IPv4 can carry: 65,535 bytes less 20 of IP's and 8 of UDP's header."""
+"""The largest UDP payload over IPv4: 65,535 bytes minus the IP (20) and UDP (8) headers."""
 MESSAGE_BYTES_MAX = 80 * 2**20
 """
-A longer message is not sent, and a longer frame, but for its seal, is not read.
+The size limit of a message, excluding its seal.
 
-So much takes a catch-up with the largest value and the longest results of all sessions.
+It fits a catch-up with the largest value and the longest result in every session.
 """
 
 FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + SEAL_BYTES
@@ -24,24 +24,25 @@ _LENGTH = struct.Struct("!I")
 
 
 class FrameTooLongError(Exception):
-    """A frame is announced that is longer than any message; the text says how long."""
+    """A frame's announced length exceeds the limit."""
 
 
 def header(message: bytes) -> bytes:
-    """Return what precedes *message* in the stream."""
+    """Return the length prefix for *message*."""
     assert len(message) <= FRAME_BYTES_MAX
     return _LENGTH.pack(len(message))
 
 
 class FrameReader:
     """
-    Cuts a stream of bytes into messages.
+    Splits a byte stream into messages.
 
-    State: the bytes that are not yet part of a message. No more memory is taken than bytes arrived.
+    State: the unconsumed bytes. Memory grows with the bytes received, not with the announced
+    length.
     """
 
     def __init__(self) -> None:
-        """Begin without any byte."""
+        """Start with an empty buffer."""
         self._buffer = bytearray()
 
     def feed(self, received: bytes) -> None:

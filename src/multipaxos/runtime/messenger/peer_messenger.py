@@ -1,7 +1,7 @@
 """
-The messenger of a real server: small messages over UDP, long ones, or all, over TCP.
+The messenger of a real server: small messages over UDP, large ones (or all) over TCP.
 
-Both transports have the same address: the peer address of the configuration, as host and port.
+Both transports use the host and port of the configured peer address.
 """
 
 import socket
@@ -29,11 +29,11 @@ from multipaxos.runtime.messenger.stream_sender import Message, StreamSender
 from multipaxos.runtime.reactor import Reactor
 
 BUFFER_BYTES = 4 * 2**20
-"""Asked for; the system may grant less. What overflows the receive buffer is lost."""
+"""The requested socket buffer size; the system may grant less. Datagrams that overflow are lost."""
 PACKET_BYTES_MAX = 65_536
-"""More than any datagram: a longer one must be seen as too long, not cut to a readable length."""
+"""Larger than any valid datagram, so that an oversized one is detected instead of truncated."""
 AT_ONCE_MAX = 64
-"""So many datagrams are taken in one turn; then others have theirs."""
+"""The limit on datagrams read per reactor turn, so that other sockets are not starved."""
 
 
 class ListenError(Exception):
@@ -44,17 +44,16 @@ class PeerMessenger:
     """
     Sends and receives envelopes as the server *uid* of the cluster in *config*.
 
-    *on_envelopes* is handed what arrives; what waited comes together. With *tcp_only* it sends no
-    datagram, but still takes them: servers of one cluster need not agree in this.
+    *on_envelopes* receives incoming messages in batches. With *tcp_only* the messenger sends no
+    datagrams but still accepts them, so servers need not agree on this setting.
 
-    What arrives is refused, counted and told of, unless it is a well-formed message of this cluster
-    to this server from a server of the cluster, sent from that server's address and in its own
-    name. That keeps stray and mistaken messages out. Who can forge addresses is kept out by the
-    *seals*, once they have a key: without a good one, a message is not even read.
+    An incoming message must be well-formed, belong to this cluster, be addressed to this server,
+    and come from a peer's address in that peer's own name. This keeps out stray messages. With a
+    cluster key, the *seals* also keep out attackers who can forge addresses: a message without a
+    valid seal is not even parsed.
 
-    State: how many messages were *refused*, by reason, among them those that could not be sent;
-    never an exception, never a stop. *on_refused* is told a sentence, and the address that the
-    message came from or was to go to.
+    State: counts of *refused* messages by reason, including those that could not be sent. A refusal
+    never raises or stops the server; *on_refused* receives the reason and the remote address.
     """
 
     def __init__(
@@ -86,9 +85,9 @@ class PeerMessenger:
 
     def listen(self, reactor: Reactor, address: Address | None = None) -> None:
         """
-        Receive from now on, at *address* only; ListenError if it cannot be.
+        Start listening on *address*, or raise ListenError.
 
-        By default that is the configured one.
+        The default is the configured peer address.
         """
         address = address or self._own
         transport = "UDP"
@@ -107,18 +106,18 @@ class PeerMessenger:
         self._addresses.start(reactor, family)
 
     def close(self) -> None:
-        """Receive and send no more."""
+        """Stop receiving and sending."""
         self._addresses.stop()
         self._stream_sender.close()
         self.stream_port.close()
         self.udp.close()
 
     def know(self, peers: Mapping[str, Address]) -> None:
-        """Send to *peers* and take their messages, too: the chain has new members."""
+        """Add *peers*, which have become members of the chain."""
         self._addresses.add({uid: where for uid, where in peers.items() if uid != self._uid})
 
     def send(self, envelope: Envelope) -> None:
-        """Send *envelope* if possible; otherwise count it. Never raises."""
+        """Send *envelope*, or count it as refused. Never raises."""
         receiver = envelope.receiver
         addresses = self._addresses.known.get(receiver)
         if not addresses:
@@ -135,7 +134,7 @@ class PeerMessenger:
             for datagram in self.seals.seal(text, receiver):
                 self.udp.send(datagram, receiver, address)
         elif len(text) <= MESSAGE_BYTES_MAX:
-            # A catch-up holds all that an earlier one did.
+            # A catch-up supersedes any earlier one.
             message = Message(text=text, supersedes=isinstance(envelope.message, CatchUp))
             self._stream_sender.send(message, receiver, address)
         else:
@@ -143,14 +142,14 @@ class PeerMessenger:
             self.refuse(Refusal.UNSENDABLE, reason, address)
 
     def seal(self, text: bytes, receiver: str) -> list[bytes]:
-        """Return the message *text* as it is sent to *receiver*, perhaps with copies."""
+        """Seal *text* for *receiver*; during key rotation there may be several copies."""
         return self.seals.seal(text, receiver)
 
     def receive(self, arrived: Iterable[Arrived], *, any_port: bool = False) -> None:
         """
-        Hand on, or refuse, the messages that *arrived*, each with the address it came from.
+        Deliver or refuse the messages that *arrived*, each with its source address.
 
-        With *any_port* only the host of that must be the sender's.
+        With *any_port*, only the source host must match the sender's address.
         """
         taken = [self._open(message, source, any_port=any_port) for message, source in arrived]
         envelopes = [envelope for envelope in taken if envelope is not None]
@@ -158,11 +157,11 @@ class PeerMessenger:
             self._on_envelopes(envelopes)
 
     def is_known_host(self, host: str) -> bool:
-        """Tell whether some other server of the cluster has the address *host*."""
+        """Return whether some other server of the cluster has the address *host*."""
         return any(host == each for known in self._addresses.known.values() for each, _ in known)
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
-        """Count and tell that something from, or to, *where* was dropped."""
+        """Count and report a dropped message from or to *where*."""
         self.refused[refusal] += 1
         if refusal is Refusal.WRONG_ADDRESS:
             self._addresses.doubt()
@@ -170,7 +169,7 @@ class PeerMessenger:
         self._on_refused(reason, text)
 
     def _open(self, message: bytes, source: SocketAddress, *, any_port: bool) -> Envelope | None:
-        """Return what is in *message*; None if it is refused."""
+        """Return the envelope in *message*, or None if it is refused."""
         try:
             text, key = self.seals.open(message)
             envelope = decode_envelope(text)
@@ -216,30 +215,30 @@ class PeerMessenger:
 
 
 class Datagrams(DatagramProtocol):
-    """Sends datagrams, and hands those that come to *arrivals*."""
+    """Sends datagrams, and passes incoming ones to *arrivals*."""
 
     def __init__(self, arrivals: Arrivals) -> None:
         self._arrivals = arrivals
         self._port: Any = None
 
     def listen(self, reactor: Reactor, own: SocketAddress) -> None:
-        """Receive from now on, at *own* only; OSError or CannotListenError if it cannot be."""
+        """Start listening on *own*, or raise OSError or CannotListenError."""
         host, port = own
         self._port = reactor.listenUDP(port, self, interface=host, maxPacketSize=PACKET_BYTES_MAX)
-        self._port.maxThroughput = 1  # We take what waits ourselves, and then it is others' turn.
+        self._port.maxThroughput = 1  # We drain the socket ourselves, then yield.
         handle: socket.socket = self._port.getHandle()
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
             with suppress(OSError):
                 handle.setsockopt(socket.SOL_SOCKET, option, BUFFER_BYTES)
 
     def close(self) -> None:
-        """Receive and send no more."""
+        """Stop receiving and sending."""
         port, self._port = self._port, None
         if port is not None:
             port.stopListening()
 
     def send(self, datagram: bytes, receiver: str, address: SocketAddress) -> None:
-        """Send *datagram* to *receiver*, which is at *address*, if possible; else count it."""
+        """Send *datagram* to *receiver* at *address*, or count it as refused."""
         transport: Any = self.transport  # zope's interface, which the type checker cannot follow
         reason = "the socket is closed"
         if transport is not None and self._port is not None:
@@ -256,10 +255,10 @@ class Datagrams(DatagramProtocol):
     @override
     def datagramReceived(self, datagram: bytes, addr: SocketAddress) -> None:
         """
-        Take what came from *addr*, and all that waits behind it. Called by the reactor.
+        Handle *datagram* together with those queued behind it. Called by the reactor.
 
-        While a server saves, messages pile up. One after the other, each with a save of its own,
-        they would keep a server with a slow disk behind for ever.
+        Messages pile up while a server saves. If each caused its own save, a server with a slow
+        disk would never catch up.
         """
         arrived = [(datagram, addr), *self._take_waiting()]
         for text, source in arrived:
@@ -272,13 +271,13 @@ class Datagrams(DatagramProtocol):
         if self._port is None:
             return
         handle: socket.socket = self._port.getHandle()
-        with suppress(OSError):  # Nothing waits.
+        with suppress(OSError):  # The socket is drained.
             for _ in range(AT_ONCE_MAX - 1):
                 datagram, source = handle.recvfrom(PACKET_BYTES_MAX)
                 yield datagram, source[:2]
 
 
 def why_not_listening(error: OSError | CannotListenError) -> str:
-    """Return, in the system's words, why an address cannot be listened on."""
+    """Return the operating system's reason why listening failed."""
     cause = error.socketError if isinstance(error, CannotListenError) else error
     return (cause.strerror if isinstance(cause, OSError) else None) or str(cause)

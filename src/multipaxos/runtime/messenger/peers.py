@@ -1,4 +1,4 @@
-"""Where the other servers' messages go to and may come from."""
+"""Resolves and tracks the peers' addresses."""
 
 import socket
 from collections.abc import Callable, Mapping
@@ -15,19 +15,19 @@ Lookup: TypeAlias = Callable[[Address, int], tuple[SocketAddress, ...]]
 RunInThread: TypeAlias = Callable[[Callable[[], None]], None]
 
 RESOLVE_SECONDS = 10.0
-"""How often a host name is looked up anew: its machine may start later than ours, or move."""
+"""How often host names are resolved again: a peer may start later than we do, or move."""
 DOUBT_SECONDS = 1.0
-"""So soon after the last time it is looked up if a server seems to have moved."""
+"""The minimum interval between lookups when a peer seems to have moved."""
 
 
 def look_up(address: Address, family: int) -> tuple[SocketAddress, ...]:
-    """Return the numeric addresses of *address* in *family*; blocks; OSError if there are none."""
+    """Resolve *address* in *family*. Blocks; raises OSError if there is no result."""
     found = socket.getaddrinfo(address.host, address.port, family, socket.SOCK_DGRAM)
     return tuple(dict.fromkeys((str(where[0]), address.port) for *_, where in found))
 
 
 def look_up_own(address: Address) -> tuple[int, SocketAddress]:
-    """Return the family and the address to listen on; blocks; of a name, IPv4 if it has one."""
+    """Return the family and address to listen on, preferring IPv4. Blocks."""
     try:
         return socket.AF_INET, look_up(address, socket.AF_INET)[0]
     except OSError:
@@ -35,7 +35,7 @@ def look_up_own(address: Address) -> tuple[int, SocketAddress]:
 
 
 def run_in_thread(action: Callable[[], None]) -> None:
-    """Run *action* in a thread that does not keep the process from ending."""
+    """Run *action* in a daemon thread."""
     Thread(target=action, daemon=True, name="look up a host").start()
 
 
@@ -43,10 +43,10 @@ class PeerAddresses:
     """
     The numeric addresses of the *peers*, kept up to date.
 
-    State: the addresses that are *known* of each peer, the preferred one first, and of those with a
-    host name, the last *trouble*; and when names were looked up last. Numeric addresses are known
-    at once and for ever; names are looked up in threads, at once and then every RESOLVE_SECONDS, or
-    sooner where there is doubt. What was known stays known while a name cannot be looked up.
+    State: each peer's *known* addresses, the preferred one first; each host name's last lookup
+    error; and the time of the last lookup. Numeric addresses never change. Names are resolved in
+    threads: at start, every RESOLVE_SECONDS, and sooner after :meth:`doubt`. A failed lookup keeps
+    the previous addresses.
     """
 
     def __init__(
@@ -67,15 +67,15 @@ class PeerAddresses:
         self._start: tuple[Reactor, int] | None = None
 
     def __contains__(self, uid: str) -> bool:
-        """Tell whether *uid* is another server of the cluster."""
+        """Return whether *uid* is another server of the cluster."""
         return uid in self._peers
 
     def configured(self, uid: str) -> Address:
-        """Return the address of *uid*, as it was given."""
+        """Return the address of *uid* as configured."""
         return self._peers[uid]
 
     def add(self, peers: Mapping[str, Address]) -> None:
-        """Know *peers*, too; one that is known already keeps its address."""
+        """Add *peers*; one that is already known keeps its address."""
         new = {uid: address for uid, address in peers.items() if uid not in self._peers}
         self._peers.update(new)
         if new and self._start is not None:
@@ -83,13 +83,13 @@ class PeerAddresses:
             self.start(*self._start)
 
     def trouble(self, uid: str) -> str:
-        """Say why there is no address of *uid*."""
+        """Explain why *uid* has no known address."""
         if uid not in self._peers:
             return "there is no other server with that name"
         return self._trouble.get(uid, f"{self._peers[uid].host} is still being looked up")
 
     def start(self, reactor: Reactor, family: int) -> None:
-        """Learn the addresses in *family*, and go on doing so on *reactor*."""
+        """Resolve the addresses in *family*, and keep refreshing them on *reactor*."""
         self._start = (reactor, family)
         names = {uid: where for uid, where in self._peers.items() if not _is_numeric(where)}
         for uid in self._peers.keys() - names.keys():
@@ -99,13 +99,13 @@ class PeerAddresses:
             self._look_up_all(reactor, family, names)
 
     def stop(self) -> None:
-        """Look up no more names."""
+        """Stop resolving names."""
         if self._again is not None:
             self._again.cancel()
             self._again = None
 
     def doubt(self) -> None:
-        """Look up the names again soon: a server speaks from elsewhere, as a new container does."""
+        """Resolve the names again soon: a peer may have moved, as a restarted container does."""
         if self._again is not None and self._start is not None:
             now = self._start[0].seconds()
             soon = max(now, self._looked_up_at + DOUBT_SECONDS)
@@ -122,17 +122,17 @@ class PeerAddresses:
         )
 
     def learn(self, uid: str, found: tuple[SocketAddress, ...] | OSError) -> None:
-        """Take the outcome of looking up the name of *uid*."""
+        """Record the result of resolving the host name of *uid*."""
         self._under_way.discard(uid)
         if isinstance(found, OSError):
             self._trouble[uid] = f"{self._peers[uid].host} cannot be looked up: {found.strerror}"
         else:
-            # Some name services tell them in another order each time: the one in use stays.
+            # Some resolvers rotate their answers; keep the address in use first.
             used = [address for address in self.known.get(uid, ())[:1] if address in found]
             self.known[uid] = tuple(dict.fromkeys([*used, *found]))
 
     def find(self, address: Address, family: int) -> tuple[SocketAddress, ...] | OSError:
-        """Look up *address*; blocks. The one method that runs in a thread: it changes nothing."""
+        """Resolve *address*, blocking. Only this method runs in a thread; it changes no state."""
         try:
             return self._look_up(address, family)
         except OSError as error:

@@ -1,10 +1,10 @@
 """
-Marks on the question where the others are, so that no answer to an earlier start counts.
+Tags WhereAreYou with a random mark, so that replies from before a restart are ignored.
 
-A server that starts asks the others whether it remembers all its votes, and names its life. That
-name survives on its disk, or on an old copy of the disk: answers that somebody recorded before the
-copy was put back would speak for it. So its messenger adds a mark of its own to the name, and takes
-it off the answers. Servers of older versions give the name back as it came.
+A starting server asks its peers whether it remembers all its votes, and identifies itself by its
+birth. The birth also survives in an old copy of its disk, so replies recorded earlier could be
+replayed to vouch for that copy. The messenger therefore appends a fresh mark to the birth, and
+strips it from the replies. Servers of older versions echo the birth unchanged.
 """
 
 import secrets
@@ -15,7 +15,7 @@ from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 
 
 class Questions:
-    """Marks questions, and answers; its state is its own *mark*, and the newest of each other."""
+    """Marks questions and answers. State: our own mark, and each peer's latest."""
 
     def __init__(self) -> None:
         """Draw a mark for this start of the server."""
@@ -23,7 +23,7 @@ class Questions:
         self._marks: dict[PeerID, str] = {}
 
     def marked(self, envelope: Envelope) -> Envelope:
-        """Return *envelope* as it is to be sent."""
+        """Return the outgoing *envelope* with its mark."""
         match envelope.message:
             case WhereAreYou(birth=birth) as question:
                 marked = replace(question, birth=f"{birth}.{self._own}")
@@ -34,7 +34,7 @@ class Questions:
                 return envelope
 
     def unmarked(self, envelope: Envelope) -> Envelope | None:
-        """Return *envelope*, which arrived, as it was; None for an answer to an earlier start."""
+        """Strip the mark from an incoming *envelope*; return None for a stale answer."""
         match envelope.message:
             case WhereAreYou(birth=marked) as question:
                 birth, _, self._marks[envelope.sender] = marked.partition(".")

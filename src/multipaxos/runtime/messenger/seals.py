@@ -1,13 +1,13 @@
 """
-Seals on the messages between servers: who has no key can neither write nor read one.
+Seals on peer messages: without the key, nobody can read or forge one.
 
 A sealed message is::
 
     MPX1 | name of the key, 4 bytes | nonce, 12 bytes | text, encrypted | tag, 16 bytes
 
-The seal binds the cluster's name and the receiver, which a receiver knows before it reads anything.
-The sender stands in the text. So a message to two servers has two seals; but each text names its
-receiver, and there is none that could go to two.
+The associated data is the cluster's name and the receiver, both known to the receiver before it
+decrypts. The sender is inside the text. Each receiver therefore needs its own seal, which costs
+nothing extra, because each text already names a single receiver.
 """
 
 from typing import TYPE_CHECKING
@@ -19,18 +19,18 @@ if TYPE_CHECKING:
     from multipaxos.runtime.messenger.cipher import Cipher
 
 MARK = b"MPX1"
-"""No JSON text begins like that."""
+"""No JSON text starts with these bytes."""
 NONCE_BYTES = 12
 TAG_BYTES = 16
 _HEAD_BYTES = len(MARK) + NAME_BYTES
 SEAL_BYTES = _HEAD_BYTES + NONCE_BYTES + TAG_BYTES
-"""How much longer a message is with a seal."""
+"""The size overhead of a seal."""
 TRIED_BYTES_MAX = 65_507
-"""Longer messages are not copied to try a key."""
+"""Longer messages are not duplicated to probe for a newer key."""
 
 
 class SealError(Exception):
-    """A message has no seal that counts: for which *refusal*, and in words."""
+    """A message has no valid seal; *refusal* classifies the reason."""
 
     def __init__(self, refusal: Refusal, reason: str) -> None:
         super().__init__(reason)
@@ -41,13 +41,13 @@ class Seals:
     """
     Seals messages as the server *uid* of *cluster*, and opens those that are sealed for it.
 
-    Where several keys count, the servers get them one after the other. So each message is sealed
-    with the newest key that its receiver is known to have, because it has used that itself. Once a
-    turn, a second or so, a copy goes out with each newer key, too. Who has that key answers with
-    it; for the others the copy is one more message that is lost, and Paxos allows both.
+    During key rotation, servers get a new key at different times. So each message is sealed with
+    the newest key that its receiver has been seen to use. Once per turn (about a second), a copy
+    also goes out under each newer key. A peer that has that key sees a duplicate and replies with
+    the key; other peers drop the copy. Paxos tolerates both duplication and loss.
 
-    State: the *keys* that count; of each other server, the newest key that it has used, ever and in
-    this turn; and who was sent copies in this turn.
+    State: the valid *keys*; the newest key that each peer has used, overall and in this turn; and
+    the peers that were sent copies in this turn.
     """
 
     def __init__(self, cluster: str, uid: str, keys: Keys = NO_KEY) -> None:
@@ -60,23 +60,23 @@ class Seals:
         self.take(keys)
 
     def take(self, keys: Keys) -> None:
-        """Go on with *keys*; ConfigError, with what is wrong, if that cannot be."""
+        """Switch to *keys*; raise ConfigError if they cannot be used."""
         self._ciphers = _ciphers_of(keys)
         self.keys = keys
 
     def turn(self) -> None:
-        """Begin another turn; a server that has gone back to an older key is followed now."""
+        """Start a new turn, following any peer that has reverted to an older key."""
         self._used |= self._used_now
         self._used_now.clear()
         self._tried.clear()
 
     @property
     def extra_bytes(self) -> int:
-        """How much longer a message can get."""
+        """The most that sealing adds to a message."""
         return 0 if self.keys == NO_KEY else SEAL_BYTES
 
     def seal(self, text: bytes, receiver: str) -> list[bytes]:
-        """Return *text* as it is sent to *receiver*; of a short one perhaps copies, too."""
+        """Seal *text* for *receiver*; a short text may also get copies under newer keys."""
         keys = self.keys
         if len(keys) > 1:
             place = self._place(self._used.get(receiver))
@@ -88,7 +88,7 @@ class Seals:
         return [text if key is None else self._sealed(text, receiver, key) for key in keys]
 
     def open(self, message: bytes) -> tuple[bytes, ClusterKey | None]:
-        """Return the text of *message*, and its key; SealError if it has no seal that counts."""
+        """Return the text of *message* and its key; raise SealError if the seal is invalid."""
         if not message.startswith(MARK):
             if self.keys[0] is None:
                 return message, None
@@ -125,9 +125,9 @@ class Seals:
 
 
 def _ciphers_of(keys: Keys) -> dict[bytes, tuple[ClusterKey, "Cipher"]]:
-    """Return each key with its cipher, by the name that messages call it."""
+    """Return each key with its cipher, indexed by the key's name on the wire."""
     if keys == NO_KEY:
         return {}
-    from multipaxos.runtime.messenger.cipher import Cipher  # noqa: PLC0415 - see there
+    from multipaxos.runtime.messenger.cipher import Cipher  # noqa: PLC0415 - slow import
 
     return {bytes.fromhex(key.name): (key, Cipher(key.secret)) for key in keys if key}

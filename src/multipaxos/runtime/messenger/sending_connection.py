@@ -1,4 +1,4 @@
-"""An open connection to another server, over which messages are sent piece by piece."""
+"""An outgoing connection to a peer, which sends messages in chunks."""
 
 import socket
 from collections.abc import Callable
@@ -14,41 +14,41 @@ from multipaxos.runtime.messenger.frames import header
 from multipaxos.runtime.reactor import DelayedCall, Reactor, TcpTransport
 
 IDLE_SECONDS_MAX = 60.0
-"""A connection over which nothing was to be sent for so long is closed."""
+"""The idle timeout of a connection."""
 STALL_SECONDS_MAX = 10.0
-"""A connection over which nothing more could be sent for so long is given up."""
+"""A connection that makes no progress for this long is aborted."""
 CHUNK_BYTES = 128 * 1024
 
 _USER_TIMEOUT: int | None = getattr(socket, "TCP_USER_TIMEOUT", None)
-"""Linux's. Elsewhere it takes the system minutes to give up a connection that is cut."""
+"""Linux only. Other systems take minutes to give up on a broken connection."""
 
 
 class Source(Interface):
-    """Has the messages for a connection."""
+    """Supplies the messages for a connection."""
 
     reactor: Reactor
 
     def take(self) -> list[bytes]:
-        """Return the messages to be sent next, which wait no more."""
+        """Dequeue the next messages to send."""
 
     def seal(self, message: bytes) -> list[bytes]:
-        """Return *message* as it is sent, perhaps with copies."""
+        """Seal *message*; during key rotation there may be several copies."""
 
     def lose(self, connection: Any, reason: str) -> None:
-        """Go on without *connection*; what is under way is lost with it."""
+        """Handle the loss of *connection* and of its messages in transit."""
 
 
 class SendingConnection(Protocol):
     """
-    An open connection, over which nothing is ever received.
+    A send-only connection.
 
-    State: the messages *under way*, and what is *left* to send of the last. The transport asks for
-    the next piece when it has none (a pull producer, in Twisted's words). So it never holds more
-    than two chunks, and a message is under way until the system has all.
+    State: the messages *under way*, and the unsent part of the last one. This is a Twisted pull
+    producer: the transport asks for a chunk when its buffer is empty. So it never holds more than
+    two chunks, and a message is under way until the operating system has all of it.
     """
 
     def __init__(self, source: Source) -> None:
-        """Begin for *source*, not connected yet."""
+        """Create a connection for *source*, not yet connected."""
         self._source = source
         self.under_way: list[bytes] = []
         self._left = memoryview(b"")
@@ -57,32 +57,32 @@ class SendingConnection(Protocol):
 
     @property
     def tcp(self) -> TcpTransport:
-        """The transport, as the TCP connection that it is."""
+        """The transport, typed as a TCP connection."""
         return cast("TcpTransport", self.transport)
 
     @override
     def connectionMade(self) -> None:
-        """Begin to send."""
-        # Nothing ever comes back: a short message would wait for the acknowledgement of the last.
+        """Start sending."""
+        # On a one-way connection, Nagle's algorithm would make short messages wait for an ACK.
         self._set_option(socket.TCP_NODELAY, 1)
         if _USER_TIMEOUT is not None:
             self._set_option(_USER_TIMEOUT, int(1000 * STALL_SECONDS_MAX))
-        self.tcp.registerProducer(self, False)  # noqa: FBT003 - it waits until it is asked
+        self.tcp.registerProducer(self, False)  # noqa: FBT003 - a pull producer
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Tell the source."""
+        """Notify the source."""
         self._stop_time_out()
         stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
         self._source.lose(self, stalled if self._is_stalled else reason.getErrorMessage())
 
     def wake(self) -> None:
-        """Send what waits now, if nothing is under way."""
+        """Send the queued messages, unless some are already under way."""
         if not self.under_way:
             self.resumeProducing()
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
-        """Write the next piece: all before it is with the system."""
+        """Write the next chunk: the transport's buffer is empty."""
         if not self._left:
             self._begin_next_messages()
         if not self.under_way:
@@ -93,7 +93,7 @@ class SendingConnection(Protocol):
         self._restart_time_out(STALL_SECONDS_MAX, self._stall)
 
     def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
-        """Do nothing: what follows is :meth:`connectionLost`."""
+        """Do nothing: :meth:`connectionLost` follows."""
 
     def abort(self) -> None:
         """Close now."""

@@ -1,4 +1,4 @@
-"""The TCP port for other servers: it takes the messages that do not come as datagrams."""
+"""The TCP port for peers, which receives the messages that are not sent as datagrams."""
 
 from typing import Any, cast
 
@@ -12,23 +12,23 @@ from multipaxos.runtime.messenger.peers import SocketAddress
 from multipaxos.runtime.reactor import DelayedCall, Reactor, TcpTransport
 
 CONNECTIONS_MAX = 64
-"""Two of each of at most eight peers; the others may be left over from lives that ended unsaid."""
+"""Two for each of at most eight peers, plus room for stale connections from crashed servers."""
 SILENCE_SECONDS_MAX = 300.0
-"""A connection from which nothing comes for so long is closed."""
+"""The idle timeout of a connection."""
 
 
 class StreamPort(Factory):
     """
-    Makes the connections, over which messages come only; nothing is ever answered over them.
+    Accepts receive-only connections from peers.
 
-    State: the open *connections*. The first bytes of a message that is under way are kept in each:
-    so there is a limit to how many there are, and they come from hosts of the cluster only.
+    State: the open *connections*. Each buffers a partial message, so their number is limited and
+    only the cluster's hosts may connect.
     """
 
     noisy = False
 
     def __init__(self, arrivals: Arrivals, *, connections_max: int = CONNECTIONS_MAX) -> None:
-        """Hand what arrives to *arrivals*, over at most *connections_max* connections."""
+        """Pass incoming messages to *arrivals*; allow at most *connections_max* connections."""
         self.arrivals = arrivals
         self.connections: set[StreamConnection] = set()
         self.connections_max = connections_max
@@ -36,13 +36,13 @@ class StreamPort(Factory):
         self._reactor: Reactor | None = None
 
     def listen(self, reactor: Reactor, own: SocketAddress) -> None:
-        """Receive from now on, at *own* only; OSError or CannotListenError if it cannot be."""
+        """Start listening on *own*, or raise OSError or CannotListenError."""
         host, port = own
         self._reactor = reactor
         self._port = reactor.listenTCP(port, self, interface=host)
 
     def close(self) -> None:
-        """Receive no more, and close all connections."""
+        """Stop listening, and close all connections."""
         port, self._port = self._port, None
         if port is not None:
             port.stopListening()
@@ -51,7 +51,7 @@ class StreamPort(Factory):
 
     @override
     def buildProtocol(self, addr: Any) -> Protocol | None:
-        """Return a connection for *addr*; None, so that it is closed, for one that is not taken."""
+        """Return a connection for *addr*, or None to refuse it."""
         source = (addr.host, addr.port)
         if not self.arrivals.is_known_host(addr.host):
             reason = "a connection from an address that no other server of this cluster has"
@@ -66,10 +66,10 @@ class StreamPort(Factory):
 
 
 class StreamConnection(Protocol):
-    """One connection from another server; its state is the message that is under way."""
+    """One connection from a peer. State: the partly received message."""
 
     def __init__(self, port: StreamPort, source: SocketAddress, reactor: Reactor) -> None:
-        """Begin for *port*, not connected yet, for what comes from *source*."""
+        """Create a connection from *source* to *port*, not yet connected."""
         self._stream_port = port
         self._source = source
         self._reactor = reactor
@@ -78,13 +78,13 @@ class StreamConnection(Protocol):
 
     @override
     def connectionMade(self) -> None:
-        """Take up the connection."""
+        """Register the connection."""
         self._stream_port.connections.add(self)
         self._restart_time_out()
 
     @override
     def dataReceived(self, data: bytes) -> None:
-        """Take bytes of a message, or of several."""
+        """Buffer *data* and deliver the complete messages."""
         self._restart_time_out()
         self._reader.feed(data)
         arrivals = self._stream_port.arrivals
@@ -101,7 +101,7 @@ class StreamConnection(Protocol):
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Forget what has come of a message."""
+        """Unregister the connection, discarding any partial message."""
         self._stop_time_out()
         self._stream_port.connections.discard(self)
 

@@ -1,9 +1,9 @@
 """
-Sends messages over TCP: those that are too long for a datagram, or all.
+Sends messages over TCP: those too long for a datagram, or all if UDP is disabled.
 
-A message may be lost here as well as on the way: the protocol repeats what matters. So nothing is
-ever tried twice, and where a peer does not keep up, messages are dropped rather than kept: older
-ones first, for what is newer says more about how things are now.
+Messages may be lost here just as in the network, because the protocol retransmits what matters. So
+nothing is retried, and if a peer does not keep up, the oldest queued messages are dropped: newer
+ones are more relevant.
 """
 
 from collections import OrderedDict
@@ -22,31 +22,31 @@ from multipaxos.runtime.messenger.sending_connection import CHUNK_BYTES, Sending
 from multipaxos.runtime.reactor import Reactor
 
 WAITING_BYTES_MAX = MESSAGE_BYTES_MAX
-"""What may wait for one peer, behind the message that is under way: any single message fits."""
+"""The queue limit per peer for long messages; any single message fits."""
 SHORT_WAITING_BYTES_MAX = 4 * 2**20
-"""What may wait of short messages: as much as the buffer for datagrams would hold."""
+"""The queue limit per peer for short messages, equal to the datagram buffer."""
 CONNECT_SECONDS_MAX = 5.0
 PROOF_SECONDS = 1.0
 """
-A connection that ends sooner counts as an attempt that failed.
+A connection that closes sooner counts as a failed attempt.
 
-A peer that takes no more connections, or does not know us, closes them at once.
+A peer that is at its connection limit, or does not know us, closes at once.
 """
 
 RETRY_SECONDS_MIN = 0.05
-"""The first window: a server that is started anew listens again in about so long."""
+"""The initial backoff window: about the time until a restarted server listens again."""
 RETRY_SECONDS_MAX = 1.0
 """
-The widest window: about what the protocol waits before it repeats a request.
+The maximum backoff window: about the protocol's retransmission interval.
 
-So a peer that is back misses one repetition at most, while one that is gone for good costs each
-other server no more than two attempts a second.
+A returning peer thus misses at most one retransmission, and a dead one costs each server at most
+two attempts per second.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Message:
-    """Bytes to be sent; a waiting message that *supersedes* goes when another such one comes."""
+    """Bytes to send. A message that *supersedes* replaces queued messages with the same flag."""
 
     text: bytes
     supersedes: bool
@@ -54,36 +54,36 @@ class Message:
 
 class Backoff:
     """
-    Draws how long to wait after each failure, from *rng*.
+    Exponential backoff, with jitter from *rng*.
 
     State: the *window* that the next wait is drawn from. It doubles with each failure.
     """
 
     def __init__(self, rng: Random) -> None:
-        """Begin as after a success."""
+        """Start with the initial window."""
         self._rng = rng
         self.window = RETRY_SECONDS_MIN
 
     def fail(self) -> float:
-        """Return how many seconds to wait: the upper half of the window, so never next to none."""
+        """Return the seconds to wait, from the upper half of the window, so never near zero."""
         window, self.window = self.window, min(2 * self.window, RETRY_SECONDS_MAX)
         return self._rng.uniform(window / 2, window)
 
     def succeed(self) -> None:
-        """Begin anew with the first window."""
+        """Reset the window."""
         self.window = RETRY_SECONDS_MIN
 
 
 class StreamSender:
     """
-    Sends to each peer over a connection, which is opened when there is something to send.
+    Sends to each peer over connections that are opened on demand.
 
-    What would fit a datagram has a connection of its own: it never waits behind a long message.
-    State: the lines, by peer and whether for long messages, that were ever sent anything.
+    Short messages have their own connection, so they never wait behind a long one. State: the lines
+    used so far, by peer and size class.
     """
 
     def __init__(self, arrivals: Arrivals, rng: Random) -> None:
-        """Draw from *rng* how long to wait after failures."""
+        """Use *rng* for backoff jitter."""
         self._arrivals = arrivals
         self._rng = rng
         self._lines: dict[tuple[str, bool], Line] = {}
@@ -91,19 +91,19 @@ class StreamSender:
         self._own_host = ""
 
     def start(self, reactor: Reactor, own_host: str) -> None:
-        """Send from now on; from *own_host*, for it is by this that the peers know us."""
+        """Start sending from *own_host*, the address by which the peers recognize us."""
         self._reactor = reactor
         self._own_host = own_host
 
     def close(self) -> None:
-        """Close all connections; what has not been sent is lost."""
+        """Close all connections, dropping unsent messages."""
         self._reactor = None
         for line in self._lines.values():
             line.close()
         self._lines.clear()
 
     def send(self, message: Message, receiver: str, address: SocketAddress) -> None:
-        """Send *message* to *receiver*, which is at *address*, if possible; else count it."""
+        """Send *message* to *receiver* at *address*, or count it as refused."""
         if self._reactor is None:
             reason = f"cannot reach {receiver}: the socket is closed"
             self._arrivals.refuse(Refusal.UNREACHABLE, reason, address)
@@ -123,11 +123,11 @@ class StreamSender:
 
 class Line(ClientFactory):
     """
-    A way to one *peer*.
+    A queue and its connection to one *peer*.
 
-    State: the messages that wait, the oldest first, and their size; the open connection, if any,
-    and since when; the attempt to make one, if any. While something waits, there is one or the
-    other. After a failure there is neither, *until* a time that *backoff* draws.
+    State: the queued messages, oldest first, and their size; the open connection and when it
+    opened, or the attempt to connect. One of the two exists whenever messages are queued. After a
+    failure neither does, *until* the *backoff* has passed.
     """
 
     noisy = False
@@ -159,9 +159,9 @@ class Line(ClientFactory):
         self._trouble = ""
 
     def send(self, message: Message, address: SocketAddress) -> None:
-        """Send *message* to *address*, after those that wait."""
+        """Queue *message* for *address*."""
         if address != self._address:
-            # The peer has moved: nobody is left to close a connection to its old address.
+            # The peer has moved, and nothing at its old address will close the connection.
             self.close()
             self._backoff.succeed()
             self._until = 0.0
@@ -170,7 +170,7 @@ class Line(ClientFactory):
             self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {self._trouble}")
             return
         if self._is_on_its_way(message.text):
-            # It is repeated because it takes so long: to send it twice would take longer still.
+            # This retransmits a slow message; sending both would be slower still.
             return
         if message.supersedes:
             for text in [text for text, each in self._waiting.items() if each.supersedes]:
@@ -184,7 +184,7 @@ class Line(ClientFactory):
             self._connect()
 
     def take(self) -> list[bytes]:
-        """Return the messages to be sent next, which wait no more: one, or what fits a chunk."""
+        """Dequeue as many messages as fit in a chunk, but at least one if there is any."""
         taken: list[bytes] = []
         size = 0
         for text in self._waiting:
@@ -197,11 +197,11 @@ class Line(ClientFactory):
         return taken
 
     def seal(self, message: bytes) -> list[bytes]:
-        """Return *message* as it is sent now: what waited has no seal yet, to be known again."""
+        """Seal *message*. Messages are queued unsealed, so that duplicates can be recognized."""
         return self._arrivals.seal(message, self._peer)
 
     def close(self) -> None:
-        """Send nothing of what waits."""
+        """Drop the queue and disconnect."""
         self._forget_all()
         connection, self._connection = self._connection, None
         if connection is not None:
@@ -228,7 +228,7 @@ class Line(ClientFactory):
         self._waiting_bytes -= len(text)
 
     def _forget_all(self) -> int:
-        """Forget what waits; return how many messages that were."""
+        """Empty the queue; return the number of messages dropped."""
         count = len(self._waiting)
         self._waiting.clear()
         self._waiting_bytes = 0
@@ -252,7 +252,7 @@ class Line(ClientFactory):
 
     @override
     def buildProtocol(self, addr: Any) -> Protocol:
-        """Return the connection, which the attempt has led to."""
+        """Return the connection for the successful attempt."""
         self._attempt = None
         self._connected_at = self.reactor.seconds()
         self._connection = SendingConnection(self)
@@ -260,12 +260,12 @@ class Line(ClientFactory):
 
     @override
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
-        """Leave the peer alone for a while."""
+        """Back off."""
         self._attempt = None
         self._pause(reason.getErrorMessage())
 
     def lose(self, connection: Any, reason: str) -> None:
-        """Go on without *connection*; the messages that are under way are lost with it."""
+        """Handle the loss of *connection* and of its messages in transit."""
         if self._connection is None or connection is not self._connection:
             return  # We closed it ourselves.
         lost, self._connection = self._connection.under_way, None
@@ -279,12 +279,12 @@ class Line(ClientFactory):
             self._connect()
 
     def _pause(self, trouble: str) -> None:
-        """Lose what waits: a peer that is down must not find old messages when it is up again."""
+        """Back off and drop the queue: a peer that comes back must not receive stale messages."""
         self._trouble = trouble
         self._until = self.reactor.seconds() + self._backoff.fail()
         for _ in range(self._forget_all()):
             self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {trouble}")
 
     def _is_paused(self) -> bool:
-        # A clock that somebody has set back would hold us up for longer than any pause is.
+        # The upper bound guards against a clock that was set back.
         return 0 < self._until - self.reactor.seconds() <= RETRY_SECONDS_MAX

@@ -1,4 +1,4 @@
-"""What both storages have in common: when they open, whose state it is, and what they refuse."""
+"""What both storage formats share: opening, identity checks and error reporting."""
 
 import hashlib
 import os
@@ -20,21 +20,21 @@ FORMAT = 4
 """The version of both file formats. A newer one is refused, never guessed at."""
 FORMAT_WITHOUT_CHARTER = 3
 """
-The version before, which is read as well: nothing in it says who the members are.
+The previous version, which is still read. It does not record the members.
 
-Such a file keeps its format until the chain knows that. Up to then the server may go back to the
-earlier version of this program; afterwards that would vote by rules that do not count any more.
+Such a file keeps its format until the chain has a charter. Until then the server can be downgraded;
+afterwards, the older program would vote by outdated rules.
 """
 SUFFIXES = {"sqlite": ".sqlite3", "json": ".json"}
 
 
 class DamagedError(Exception):
-    """A state file is there, and is not what was saved; the message says in what way."""
+    """A state file exists but is corrupt; the message says how."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """Whose state a file holds. *file* names this very file, at random, for the note of saves."""
+    """Whose state a file holds. *file* is a random id that ties it to the lock file's count."""
 
     format: int
     cluster: str
@@ -45,7 +45,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """What a state file holds: the state as of the *saves*-th save."""
+    """A state file's contents after *saves* saves."""
 
     identity: Identity
     saves: int
@@ -53,7 +53,7 @@ class Contents:
 
 
 def checksum(text: bytes) -> str:
-    """Return what tells *text* from a damaged copy of it."""
+    """Return the checksum of *text*."""
     return hashlib.sha256(text).hexdigest()
 
 
@@ -68,12 +68,12 @@ class FileStorage(ABC):
     """
     The :class:`~multipaxos.runtime.ports.Storage` of a real server, in one file of *directory*.
 
-    The *machine* and *sessions_max* are those that the links are applied with.
+    Links are replayed with *machine* and *sessions_max*.
 
-    State: the *place*, once the storage was used; the file's identity; the state saved last. After
-    a save that failed the storage refuses any other: what is on disk is uncertain then.
+    State: the *place*, once opened; the file's identity; the last saved state. After a failed save
+    the disk's contents are uncertain, so all further saves are refused.
 
-    The constructor does nothing; the first use opens, and raises StorageError for what it refuses.
+    The file is opened on first use, which may raise StorageError.
     """
 
     kind: ClassVar[str]
@@ -107,13 +107,13 @@ class FileStorage(ABC):
         self._has_failed = False
 
     def load(self) -> DurableState | None:
-        """Return the state saved last, None if there never was one; StorageError if in doubt."""
+        """Return the last saved state, or None if there is none; raise StorageError if in doubt."""
         if self._place is None:
             self._open()
         return self._state
 
     def save(self, save: Save) -> None:
-        """Make *save* durable; StorageError if that cannot be promised, and then ever after."""
+        """Make *save* durable, or raise StorageError, as every later save then does."""
         if self._has_failed:
             raise StorageError(f"an earlier save to {self.path} failed, so nothing more is saved")
         place = self._place or self._open()
@@ -133,7 +133,7 @@ class FileStorage(ABC):
         place.note(self.identity.file, self._saves)
 
     def history(self, count: int) -> list[DecidedLink]:
-        """Return the newest *count* decided links that are kept, the oldest of them first."""
+        """Return the newest *count* stored decided links, oldest first."""
         if self._place is None:
             self._open()
         try:
@@ -152,11 +152,11 @@ class FileStorage(ABC):
 
     @abstractmethod
     def _read(self) -> Contents | None:
-        """Return what the file holds; None if there is none; DamagedError."""
+        """Return the file's contents, or None if it does not exist. Raises DamagedError."""
 
     @abstractmethod
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
-        """Make *save* durable; *before* is the state so far. OSError or sqlite3.Error if not."""
+        """Make *save* durable; *before* is the previous state. Raises OSError or sqlite3.Error."""
 
     @abstractmethod
     def _newest_links(self, count: int) -> list[DecidedLink]:
@@ -226,7 +226,7 @@ class FileStorage(ABC):
         return found.uid == kept.uid and found != kept
 
     def _begin_anew(self, birth: str) -> None:
-        """Bind nobody to the cluster and the kind of state that a first start was given."""
+        """Replace a blank state, so that a first start does not fix the cluster or machine."""
         self._close_file()
         state = DurableState(birth=birth, snapshot=Snapshot(value=self.machine.initial()))
         self.save(Save(state=state))
@@ -267,7 +267,7 @@ def _move_away(uid: str) -> str:
 
 
 def refuse_other_format(found: int, path: Path) -> None:
-    """Refuse a file of another format than this program's."""
+    """Refuse a file whose format this program cannot read."""
     if found > FORMAT:
         raise StorageError(
             f"{path} has format {found}, from a newer version of this program; this one reads "
@@ -284,5 +284,5 @@ def refuse_other_format(found: int, path: Path) -> None:
 
 
 def reason(error: Exception) -> str:
-    """Return the words for *error*: the system's own, where it is the system's."""
+    """Describe *error*, in the operating system's words for an OSError."""
     return (error.strerror if isinstance(error, OSError) else None) or str(error)

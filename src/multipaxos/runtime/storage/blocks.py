@@ -1,12 +1,12 @@
 """
 The entries of a keyed state, as a log of blocks in the SQLite storage.
 
-A checkpoint appends blocks with the entries that changed, and changes no block that is there: a
-table with a row for each key would have to touch as many pages as keys changed, which takes some
-thirty times as many bytes. What the log holds of an entry before its newest value is garbage. When
-it may be as much as the rest, all entries are appended again, some with each checkpoint, and the
-blocks from before are deleted (Rosenblum and Ousterhout, The Design and Implementation of a
-Log-Structured File System, 1992; the copying collectors of garbage do the same).
+A checkpoint appends the changed entries as new blocks, and never modifies a block. A table with one
+row per key would touch a page for each changed key, and write about thirty times as many bytes.
+Superseded values are garbage. When garbage may fill half the log, it is compacted: all entries are
+appended again, some with each checkpoint, and the older blocks are deleted (Rosenblum and
+Ousterhout, The Design and Implementation of a Log-Structured File System, 1992; copying garbage
+collectors work the same way).
 """
 
 import gc
@@ -27,20 +27,20 @@ from multipaxos.runtime.storage.base import DamagedError
 from multipaxos.runtime.storage.link_rows import seal, unseal
 
 BLOCK_BYTES = 64 * 1024
-"""A block ends with the entry that makes it larger."""
+"""A block is closed once it reaches this size."""
 GARBAGE_BYTES_MIN = 1024 * 1024
-"""Less garbage is not worth the work."""
+"""Less garbage than this is not worth compacting."""
 SWEPT_TOGETHER = 16
-"""No more blocks are deleted with one checkpoint: it would take long."""
+"""The limit on blocks deleted per checkpoint, which keeps saves short."""
 
 ABSENT: Any = object()
 
 _Item: TypeAlias = tuple[str, State]
-"""A key and what is there, ABSENT if nothing is."""
+"""A key and its value, or ABSENT if it was deleted."""
 
 
 class _Block(msgspec.Struct, forbid_unknown_fields=True):
-    """``{"set":{"key":"value"},"gone":["another key"]}``; what comes later in the log counts."""
+    """``{"set":{"key":"value"},"gone":["another key"]}``; later blocks override earlier ones."""
 
     set: dict[str, Any]
     gone: list[str]
@@ -52,16 +52,16 @@ _decoder = msgspec.json.Decoder(_Block)
 
 class Blocks:
     """
-    The log, and what it amounts to.
+    The log, and the resulting entries.
 
-    State: the *entries* on disk; the blocks that count, those *since* one number and before *until*
-    another, and where the *oldest* may be that does not; how many bytes those that count take, and
-    about how many of these are no garbage; while all entries are appended again, the keys that are
-    *left*, the number at which that began, and the bytes of then.
+    State: the *entries* on disk; the range of live blocks, from *since* up to but excluding
+    *until*; the *oldest* block not yet deleted; the size of the live blocks, and an estimate of it
+    without garbage. During compaction also: the keys *left* to copy, and the block number and size
+    at its start.
     """
 
     def __init__(self) -> None:
-        """Begin without a block."""
+        """Start with an empty log."""
         self.entries: Map[str, State] = Map()
         self.since = 0
         self.until = 0
@@ -73,7 +73,7 @@ class Blocks:
         self._bytes_before = 0
 
     def load(self, database: sqlite3.Connection, since: int, until: int) -> None:
-        """Read the blocks from *since* on and before *until*, none if equal; DamagedError."""
+        """Read the blocks in ``range(since, until)``. Raises DamagedError."""
         self.since, self.until = since, until
         (oldest,) = database.execute("SELECT min(number) FROM blocks").fetchone()
         self._oldest = since if oldest is None else oldest
@@ -93,19 +93,19 @@ class Blocks:
         self, database: sqlite3.Connection, now: Map[str, State], keys: Sequence[str] | None
     ) -> None:
         """
-        Make the log amount to *now*, which differs from :attr:`entries` in *keys* at most.
+        Update the log to *now*, which differs from :attr:`entries` only in *keys*.
 
-        With None for *keys*, all are looked at.
+        If *keys* is None, compare all entries.
         """
         then, self.entries = self.entries, now
         appended, count = self._append(database, _differing(then, now, keys))
-        # What is new makes no garbage.
+        # New keys create no garbage.
         self._bytes_alive += appended * max(0, len(now) - len(then)) // max(1, count)
         self._tidy(database, 2 * appended + BLOCK_BYTES)
         self._sweep(database)
 
     def _tidy(self, database: sqlite3.Connection, bytes_max: int) -> None:
-        """Append entries again that are not new, of *bytes_max* bytes, if there is garbage."""
+        """Copy about *bytes_max* bytes of live entries, if compaction is due or in progress."""
         if self._left is None:
             if self._bytes <= 2 * self._bytes_alive + GARBAGE_BYTES_MIN:
                 return
@@ -115,7 +115,7 @@ class Blocks:
         left = ((key, value) for key in self._left if (value := now.get(key, ABSENT)) is not ABSENT)
         appended, _ = self._append(database, left, bytes_max)
         if appended < bytes_max:
-            # All that was there when this began has been appended since, and so has what changed.
+            # Every entry has been appended since compaction began, so the older blocks are dead.
             self._left = None
             self.since = self._began_at
             self._bytes -= self._bytes_before
@@ -146,7 +146,7 @@ class Blocks:
 
 
 def entries_of(machine: StateMachine, state: State) -> Map[str, State] | None:
-    """Return the entries of *state*, if it is kept entry by entry; None if as a whole."""
+    """Return the entries of a keyed *state*, or None if it is stored as a whole."""
     return state if machine.is_keyed and isinstance(state, Map) else None
 
 
@@ -156,7 +156,7 @@ def keys_named(
     """
     Return the keys that the updates in *links* name, each once.
 
-    None if there are more than *at_most* updates: to look at so many keys costs less.
+    Return None if there are more than *at_most* updates: comparing all keys is then cheaper.
     """
     updates = [link.updates for link in links if isinstance(link, Updates)]
     if sum(map(len, updates)) > at_most:
@@ -188,7 +188,7 @@ def _compose(items: Iterator[_Item]) -> _Block:
 def _differing(
     then: Map[str, State], now: Map[str, State], keys: Sequence[str] | None
 ) -> Iterator[_Item]:
-    """Return the entries that differ; those of *keys* only, unless others must differ, too."""
+    """Return the entries that differ; check only *keys*, unless the counts show other changes."""
     if keys is not None:
         changed, grown = [], 0
         for key in keys:
@@ -243,7 +243,7 @@ def _frozen(entries: dict[str, Any]) -> dict[str, State]:
 
 @contextmanager
 def _no_garbage_collection() -> Iterator[None]:
-    """Let Python not look for cycles again and again while there are only more and more objects."""
+    """Suspend garbage collection, which is wasted while objects are only being created."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

@@ -1,7 +1,7 @@
 """
-What the storages need of a file system: a port, so that a simulated one will do; and their place.
+The file system port used by storage, its real implementation, and the locked state directory.
 
-The simulator's twin loses what was not synced when the power fails; the storage on it is this one.
+The simulator runs the same storage code on a file system that loses unsynced data in a power cut.
 """
 
 import fcntl
@@ -49,20 +49,20 @@ class LockFile(Protocol):
         """Write *text* over the beginning of the note."""
 
     def close(self) -> None:
-        """Let another process have the file."""
+        """Release the lock."""
 
 
 class FileSystem(Protocol):
-    """Files by path. What fails raises OSError."""
+    """File operations by path. Failures raise OSError."""
 
     def prepare(self, directory: Path) -> None:
-        """Make *directory* if need be; StorageError if anybody may write there who should not."""
+        """Create *directory* if necessary; raise StorageError if other users can write to it."""
 
     def lock(self, path: Path) -> LockFile:
-        """Make the file at *path* if need be, and hold it. Raises HeldError."""
+        """Lock the file at *path*, creating it if necessary. Raises HeldError."""
 
     def exists(self, path: Path) -> bool:
-        """Tell whether there is a file at *path*."""
+        """Return whether there is a file at *path*."""
 
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
@@ -71,16 +71,16 @@ class FileSystem(Protocol):
         """Remove the file at *path*."""
 
     def create(self, path: Path) -> AbstractContextManager[NewFile]:
-        """Make a file at *path*, where there must be none; close it at the end."""
+        """Create a file at *path*, which must not exist; close it on exit."""
 
     def rename(self, old: Path, new: Path) -> None:
-        """Give the file at *old* the name *new*, in the place of what had it, in one step."""
+        """Atomically rename *old* to *new*, replacing any existing file."""
 
     def sync(self, path: Path) -> None:
         """Make the content of the file at *path* durable, unless an earlier sync of it failed."""
 
     def rewrite(self, path: Path) -> None:
-        """Write into the file at *path* what it holds, and make that durable."""
+        """Overwrite the file at *path* with its own contents, and sync it."""
 
     def sync_directory(self, directory: Path) -> None:
         """Make the names in *directory* durable: a file's own sync does not cover its name."""
@@ -95,10 +95,10 @@ class HeldError(Exception):
 
 
 class RealFileSystem:
-    """The files of this machine."""
+    """The real file system."""
 
     def prepare(self, directory: Path) -> None:
-        """Make *directory* with all above it, for its owner alone, and see that it is so."""
+        """Create *directory* and its parents for their owner only, and check its permissions."""
         missing = [path for path in (directory, *directory.parents) if not path.exists()]
         for path in reversed(missing):
             path.mkdir(mode=0o700, exist_ok=True)
@@ -106,7 +106,7 @@ class RealFileSystem:
         _check_owner(directory)
 
     def lock(self, path: Path) -> LockFile:
-        """Hold *path* as long as this process lives, or until it is closed."""
+        """Lock *path* until it is closed or the process exits."""
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -120,15 +120,15 @@ class RealFileSystem:
         return _RealLockFile(descriptor)
 
     def exists(self, path: Path) -> bool:
-        """Ask the system."""
+        """Return whether *path* exists."""
         return path.exists()
 
     def read(self, path: Path) -> bytes:
-        """Read all of it."""
+        """Return the contents of *path*."""
         return path.read_bytes()
 
     def remove(self, path: Path) -> None:
-        """Unlink it."""
+        """Unlink *path*."""
         path.unlink()
 
     @contextmanager
@@ -139,11 +139,11 @@ class RealFileSystem:
             yield _RealNewFile(file)
 
     def rename(self, old: Path, new: Path) -> None:
-        """Replace."""
+        """Atomically replace *new* with *old*."""
         old.replace(new)
 
     def sync(self, path: Path) -> None:
-        """Sync by a descriptor of its own: it covers what other processes wrote, too."""
+        """Sync *path* through a new descriptor, which also covers other processes' writes."""
         descriptor = os.open(path, os.O_RDONLY)
         try:
             sync_file(descriptor)
@@ -152,11 +152,11 @@ class RealFileSystem:
 
     def rewrite(self, path: Path) -> None:
         """
-        Write the same bytes in their place, and sync them.
+        Overwrite *path* with the same bytes, and sync them.
 
-        After a sync that failed, Linux takes what was written for clean: it can be read until the
-        memory is needed, the next sync says that all is well, and it never reaches the disk. Only a
-        new write mends that. Should the power fail meanwhile, each byte is as it was or as it is.
+        After a failed sync, Linux marks the dirty pages clean: they stay readable until evicted and
+        the next sync succeeds, but they never reach the disk. Only writing them again fixes that.
+        If the power fails meanwhile, each byte has either its old or its current value.
         """
         with path.open("r+b") as file:
             while block := file.read(BLOCK_BYTES):
@@ -178,7 +178,7 @@ REAL_FILES = RealFileSystem()
 
 
 def sync_file(descriptor: int) -> None:
-    """Return when the open file is on disk; OSError if that fails."""
+    """Flush the open file to disk, or raise OSError."""
     if _FULL_SYNC is None:
         os.fsync(descriptor)
     else:
@@ -200,7 +200,7 @@ class _RealNewFile:
 
 
 class _RealLockFile:
-    """An open file with an advisory lock, which ends with the last copy of its descriptor."""
+    """An open file with an advisory lock, held until the last copy of its descriptor is closed."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -242,7 +242,7 @@ def _check_owner(directory: Path) -> None:
 
 def _is_given_to_group(status: os.stat_result) -> bool:
     """
-    Tell whether a platform made the directory writable for a group of ours, and for nobody else.
+    Return whether a platform deliberately gave write access to one of our groups only.
 
     That is how Kubernetes (``fsGroup``) and OpenShift hand a volume to a program that does not run
     as root: the setgid bit is set, or the owner is root. A directory of our own that the group may
@@ -258,16 +258,15 @@ def _is_given_to_group(status: os.stat_result) -> bool:
 
 class Place:
     """
-    A directory in use by one server in one process, from the construction to :meth:`close`.
+    A state directory, locked for one server from construction until :meth:`close`.
 
-    State: the open lock file. Beside the holder's process id it notes, after each save, which file
-    holds the state and how often it was saved. That note is not synced: it never runs ahead of the
-    state, and after a mere crash of the process it is exact. So a state with fewer saves than noted
-    is an old copy.
+    State: the open lock file. It records the holder's process id and, after each save, the state
+    file's id and save count. The record is not synced, but it is never ahead of the state, and it
+    survives a process crash. So a state with fewer saves than recorded is an old copy.
     """
 
     def __init__(self, directory: Path, uid: str, files: FileSystem) -> None:
-        """Make the *directory* if need be, and lock *uid*'s state in it; StorageError if not."""
+        """Create *directory* if necessary and lock *uid*'s state in it, or raise StorageError."""
         try:
             files.prepare(directory)
             self._lock = _take_lock(directory / f"{uid}.lock", files)
@@ -284,17 +283,17 @@ class Place:
         self.note(file, saves)
 
     def saves_noted(self, file: str) -> int:
-        """Return how many saves of *file* were noted, zero if the note is about another one."""
+        """Return the recorded save count of *file*, or zero if the record is for another file."""
         noted_file, saves = ("", 0) if self._noted is None else _file_and_saves(self._noted)
         return saves if noted_file == file else 0
 
     def note(self, file: str, saves: int) -> None:
         """Note that *file* was saved *saves* times."""
-        with suppress(OSError):  # An older note only notices less.
+        with suppress(OSError):  # A stale record only weakens the check.
             self._lock.write(b"%10d %s %20d\n" % (os.getpid(), file.encode(), saves))
 
     def close(self) -> None:
-        """Let another process have the place."""
+        """Release the lock."""
         self._lock.close()
 
 

@@ -1,4 +1,4 @@
-"""The state in one JSON file, made anew by each save: slower than SQLite, and easy to look into."""
+"""The state in one JSON file, rewritten on each save: slower than SQLite, but easy to inspect."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -23,7 +23,7 @@ from multipaxos.runtime.storage.base import (
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
-    """The whole file: the *checksum* is over the bytes of *content* as they stand."""
+    """The whole file; *checksum* covers the raw bytes of *content*."""
 
     checksum: str
     content: msgspec.Raw
@@ -52,9 +52,8 @@ class JsonStorage(FileStorage):
     """
     Each save writes ``<uid>.json.new``, syncs it, renames it to ``<uid>.json`` and syncs the name.
 
-    At every instant ``<uid>.json`` is either the old state or the new one, whole. State beyond the
-    base class's: the history, each link as it stands in the file, the oldest first; and up to where
-    renewals in it were joined.
+    ``<uid>.json`` always holds a complete state, old or new. Additional state: the history as
+    encoded links, oldest first, and how far its lease renewals have been merged.
     """
 
     kind = "json"
@@ -71,9 +70,9 @@ class JsonStorage(FileStorage):
         except FileNotFoundError:
             return None
         content = self._parse(text)
-        # A save that failed, or died, may have left a state that can be read and that a power cut
-        # takes back. Nobody may act upon it before it is durable, and after a failed sync only a
-        # new write makes it so: see RealFileSystem.rewrite.
+        # A failed or interrupted save may have left a state that is readable but not durable. It
+        # must be durable before we act on it, and after a failed sync that takes a new write: see
+        # RealFileSystem.rewrite.
         self._replace_file(text)
         self._history = {number: bytes(link) for number, link in content.history}
         return Contents(
@@ -109,11 +108,11 @@ class JsonStorage(FileStorage):
         self._history = history
 
     def _join_renewals(self, history: dict[int, bytes]) -> None:
-        """Join those in *history* that are not among the links to list, and were not looked at."""
+        """Merge the lease renewals in *history* that are now too old to be listed singly."""
         until = max(history, default=0) - listed_max(self.history_max) + 1
         if until <= self._joined_to:
             return
-        # The last one that was looked at may be renewed by the next.
+        # Include the last link examined: the next one may renew it.
         numbers = sorted(n for n in history if self._joined_to - 1 <= n < until)
         self._joined_to = until
         links = [DecidedLink(number=n, link=decode_link(history[n])) for n in numbers]
@@ -161,5 +160,5 @@ class JsonStorage(FileStorage):
 
 
 def _newest(history: dict[int, bytes], count: int) -> list[int]:
-    """Return the newest *count* numbers in *history*, the oldest of them first."""
+    """Return the newest *count* numbers in *history*, oldest first."""
     return sorted(history)[-count:] if count > 0 else []

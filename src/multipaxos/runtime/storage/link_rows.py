@@ -1,8 +1,8 @@
 """
 The links in the SQLite storage: each is written once, when it is accepted or decided.
 
-What they lead to is written from time to time only: the checkpoint, of which it is known here how
-many links came since.
+The resulting state is written only occasionally, as a checkpoint. This module also tracks the links
+since the last checkpoint.
 """
 
 import sqlite3
@@ -21,25 +21,25 @@ from multipaxos.runtime.codec import decode_link, encode_link
 from multipaxos.runtime.storage.base import DamagedError
 
 CHECKPOINT_BYTES_MIN = 512 * 1024
-"""Fewer bytes of links are quickly applied; no checkpoint is written for them."""
+"""No checkpoint is written for fewer bytes of links than this: they replay quickly."""
 LARGE_WORD_BYTES = 11 * 1024
-"""Where the words of commands have more bytes on average, more bytes are as quickly applied ..."""
+"""Above this average argument size, links count as large; they replay faster per byte."""
 CHECKPOINT_BYTES_OF_LARGE = 16 * 2**20
-"""... and to write each value again at once would double what it takes to save it."""
+"""The threshold for large links. Checkpointing each value at once would double its cost."""
 HISTORY_BYTES_MAX = 64 * 1024 * 1024
-"""The history has fewer links than it may have if those take more room than this."""
+"""The size limit of the history, which overrides its configured length."""
 SWEPT_TOGETHER = 16
-"""So many links are deleted in one save: each alone would change another page, more take long."""
+"""Links deleted per save: deleting singly would dirty an extra page each time; more is slow."""
 LEASES = """length(text) <= 128 AND substr(text, 1, 16) = CAST('{"kind":"master"' AS BLOB)"""
-"""Finds the rows of leases. To ask for the length first spares reading large ones."""
+"""Selects the rows of leases. Testing the length first avoids reading large rows."""
 
 
 def seal(facts: tuple[object, ...], text: bytes = b"") -> bytes:
     """
     Return the checksum of a row with these *facts* and *text*.
 
-    The facts say which row it is: one that stands in the place of another is found out, too. CRC-32
-    would take a third of the time, but miss one damage in four thousand million.
+    The facts identify the row, so a misplaced row is detected too. CRC-32 would take a third of the
+    time, but miss one corruption in four billion.
     """
     checksum = sha256(repr(facts).encode())
     checksum.update(text)
@@ -47,7 +47,7 @@ def seal(facts: tuple[object, ...], text: bytes = b"") -> bytes:
 
 
 def unseal(facts: tuple[object, ...], text: object, checksum: object) -> bytes:
-    """Return the *text* of a row if the *checksum* fits it; DamagedError otherwise."""
+    """Return a row's *text* if *checksum* matches, or raise DamagedError."""
     if not isinstance(text, bytes) or seal(facts, text) != checksum:
         raise DamagedError("its checksum is wrong")
     return text
@@ -55,16 +55,15 @@ def unseal(facts: tuple[object, ...], text: object, checksum: object) -> bytes:
 
 class Checkpoint:
     """
-    The checkpoint on disk: it holds what the links before *instance* amount to.
+    Tracks the checkpoint on disk, which holds the state after the links before *instance*.
 
-    State: how many bytes its snapshot takes; the *links* that came since, of a keyed state, and the
-    bytes and words of all that came; whether it *is outdated*: what comes next is kept under
-    another setting.
+    State: its snapshot's size; the *links* since then, for a keyed state; their total bytes and
+    words; and whether it *is outdated* because a setting or rule has changed.
     """
 
     def __init__(self, *, uid: str, is_keyed: bool) -> None:
-        """Begin without one. *uid* spreads the servers' checkpoints over different links."""
-        # All servers apply the same links. If all wrote at the same link, their clients would wait.
+        """Start without a checkpoint. *uid* staggers the servers' checkpoints."""
+        # All servers apply the same links. If they checkpointed together, clients would stall.
         self._spread = 1 + crc32(uid.encode()) % CHECKPOINT_BYTES_MIN / (2 * CHECKPOINT_BYTES_MIN)
         self._is_keyed = is_keyed
         self.instance = 0
@@ -75,13 +74,13 @@ class Checkpoint:
         self._size = 0
 
     def is_due(self) -> bool:
-        """Tell whether it is to be written anew: that takes less room than the links since then."""
+        """Return whether the checkpoint is outdated, or the links since then have outgrown it."""
         are_large = self._links_size > LARGE_WORD_BYTES * self._words
         least = CHECKPOINT_BYTES_OF_LARGE if are_large else CHECKPOINT_BYTES_MIN
         return self.is_outdated or self._links_size > max(self._size, least) * self._spread
 
     def follow(self, link: Link, size: int) -> None:
-        """Take note of one *link* more behind it."""
+        """Record another *link* of *size* bytes after the checkpoint."""
         if self._is_keyed:
             self.links.append(link)
         self._links_size += size
@@ -94,7 +93,7 @@ class Checkpoint:
                 self.is_outdated = True
 
     def renew(self, instance: int, size: int) -> None:
-        """Take note of a checkpoint with a snapshot of *size* bytes, at *instance*."""
+        """Record a new checkpoint at *instance*, with a snapshot of *size* bytes."""
         self.instance = instance
         self.is_outdated = False
         self.links = []
@@ -104,7 +103,7 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class AcceptedRow:
-    """The row of the link in progress: what was accepted there, and may yet be decided."""
+    """The row of the link in progress: a value that is accepted but not yet decided."""
 
     number: int
     link: Link
@@ -116,14 +115,14 @@ class LinkRows:
     """
     The decided links, and the value that was accepted in the instance in progress.
 
-    Most values that are accepted are decided next: their row is there already, and stays. State:
-    the *accepted* row; the number of the newest decided link, and that link if it is known; where
-    the oldest row may be, and up to where renewals were joined; how many bytes all rows take, and
-    how many decided links there are, a lease and its renewals in a row being one.
+    An accepted value is usually decided next, and then keeps its row. State: the *accepted* row;
+    the newest decided link's number, and the link if known; a lower bound on the oldest row; how
+    far renewals have been merged; the total size; and the number of decided links, counting a lease
+    and its consecutive renewals as one.
     """
 
     def __init__(self, *, history_max: int) -> None:
-        """Begin without rows. *history_max* decided links are kept, and those that are needed."""
+        """Start without rows. Keep *history_max* decided links, plus any needed for replay."""
         self.history_max = history_max
         self._listed_max = listed_max(history_max)
         self.accepted: AcceptedRow | None = None
@@ -137,7 +136,7 @@ class LinkRows:
     # -------------------------------------------------------------------------------------- reading
 
     def load(self, database: sqlite3.Connection, instance: int) -> None:
-        """Take note of what there is; links from *instance* on are not decided."""
+        """Load the table's bookkeeping; links from *instance* on are undecided."""
         oldest, size = database.execute(
             "SELECT min(number), total(length(text)) FROM links"
         ).fetchone()
@@ -152,7 +151,7 @@ class LinkRows:
         self._last = leases[-1] if leases and leases[-1].number == newest else None
 
     def load_accepted(self, database: sqlite3.Connection, number: int) -> AcceptedRow:
-        """Return the row of the value that was accepted in instance *number*; DamagedError."""
+        """Return the row of the value accepted in instance *number*. Raises DamagedError."""
         rows = _read(database, "WHERE number = ?", (number,))
         if not rows:
             raise DamagedError("the value that it accepted is missing")
@@ -164,9 +163,9 @@ class LinkRows:
         self, database: sqlite3.Connection, since: int, until: int
     ) -> list[tuple[DecidedLink, int]]:
         """
-        Return the links from *since* on and before *until*, each with its size in bytes.
+        Return the links in ``range(since, until)``, each with its size in bytes.
 
-        DamagedError unless all of them are there.
+        Raises DamagedError if any is missing.
         """
         rows = _read(database, "WHERE number >= ? AND number < ? ORDER BY number", (since, until))
         if len(rows) != until - since:
@@ -176,7 +175,7 @@ class LinkRows:
         ]
 
     def history(self, database: sqlite3.Connection, count: int) -> list[DecidedLink]:
-        """Return the newest *count* decided links of the history, the oldest of them first."""
+        """Return the newest *count* decided links, oldest first."""
         listed_from = self._newest - self._listed_max + 1
         newest_first: list[DecidedLink] = []
         which = "WHERE number <= ? ORDER BY number DESC"
@@ -198,7 +197,7 @@ class LinkRows:
     # -------------------------------------------------------------------------------------- writing
 
     def put(self, database: sqlite3.Connection, save: Save) -> list[tuple[Link, int]]:
-        """Write what *save* has of links and is not there; return the decided, with their sizes."""
+        """Write the links of *save* that are not stored yet; return the decided ones with sizes."""
         undecided, links = self.accepted, []
         for decided in save.decided:
             text = encode_link(decided.link)
@@ -217,7 +216,7 @@ class LinkRows:
         accepted = _accepted_row(save.state, undecided)
         if accepted is not undecided:
             if undecided is not None:
-                # What was accepted and not decided is no link.
+                # This value was accepted but never decided.
                 self._drop(database, undecided.number, undecided.text)
             if accepted is not None:
                 self._put(database, accepted.number, accepted.text, accepted.checksum)
@@ -225,7 +224,7 @@ class LinkRows:
         return links
 
     def sweep(self, database: sqlite3.Connection, *, needed_from: int) -> None:
-        """Join old renewals, delete old links, some at a time; none from *needed_from* on."""
+        """Merge some old renewals and delete some old links, all before *needed_from*."""
         is_large = self._bytes > HISTORY_BYTES_MAX
         together = 1 if is_large else SWEPT_TOGETHER
         until = needed_from
@@ -238,11 +237,11 @@ class LinkRows:
             self._delete_oldest(database)
 
     def _join_renewals(self, database: sqlite3.Connection, until: int) -> None:
-        """Go on to join leases with their renewals, in links before *until*."""
+        """Continue merging leases with their renewals, in links before *until*."""
         which = f"WHERE number >= ? AND number < ? AND {LEASES} ORDER BY number LIMIT ?"
         at_most = SWEPT_TOGETHER + 1
         leases = _intact(database, which, (self._joined_to, until, at_most))
-        # The last one that was looked at may be renewed by the next.
+        # Revisit the last link examined: the next one may renew it.
         self._joined_to = leases[-1].number if len(leases) == at_most else until - 1
         joined = join_all(leases)
         for link in set(leases).difference(joined):
@@ -271,7 +270,7 @@ class LinkRows:
 
 
 def _accepted_row(state: DurableState, row: AcceptedRow | None) -> AcceptedRow | None:
-    """Return the row for what *state* has accepted: *row* itself, if it is that."""
+    """Return the row for the accepted value of *state*, reusing *row* if it matches."""
     if state.acceptor.accepted_id == LOWEST:
         return None
     number, link = state.instance, state.acceptor.accepted_value
@@ -286,14 +285,14 @@ def _accepted_row(state: DurableState, row: AcceptedRow | None) -> AcceptedRow |
 def _read(
     database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
 ) -> list[tuple[int, bytes]]:
-    """Return number and text of the rows *which* are asked for; DamagedError."""
+    """Return the number and text of the rows that match the clause *which*. Raises DamagedError."""
     return list(_read_each(database, which, parameters))
 
 
 def _read_each(
     database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
 ) -> Generator[tuple[int, bytes], None, None]:
-    """Yield what :func:`_read` returns, as far as it is asked for."""
+    """Yield the rows of :func:`_read` lazily."""
     with closing(_select(database, which, parameters)) as rows:
         for number, text, checksum in rows:
             yield number, unseal(("link", number), text, checksum)
@@ -302,7 +301,7 @@ def _read_each(
 def _intact(
     database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
 ) -> list[DecidedLink]:
-    """Return the links *which* are asked for, but for damaged ones: who needs those will say so."""
+    """Return the links that match *which*, skipping damaged ones: those fail when needed."""
     return [
         DecidedLink(number=number, link=decode_link(text))
         for number, text, checksum in _select(database, which, parameters)

@@ -1,4 +1,4 @@
-"""The state in an SQLite database: one small transaction a save."""
+"""The state in an SQLite database, with one small transaction per save."""
 
 import os
 import sqlite3
@@ -56,37 +56,36 @@ SCHEMA = """
 """
 """One row in identity, life, votes and snapshot; one for each link and block in the others."""
 COMPANIONS = ("-wal", "-journal")
-"""Files that SQLite keeps beside a database: they hold a part of what was saved."""
+"""Suffixes of the files that SQLite keeps beside a database; they hold part of the state."""
 DAMAGE = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
-"""What SQLite reports when the file is not what we wrote: SQLITE_ERROR is a missing table."""
+"""SQLite's error codes for a damaged file; SQLITE_ERROR means a missing table."""
 LOG_PAGES = 1000
-"""When its log has so many pages, SQLite moves them into the database."""
+"""When the write-ahead log has this many pages, SQLite moves them into the database."""
 LOG_BYTES_MAX = 16 * 1024 * 1024
-"""A log that was longer is cut, once it is moved."""
+"""A longer write-ahead log is truncated once its pages have been moved."""
 
 _life_of = attrgetter("birth", "founders", "founding", "votes_from")
-"""Returns what seldom changes of a state."""
+"""Returns the fields of a state that rarely change."""
 
 
 class SqliteStorage(FileStorage):
     """
     A row for each link, one for the votes, one for the snapshot, and blocks of entries.
 
-    A link is written once, when its value is accepted; that it is decided, the number of the link
-    in progress says. It saves itself, not the state that it leads to: that on disk is of an earlier
-    link, a *checkpoint*, and is brought up to date when the state is loaded, by applying the links
-    since then (as any log-structured store; Lampson and Sturgis 1976). A new checkpoint is written
-    when those take more room; and where links were skipped in a catch-up. Of a keyed state it has
-    the entries that changed.
+    A link is written once, when its value is accepted; it counts as decided once the number of the
+    link in progress has passed it. The resulting state is not saved each time. The disk holds the
+    state at an earlier link, a *checkpoint*, and loading replays the links since then (as in any
+    log-structured store; Lampson and Sturgis 1976). A new checkpoint is written when those links
+    outgrow it, or when a catch-up skips links. For a keyed state it contains only the changed
+    entries.
 
-    The database runs in WAL mode with ``synchronous=FULL``: a commit returns when it is on disk.
-    What was committed last is in ``<uid>.sqlite3-wal``, which is as much a part of the state. The
-    first save makes the whole database under another name and then renames it, so that a
-    database without a state is never seen, whenever the process ends. There is one connection, in
-    one thread: the database has no other reader or writer to agree with.
+    The database runs in WAL mode with ``synchronous=FULL``: a commit returns once it is on disk.
+    The latest commits are in ``<uid>.sqlite3-wal``, which is part of the state. The first save
+    builds the database under a temporary name and renames it, so a crash never leaves a database
+    without a state. There is only one connection, in one thread.
 
-    State beyond the base class's: what the tables hold, as far as the next save asks for it. A save
-    that fails leaves that wrong; but then nothing is saved any more.
+    Additional state: what the next save needs to know about the tables. A failed save invalidates
+    it, but no save follows a failed one.
     """
 
     kind = "sqlite"
@@ -113,7 +112,7 @@ class SqliteStorage(FileStorage):
             self._refuse_remains()
             return None
         if self.path.stat().st_size == 0:
-            # SQLite takes an empty file for a new database.
+            # SQLite would treat an empty file as a new database.
             raise DamagedError("it is empty")
         self._sync_all_files()
         try:
@@ -127,12 +126,11 @@ class SqliteStorage(FileStorage):
         return contents
 
     def _sync_all_files(self) -> None:
-        # Before SQLite opens them: closing a file here would end the locks that it holds there.
-        # A commit that failed, or died, may have left one that can be read and that a power cut
-        # takes back. Nobody may act upon it before it is durable, and after a failed sync only a
-        # new write makes it so. The log needs one: each commit is there first, and stays until
-        # SQLite has moved it into the database and synced that. The database needs none: while a
-        # sync of it failed, all that it lacks is in the log, and is moved again.
+        # Do this before SQLite opens the files: closing one here would release SQLite's locks. A
+        # failed or interrupted commit may be readable but not durable. It must be durable before we
+        # act on it, and after a failed sync that takes a new write. Only the log needs one: each
+        # commit goes there first, and stays until SQLite has moved it into the database and synced
+        # that. If that sync failed, the missing pages are still in the log and are moved again.
         for path in (self.path.with_name(self.path.name + end) for end in COMPANIONS):
             if path.exists():
                 self.files.rewrite(path)
@@ -183,7 +181,7 @@ class SqliteStorage(FileStorage):
         return Contents(identity=identity, saves=saves, state=state)
 
     def _read_snapshot(self, database: sqlite3.Connection, until: int) -> Snapshot:
-        """Return what the links before *until* amount to: the checkpoint, and those since then."""
+        """Return the state after the links before *until*, by replaying from the checkpoint."""
         *facts, text, checksum = _only_row(
             database,
             "SELECT instance, sessions_max, blocks_from, blocks_until, CAST(text AS BLOB), "
@@ -204,7 +202,7 @@ class SqliteStorage(FileStorage):
             snapshot,
             [decided for decided, _ in links],
             machine=self.machine,
-            # As many as were remembered when these links were applied first.
+            # Use the limit that was in force when these links were first applied.
             sessions_max=sessions_max,
         )
 
@@ -240,7 +238,7 @@ class SqliteStorage(FileStorage):
         try:
             self.files.sync_directory(self.path.parent)
         except OSError:
-            # Nobody may find a name that a power cut takes back.
+            # Do not leave a file whose name a power cut could undo.
             self.files.remove(self.path)
             raise
 
@@ -252,7 +250,7 @@ class SqliteStorage(FileStorage):
         with database:  # It commits, or rolls back.
             for link, size in self._links.put(database, save):
                 self._checkpoint.follow(link, size)
-            # A catch-up skips some.
+            # A catch-up skips links.
             are_links_known = (
                 before is not None
                 and len(save.decided) == state.instance - before.instance
@@ -284,7 +282,7 @@ class SqliteStorage(FileStorage):
         """
         Return the checksums of the rows that belong to the votes: the life, and the accepted value.
 
-        So one of these that is older, and right by itself, does not pass for them.
+        Including them detects a stale row whose own checksum is valid.
         """
         accepted = self._links.accepted
         return self._life_checksum + (b"" if accepted is None else accepted.checksum)
@@ -292,13 +290,13 @@ class SqliteStorage(FileStorage):
     def _put_checkpoint(
         self, database: sqlite3.Connection, state: DurableState, *, are_links_known: bool
     ) -> None:
-        """Write what the links before the instance in progress of *state* amount to."""
+        """Write the snapshot of *state* as the new checkpoint."""
         snapshot = state.snapshot
         entries = entries_of(self.machine, snapshot.value)
         blocks_from = None
         if entries is not None:
             keys = None
-            # Without entries on disk, these are not all that the links since then named.
+            # The keys named since the last checkpoint suffice only if it stored entries.
             if are_links_known and self._has_entries and not self._checkpoint.is_outdated:
                 keys = keys_named(self._checkpoint.links, self.machine, at_most=len(entries))
             self._blocks.bring_to(database, entries, keys)
@@ -317,9 +315,9 @@ class SqliteStorage(FileStorage):
         database.execute("PRAGMA journal_mode = WAL")
         database.execute("PRAGMA synchronous = FULL")
         database.execute("PRAGMA fullfsync = ON")  # For macOS, where fsync alone is not enough.
-        # This connection moves the log itself. A second one could do so beside the server's work,
-        # but then SQLite 3.7.0 to 3.51.2 can damage the database: sqlite.org/wal.html#walresetbug
-        # It is not moved at the same link on all servers: see Checkpoint.
+        # This connection checkpoints the log itself. A second one could do so in the background,
+        # but SQLite 3.7.0 to 3.51.2 can then corrupt the database: sqlite.org/wal.html#walresetbug.
+        # The threshold differs between servers: see Checkpoint.
         pages = LOG_PAGES + crc32(self.identity.uid.encode()) % (LOG_PAGES // 4)
         database.execute(f"PRAGMA wal_autocheckpoint = {pages}")
         database.execute(f"PRAGMA journal_size_limit = {LOG_BYTES_MAX}")
@@ -336,13 +334,13 @@ def _connect(path: Path) -> sqlite3.Connection:
     # mode=rw: never make a new database in the place of one that somebody just removed.
     uri = f"{path.absolute().as_uri()}?mode=rw"
     database = sqlite3.connect(uri, uri=True, isolation_level=None)
-    # Damaged text is found out by a checksum, and by nothing before.
+    # Decode leniently, so that it is the checksum that reports damaged text.
     database.text_factory = partial(str, encoding="utf-8", errors="replace")
     return database
 
 
 def _put_identity(database: sqlite3.Connection, identity: Identity) -> None:
-    """Write whose state this is."""
+    """Write the identity row."""
     database.execute(
         "INSERT INTO identity VALUES (?, ?, ?, ?, ?)",
         (
@@ -356,7 +354,7 @@ def _put_identity(database: sqlite3.Connection, identity: Identity) -> None:
 
 
 def _read_identity(database: sqlite3.Connection, path: Path) -> Identity:
-    """Return whose state it is; DamagedError, or StorageError for another format."""
+    """Read the identity row. Raises DamagedError, or StorageError for an unsupported format."""
     rows = database.execute("SELECT format FROM identity").fetchall()
     if len(rows) != 1 or not isinstance(rows[0][0], int):
         raise DamagedError("it does not say which server's state it is")
@@ -374,7 +372,7 @@ def _read_identity(database: sqlite3.Connection, path: Path) -> Identity:
 
 
 def _only_row(database: sqlite3.Connection, query: str) -> tuple[Any, ...]:
-    """Return the one row that *query* finds; DamagedError if there is another number of them."""
+    """Return the only row of *query*; raise DamagedError unless there is exactly one."""
     rows: list[tuple[Any, ...]] = database.execute(query).fetchall()
     if len(rows) != 1:
         raise DamagedError("a part of the state is missing")
