@@ -1,170 +1,180 @@
 """What is bounded, in words, and which constant of the code bounds it."""
 
 import importlib
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 
 from tests.docs.documents import read
 
-BOUNDS: Mapping[str, Mapping[str, str]] = {
-    "Clusters": {
-        "members of a cluster": "machines.charter.MEMBERS_MAX",
-        "characters of a server's uid": "machines.charter.UID_LENGTH_MAX",
-        "characters of a cluster's name": "runtime.codec.wire.CLUSTER_LENGTH_MAX",
-        "characters of a host name": "runtime.address.HOST_LENGTH_MAX",
-        "characters of a member's address, with its port": "machines.charter.ADDRESS_LENGTH_MAX",
-        "seconds in any setting": "runtime.toml_values.SECONDS_MAX",
-        "links by which a new server may lag when it gets its vote": (
-            "strategies.rejoin.NEAR_LINKS"
+PLACEHOLDER = re.compile(r"<(?P<constant>[^>]+)>(?P<bytes> bytes)?")
+"""Stands for the value of a constant. Round numbers of bytes are written as KiB or MiB."""
+
+BOUNDS: Mapping[str, Sequence[str]] = {
+    "Clusters": [
+        "Members: <machines.charter.MEMBERS_MAX>.",
+        (
+            "Characters in a server's uid: <machines.charter.UID_LENGTH_MAX>; in a cluster name: "
+            "<runtime.codec.wire.CLUSTER_LENGTH_MAX>; in a host name: "
+            "<runtime.address.HOST_LENGTH_MAX> (<machines.charter.ADDRESS_LENGTH_MAX> with the "
+            "port)."
         ),
-    },
-    "Values and commands": {
-        "bytes of a value, as JSON; `limits.value_bytes_max` changes it": (
-            "runtime.codec.VALUE_BYTES_DEFAULT"
+        "Any time setting: <runtime.toml_values.SECONDS_MAX> s.",
+        "Lag of a new server when it gets its vote: <strategies.rejoin.NEAR_LINKS> links.",
+    ],
+    "Values and commands": [
+        (
+            "A value, as a JSON string with quotes and escapes: "
+            "<runtime.codec.VALUE_BYTES_DEFAULT> bytes. `limits.value_bytes_max` can raise this to "
+            "<runtime.codec.VALUE_BYTES_MAX> bytes."
         ),
-        "bytes that `limits.value_bytes_max` may allow": "runtime.codec.VALUE_BYTES_MAX",
-        "bytes of all arguments of a command, as JSON": "runtime.codec.COMMAND_BYTES_MAX",
-        "characters of a key": "machines.dictionary.KEY_CHARACTERS_MAX",
-        "characters of a pattern for `KEYS` and `SCAN`": (
-            "machines.strings.PATTERN_CHARACTERS_MAX"
+        "All arguments of a command, as JSON: <runtime.codec.COMMAND_BYTES_MAX> bytes.",
+        (
+            "Characters in a key: <machines.dictionary.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
+            "pattern: <machines.strings.PATTERN_CHARACTERS_MAX>."
         ),
-        "an integer that `INCR` and its like can reach": "machines.strings.INTEGER_MAX",
-        "bytes of a text that `SETRANGE` makes longer": "machines.strings.STRING_BYTES_MAX",
-        "characters of a number for `INCRBYFLOAT`": "machines.strings.FLOAT_CHARACTERS_MAX",
-        "digits before its point": "machines.strings.FLOAT_EXPONENT_MAX",
-        "characters of a result that a retry is told again": "chain.ledger.RESULT_CHARACTERS_MAX",
-        "lists nested in a result": "machines.state_machine.RESULT_DEPTH_MAX",
-        "tuples and Maps nested in a state": "machines.guard.STATE_DEPTH_MAX",
-    },
-    "The port for clients": {
-        "connections; fewer if the system allows fewer open files": (
-            "runtime.client_port.port.CONNECTIONS_MAX"
+        "An integer for `INCR`: <machines.strings.INTEGER_MAX>.",
+        (
+            "A number for `INCRBYFLOAT`: <machines.strings.FLOAT_CHARACTERS_MAX> characters, "
+            "<machines.strings.FLOAT_EXPONENT_MAX> digits before the point."
         ),
-        "backups taken from one server at a time": "runtime.client_port.backups.BACKUPS_MAX",
-        "arguments of a request": "runtime.client_port.request_reader.ARGUMENTS_MAX",
-        "bytes of an argument, unless larger values are configured": (
-            "runtime.client_port.request_reader.ARGUMENT_BYTES_MAX"
+        "A string extended by `SETRANGE`: <machines.strings.STRING_BYTES_MAX> bytes.",
+        "A result that is remembered for retries: <chain.ledger.RESULT_CHARACTERS_MAX> characters.",
+        (
+            "Nesting depth of a result: <machines.state_machine.RESULT_DEPTH_MAX>; of a state: "
+            "<machines.guard.STATE_DEPTH_MAX>."
         ),
-        "bytes of a request, likewise": "runtime.client_port.request_reader.REQUEST_BYTES_MAX",
-        "arguments of a request that is refused without closing the connection": (
-            "runtime.client_port.request_reader.PASSED_ARGUMENTS_MAX"
+        "A compressed input file, unpacked: <text_file.UNPACKED_MAX> characters.",
+    ],
+    "Client and metrics ports": [
+        (
+            "Client connections: <runtime.client_port.port.CONNECTIONS_MAX>, if the open-file "
+            "limit allows. Idle ones close after <runtime.client_port.connection.IDLE_SECONDS_MAX> "
+            "s."
         ),
-        "bytes of such a request": "runtime.client_port.request_reader.PASSED_BYTES_MAX",
-        "bytes of a request typed as a line": "runtime.client_port.request_reader.LINE_BYTES_MAX",
-        "arguments of a request before the password is given": (
-            "runtime.client_port.request_reader.STRANGERS_ARGUMENTS_MAX"
+        (
+            "Metrics connections: <runtime.monitoring.http_port.CONNECTIONS_MAX>. Idle ones close "
+            "after <runtime.monitoring.http_port.IDLE_SECONDS_MAX> s."
         ),
-        "bytes of an argument before the password is given": (
-            "runtime.client_port.request_reader.STRANGERS_ARGUMENT_BYTES_MAX"
+        (
+            "A request: <runtime.client_port.request_reader.ARGUMENTS_MAX> arguments. Unless the "
+            "value limit needs more, <runtime.client_port.request_reader.ARGUMENT_BYTES_MAX> bytes "
+            "each and <runtime.client_port.request_reader.REQUEST_BYTES_MAX> bytes in all. Beyond "
+            "<runtime.client_port.request_reader.PASSED_ARGUMENTS_MAX> arguments or "
+            "<runtime.client_port.request_reader.PASSED_BYTES_MAX> bytes, the server also "
+            "disconnects."
         ),
-        "bytes of the password": "runtime.password.PASSWORD_BYTES_MAX",
-        "commands of a pipeline that go into one update": (
-            "machines.pipelines.PIPELINE_COMMANDS_MAX"
+        "An inline request: <runtime.client_port.request_reader.LINE_BYTES_MAX> bytes.",
+        (
+            "A request before authentication: "
+            "<runtime.client_port.request_reader.STRANGERS_ARGUMENTS_MAX> arguments of "
+            "<runtime.client_port.request_reader.STRANGERS_ARGUMENT_BYTES_MAX> bytes."
         ),
-        "characters in them, beyond the first": "machines.pipelines.PIPELINE_CHARACTERS_MAX",
-        "reads of all keys that a server does by turns; more of them wait": (
-            "runtime.slices.WORKS_MAX"
+        "The password: <runtime.password.PASSWORD_BYTES_MAX> bytes.",
+        (
+            "Pipelined commands in one update: <machines.pipelines.PIPELINE_COMMANDS_MAX>, with "
+            "<machines.pipelines.PIPELINE_CHARACTERS_MAX> characters after the first."
         ),
-        "seconds before an idle connection is closed": (
-            "runtime.client_port.connection.IDLE_SECONDS_MAX"
+        (
+            "Concurrent backups per server: <runtime.client_port.backups.BACKUPS_MAX>. Concurrent "
+            "reads of all keys: <runtime.slices.WORKS_MAX>; further ones wait."
         ),
-        "seconds that a server which is told to stop goes on for its clients": (
-            "runtime.server.FINISHING_SECONDS_MAX"
+        (
+            "A request's wait for a majority: <runtime.client_port.connection.ANSWER_SECONDS_MAX> "
+            "s. The majority counts as missing after <runtime.majority.VAIN_LOOKS_MAX> unanswered "
+            "probes, `retransmit_seconds` apart."
         ),
-        "seconds that a request may wait for a majority": (
-            "runtime.client_port.connection.ANSWER_SECONDS_MAX"
+        (
+            "Wait after which disconnecting [abandons a request](reference/redis.md#errors): "
+            "<runtime.client_port.connection.GIVEN_UP_SECONDS> s."
         ),
-        "seconds without an answer after which a client that hangs up has given up": (
-            "runtime.client_port.connection.GIVEN_UP_SECONDS"
+        "Time to finish requests at shutdown: <runtime.server.FINISHING_SECONDS_MAX> s.",
+        (
+            "Characters in a connection name: <runtime.client_port.redis_commands.NAME_BYTES_MAX>; "
+            "in a client id: <runtime.codec.wire.CLIENT_LENGTH_MAX>."
         ),
-        "unanswered questions, `retransmit_seconds` apart, until a majority counts as missing": (
-            "runtime.majority.VAIN_LOOKS_MAX"
+        "A sequence or link number: <runtime.codec.wire.INTEGER_MAX>.",
+        (
+            "A reply to `multipaxos history`: <runtime.client_port.own_commands.HISTORY_COUNT_MAX> "
+            "links, <runtime.report.HISTORY_BYTES_MAX> bytes."
         ),
-        "characters of a connection's name": "runtime.client_port.redis_commands.NAME_BYTES_MAX",
-        "characters of a client's name in `MULTIPAXOS PROPOSE`": (
-            "runtime.codec.wire.CLIENT_LENGTH_MAX"
+    ],
+    "The client library": [
+        "The `name` passed to `connect`: <client.servers.NAME_LENGTH_MAX> characters.",
+        "Pause between attempts: <client.servers.REST_SECONDS_MAX> s.",
+        (
+            "A watch leaves a server that is silent for <client.watching.SILENCE_SECONDS_MAX> s or "
+            "lags for <client.watching.BEHIND_SECONDS_MAX> s."
         ),
-        "a sequence number, or a link's": "runtime.codec.wire.INTEGER_MAX",
-        "links in an answer to `multipaxos history`": (
-            "runtime.client_port.own_commands.HISTORY_COUNT_MAX"
+        (
+            "Wait for members to answer before a membership change: "
+            "<client.amending.PATIENCE_SECONDS_MAX> s."
         ),
-        "bytes in such an answer": "runtime.report.HISTORY_BYTES_MAX",
-    },
-    "The client library": {
-        "characters of the `name` given to `connect`": "client.servers.NAME_LENGTH_MAX",
-        "seconds of rest between two attempts": "client.servers.REST_SECONDS_MAX",
-        "seconds for which a watched server may be silent": "client.watching.SILENCE_SECONDS_MAX",
-        "seconds for which it may lag behind another": "client.watching.BEHIND_SECONDS_MAX",
-        "seconds that members get to answer before a change of members": (
-            "client.amending.PATIENCE_SECONDS_MAX"
+    ],
+    "Between servers": [
+        (
+            "A message: <runtime.messenger.frames.DATAGRAM_BYTES_MAX> bytes over UDP, "
+            "<runtime.messenger.frames.MESSAGE_BYTES_MAX> bytes over TCP."
         ),
-    },
-    "Between servers": {
-        "bytes of a datagram; longer messages go over TCP": (
-            "runtime.messenger.frames.DATAGRAM_BYTES_MAX"
+        (
+            "Send queue per peer: <runtime.messenger.stream_sender.WAITING_BYTES_MAX> bytes; for "
+            "short messages with `--transport tcp`, "
+            "<runtime.messenger.stream_sender.SHORT_WAITING_BYTES_MAX> bytes."
         ),
-        "bytes of a message over TCP": "runtime.messenger.frames.MESSAGE_BYTES_MAX",
-        "bytes that wait for one peer": "runtime.messenger.stream_sender.WAITING_BYTES_MAX",
-        "bytes of short messages that wait for it, with `--transport tcp`": (
-            "runtime.messenger.stream_sender.SHORT_WAITING_BYTES_MAX"
+        (
+            "TCP: <runtime.messenger.stream_port.CONNECTIONS_MAX> incoming connections, "
+            "<runtime.messenger.stream_sender.CONNECT_SECONDS_MAX> s to connect, "
+            "<runtime.messenger.sending_connection.STALL_SECONDS_MAX> s without progress, "
+            "<runtime.messenger.stream_sender.RETRY_SECONDS_MAX> s between attempts."
         ),
-        "seconds to connect": "runtime.messenger.stream_sender.CONNECT_SECONDS_MAX",
-        "seconds without progress until a connection is given up": (
-            "runtime.messenger.sending_connection.STALL_SECONDS_MAX"
+        "A proposal number: <runtime.codec.wire.NUMBER_MAX>.",
+        "A chain name, birth or bid: <runtime.codec.wire.NAME_LENGTH_MAX> characters.",
+        "A link with several updates: about <speed.batching.LINK_CHARACTERS_MAX> characters.",
+        "Updates in one `forward`: <strategies.forwarding.FORWARDS_AT_ONCE_MAX>.",
+    ],
+    "What a server keeps": [
+        (
+            "History: <runtime.config.HISTORY_MAX> links by default, and "
+            "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes with SQLite."
         ),
-        "seconds until a failed connection is tried again": (
-            "runtime.messenger.stream_sender.RETRY_SECONDS_MAX"
+        "SQLite's log after a large save: <runtime.storage.sqlite_storage.LOG_BYTES_MAX> bytes.",
+        (
+            "Recent changes for watchers: <runtime.change_log.CHANGES_MAX>, with "
+            "<runtime.change_log.CHARACTERS_MAX> characters."
         ),
-        "connections from other servers": "runtime.messenger.stream_port.CONNECTIONS_MAX",
-        "a proposal number": "runtime.codec.wire.NUMBER_MAX",
-        "characters of a chain's name, a birth or a bid": "runtime.codec.wire.NAME_LENGTH_MAX",
-        "characters of a link that holds several updates, about": (
-            "speed.batching.LINK_CHARACTERS_MAX"
+        (
+            "Recent links for lagging servers: <speed.replay.KEPT_LINKS_MAX>, with "
+            "<speed.replay.KEPT_CHARACTERS_MAX> characters."
         ),
-        "updates in one `forward`": "strategies.forwarding.FORWARDS_AT_ONCE_MAX",
-    },
-    "What a server keeps": {
-        "links of the history; `history.links_max` changes it": "runtime.config.HISTORY_MAX",
-        "bytes of the history, with SQLite": "runtime.storage.link_rows.HISTORY_BYTES_MAX",
-        "bytes of SQLite's log after a large save": (
-            "runtime.storage.sqlite_storage.LOG_BYTES_MAX"
+        "Decided links that are not saved yet: <speed.group_commit.DECIDED_LINKS_MAX>.",
+        "Unread console output: <runtime.outlet.WAITING_BYTES_MAX> bytes.",
+    ],
+    "The lab": [
+        (
+            "A script: <instruments.lab.play.LINES_MAX> lines of "
+            "<instruments.lab.play.LINE_LENGTH_MAX> characters. One change adds up to "
+            "<instruments.lab.forking.COMMANDS_MAX> commands."
         ),
-        "newest changes, for watchers": "runtime.change_log.CHANGES_MAX",
-        "characters in them": "runtime.change_log.CHARACTERS_MAX",
-        "newest links, for servers that missed some": "speed.replay.KEPT_LINKS_MAX",
-        "characters in them, likewise": "speed.replay.KEPT_CHARACTERS_MAX",
-        "decided links between two saves": "speed.group_commit.DECIDED_LINKS_MAX",
-        "bytes of console output while nobody reads it": "runtime.outlet.WAITING_BYTES_MAX",
-    },
-    "Files for commands": {
-        "characters of a compressed file; unpack a larger one first": "text_file.UNPACKED_MAX",
-    },
-    "The lab": {
-        "lines in a script": "instruments.lab.play.LINES_MAX",
-        "characters in such a line": "instruments.lab.play.LINE_LENGTH_MAX",
-        "events of a run that is played": "instruments.lab.play.EVENTS_MAX",
-        "seconds that playing takes": "instruments.lab.play.PLAY_SECONDS_MAX",
-        "requests of clients in a run that is judged by I11": "instruments.lab.judging.CALLS_MAX",
-        "commands that change a run at once": "instruments.lab.forking.COMMANDS_MAX",
-        "events of a trace": "instruments.lab.explain.traces.EVENTS_MAX",
-        "events of a running cluster that are kept": "instruments.lab.live.stream.KEPT_MAX",
-        "events that are told at once": "instruments.lab.live.cluster.TOLD_MAX",
-        "seconds that a message can be delayed": "runtime.messenger.faults.DELAY_SECONDS_MAX",
-        "bytes in a line that tells a server of faults": "runtime.messenger.faults.LINE_BYTES_MAX",
-        "characters of a value that is proposed from the page": (
-            "instruments.lab.live.wishes.VALUE_LENGTH_MAX"
+        (
+            "A run: <instruments.lab.play.EVENTS_MAX> events, computed in "
+            "<instruments.lab.play.PLAY_SECONDS_MAX> s. I11 is checked for up to "
+            "<instruments.lab.judging.CALLS_MAX> requests."
         ),
-        "bytes that the page sends": "instruments.lab.web.pages.BODY_BYTES_MAX",
-        "connections": "instruments.lab.web.port.CONNECTIONS_MAX",
-        "characters in a shared link": (
-            "instruments/lab/static/share-link.js: const SHARE_LINK_MAX"
+        "A trace: <instruments.lab.explain.traces.EVENTS_MAX> events.",
+        (
+            "A live cluster: <instruments.lab.live.stream.KEPT_MAX> events kept, "
+            "<instruments.lab.live.cluster.TOLD_MAX> sent at a time; "
+            "<instruments.lab.live.wishes.VALUE_LENGTH_MAX> characters in a proposed value."
         ),
-    },
-    "Metrics over HTTP": {
-        "connections": "runtime.monitoring.http_port.CONNECTIONS_MAX",
-        "seconds before an idle connection is closed": (
-            "runtime.monitoring.http_port.IDLE_SECONDS_MAX"
+        (
+            "Injected faults: <runtime.messenger.faults.DELAY_SECONDS_MAX> s of delay, "
+            "<runtime.messenger.faults.LINE_BYTES_MAX> bytes per input line."
         ),
-    },
+        (
+            "HTTP: <instruments.lab.web.port.CONNECTIONS_MAX> connections, "
+            "<instruments.lab.web.pages.BODY_BYTES_MAX> bytes per request."
+        ),
+        "A shared URL: <instruments/lab/static/share-link.js:SHARE_LINK_MAX> characters.",
+    ],
 }
 """What a user can meet, by the headings of the page on limits."""
 
@@ -221,10 +231,10 @@ INTERNAL = frozenset(
 
 def value_of(name: str) -> float:
     """Return the constant *name* of a module below ``multipaxos``, or of a script of the lab."""
-    script, _, declared = name.partition(": ")
+    script, _, declared = name.partition(":")
     if declared:
         source = read(f"src/multipaxos/{script}")
-        return int(source.partition(f"{declared} = ")[2].partition(";")[0])
+        return int(source.partition(f"const {declared} = ")[2].partition(";")[0])
     module, _, constant = name.rpartition(".")
     value: float = getattr(importlib.import_module(f"multipaxos.{module}"), constant)
     return value

@@ -4,14 +4,14 @@ import ast
 import inspect
 import re
 import textwrap
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import cache
 
 import click
 import yaml
-from tests.docs.bounds import BOUNDS, value_of
+from tests.docs.bounds import BOUNDS, PLACEHOLDER, value_of
 from tests.docs.commands import SUBCOMMANDS
 from tests.docs.documents import ROOT, read
 from tests.runtime.watched import Watched
@@ -67,6 +67,15 @@ def _table(head: Sequence[str], lines: Iterable[Sequence[str]]) -> str:
     return f"\n{''.join(written)}\n"
 
 
+def _list(items: Iterable[str]) -> str:
+    """Return a list, with an empty line before and after it."""
+    return "\n" + "".join(f"- {item}\n" for item in items) + "\n"
+
+
+def _names(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
 def _number(value: float) -> str:
     return f"{value:,}" if isinstance(value, int) else f"{value:g}"
 
@@ -93,6 +102,13 @@ def _docs_of_attributes(holder: type) -> Mapping[str, str]:
 
 # ----------------------------------------------------------------------------------------- commands
 
+_OPTION_GROUPS = {
+    "credentials": ("--password-file", "--tls-ca-file", "--tls-certificate-file", "--tls-key-file"),
+    "client": ("--config", "--via", "--timeout", "--json", "credentials"),
+    "strategy": ("--with", "--without", "--plain"),
+}
+"""Shared options that usually come together. A group may include an earlier one."""
+
 
 def _options_of(name: str) -> Mapping[str, str]:
     """Return what ``--help`` says of each option of a command."""
@@ -112,6 +128,18 @@ def _shared_options() -> Mapping[str, str]:
     return dict(sorted(option for option, count in counted.items() if count > 1))
 
 
+def _grouped(options: Sequence[str]) -> Sequence[str]:
+    """Replace each complete group among *options* with its name."""
+    for group, members in _OPTION_GROUPS.items():
+        if set(members) <= set(options):
+            options = [*(option for option in options if option not in members), group]
+    return options
+
+
+def _option_names(options: Iterable[str]) -> str:
+    return ", ".join(f"*{name}*" if name in _OPTION_GROUPS else f"`{name}`" for name in options)
+
+
 def _command(name: str) -> str:
     command = SUBCOMMANDS[name]
     pieces = command.collect_usage_pieces(click.Context(command, info_name=name))
@@ -121,20 +149,20 @@ def _command(name: str) -> str:
     says = " ".join((command.help or "").strip().partition("\n\n")[0].split())
     return "".join(
         (
-            f"\n## {name}\n\n{f'`{usage}`: ' if usage != name else ''}{says}\n",
-            _table(("option", "does"), _in_code(own)).rstrip("\n") + "\n" if own else "",
-            f"\nAlso `{' '.join(shared)}`.\n" if shared else "",
+            f"## {name}\n\n{f'`{usage}`: ' if usage != name else ''}{says}",
+            f" Shared options: {_option_names(_grouped(shared))}.\n" if shared else "\n",
+            _described(own) if own else "\n",
         )
     )
 
 
-def _in_code(described: Mapping[str, str]) -> list[tuple[str, str]]:
-    return [(f"`{name}`", says) for name, says in described.items()]
+def _described(described: Mapping[str, str]) -> str:
+    return _list(f"`{name}`: {says}" for name, says in described.items())
 
 
 def commands() -> str:
     """Describe every command by the first sentences of its help, with the options of its own."""
-    return "".join(map(_command, SUBCOMMANDS)) + "\n"
+    return "\n" + "".join(map(_command, SUBCOMMANDS))
 
 
 def shared_options() -> str:
@@ -146,18 +174,25 @@ def shared_options() -> str:
         if isinstance(option, RenamedOption)
     }
     names = ", ".join(f"`{old}` for `{new}`" for new, old in sorted(former.items()))
-    table = _table(("option", "does"), _in_code(_shared_options()))
-    return f"{table}Former names still work: {names}.\n\n"
+    groups = [(f"*{group}*", _option_names(members)) for group, members in _OPTION_GROUPS.items()]
+    return (
+        f"{_described(_shared_options())}Former names still work: {names}.\n\n"
+        f"The commands below refer to these groups:\n{_table(('group', 'options'), groups)}"
+    )
 
 
 # ------------------------------------------------------------------------------- what a server does
 
 
 def strings() -> str:
-    """List the commands of one text a key."""
+    """List the syntax of the string commands; those with the same arguments share a row."""
+    by_arguments = defaultdict(list)
+    for form in Dictionary.forms.values():
+        name, _, arguments = form.usage.partition(" ")
+        by_arguments[arguments].append(name)
     return _table(
-        ("command", "result", "does"),
-        [(f"`{form.usage}`", form.returns, form.does) for form in Dictionary.forms.values()],
+        ("commands", "arguments"),
+        [(_names(names), f"`{each}`" if each else "") for each, names in by_arguments.items()],
     )
 
 
@@ -165,7 +200,7 @@ def settings() -> str:
     """List the settings."""
     says = _docs_of_attributes(Settings)
     return _table(
-        ("setting", "default", "is"),
+        ("setting", "default", "meaning"),
         [
             (f"`{field.name}`", _number(getattr(Settings(), field.name)), says[field.name])
             for field in fields(Settings)
@@ -174,19 +209,29 @@ def settings() -> str:
 
 
 def strategies() -> str:
-    """List the strategies, outermost first."""
+    """List the strategies, outermost first, with their timers."""
+    assert {t for mixin in STRATEGIES.values() for t in _timers_of(mixin)} == {
+        t.value for t in Timer
+    }
     return _table(
-        ("strategy", "does", "runs with"),
-        [(f"`{name}`", _first_line(mixin), _who_has(name)) for name, mixin in STRATEGIES.items()],
+        ("strategy", "purpose", "enabled", "timers"),
+        [
+            (f"`{name}`", _first_line(mixin), _who_has(name), _names(_timers_of(mixin)))
+            for name, mixin in STRATEGIES.items()
+        ],
     )
+
+
+def _timers_of(mixin: type) -> list[str]:
+    return [t.value for t in Timer if f"timeout_{t.value.replace(' ', '_')}" in vars(mixin)]
 
 
 def _who_has(name: str) -> str:
     if name in ON_REQUEST:
-        return f"`--with {name}`"
+        return "on request"
     if name in INDISPENSABLE:
-        return "every server"
-    return "`--elect-master`" if name in MASTER_ONLY else ""
+        return "always"
+    return "with a master" if name in MASTER_ONLY else "by default"
 
 
 def hooks() -> str:
@@ -200,45 +245,46 @@ def hooks() -> str:
     } | {"may_propose", "receive_from_ahead"}  # Only strategies of users' own extend these.
     on_base = dict.fromkeys(name for layer in reversed(QuickValue.__mro__) for name in vars(layer))
     assert extended <= on_base.keys(), "a hook exists on the base"
-    return _table(
-        ("hook", "does"),
-        [(f"`{n}`", _first_line(getattr(QuickValue, n))) for n in on_base if n in extended],
-    )
-
-
-def timers() -> str:
-    """List the timers with their strategies, whose method of that name is called at the end."""
-    ends = {
-        method.removeprefix("timeout_"): (f"`{name}`", _first_line(getattr(mixin, method)))
-        for name, mixin in STRATEGIES.items()
-        for method in vars(mixin)
-        if method.startswith("timeout_")
-    }
-    return _table(
-        ("timer", "strategy", "at its end"),
-        [(f"`{timer.value}`", *ends[timer.value.replace(" ", "_")]) for timer in Timer],
+    names = [name for name in on_base if name in extended]
+    receiving = [name for name in names if re.match(r"receive_(?!from_)", name)]
+    others = {n: _first_line(getattr(QuickValue, n)) for n in names if n not in receiving}
+    return (
+        f"{_described(others)}"
+        f"These each handle one type of [message](wire-format.md): {_names(receiving)}.\n\n"
     )
 
 
 def metrics() -> str:
-    """List the metrics, as they describe themselves."""
+    """List the metrics by type, as they describe themselves."""
     server = Watched()
     server.silence = {"B": 1.0}
     server.hear_clock("B")
     suffixes = {"counter": "_total", "info": "_info"}
-    lines = []
+    headings = {
+        "counter": "Counters",
+        "histogram": "Histograms",
+        "gauge": "Gauges",
+        "info": "Gauges",
+    }
+    own: dict[str, dict[str, str]] = defaultdict(dict)
+    standard = []
     for family in server.monitor.metrics.registry.collect():
         labels = {label for sample in family.samples for label in sample.labels} - {"le"}
-        name = f"`{family.name}{suffixes.get(family.type, '')}`"
-        lines.append((name, family.type, ", ".join(sorted(labels)), family.documentation))
-    return _table(("metric", "type", "labels", "says"), lines)
+        name = family.name + suffixes.get(family.type, "")
+        name += f"{{{','.join(sorted(labels))}}}" if labels else ""
+        if name.startswith("process_"):
+            standard.append(name)
+        else:
+            own[headings[family.type]][name] = family.documentation
+    lists = "".join(f"## {heading}\n{_described(each)}" for heading, each in own.items())
+    return f"\n{lists}Servers also export the standard {_names(standard)}.\n\n"
 
 
 def alarms() -> str:
     """List the alarms for Prometheus."""
     (group,) = yaml.safe_load(read("packaging/monitoring/alarms.yml"))["groups"]
     return _table(
-        ("alarm", "after", "means", "what to do"),
+        ("alarm", "after", "meaning", "what to do"),
         [
             (
                 f"`{rule['alert']}`",
@@ -253,11 +299,18 @@ def alarms() -> str:
 
 def bounds() -> str:
     """List what is bounded, with the values in the code."""
-    return "".join(
-        f"\n### {heading}\n"
-        + _table(("what", "at most"), [(what, _number(value_of(by))) for what, by in names.items()])
-        for heading, names in BOUNDS.items()
-    ).replace("\n\n\n", "\n\n")
+    return "\n" + "".join(
+        f"### {heading}\n" + _list(PLACEHOLDER.sub(_bound, line) for line in lines)
+        for heading, lines in BOUNDS.items()
+    )
+
+
+def _bound(placeholder: re.Match[str]) -> str:
+    value = value_of(placeholder["constant"])
+    for unit, size in (("MiB", 2**20), ("KiB", 2**10)):
+        if placeholder["bytes"] and value % size == 0:
+            return f"{value // size} {unit}"
+    return _number(value) + (placeholder["bytes"] or "")
 
 
 # ------------------------------------------------------------------------------- how it is attacked
@@ -275,16 +328,9 @@ def bugs() -> str:
 
 
 def scenarios() -> str:
-    """List the scenarios by what their first lines call them."""
+    """List the scenarios, whose names say what they show."""
     files = sorted((ROOT / "src/multipaxos/instruments/scenarios").glob("*.txt"))
-    first_lines = {path.stem: path.read_text(encoding="utf-8").partition("\n")[0] for path in files}
-    return _table(
-        ("scenario", "what happens"),
-        [
-            (f"`{name}`", line.removeprefix("# ").partition(":")[0].removesuffix("."))
-            for name, line in first_lines.items()
-        ],
-    )
+    return _list(f"`{path.stem}`" for path in files)
 
 
 def script_settings() -> str:
@@ -298,13 +344,10 @@ def script_commands() -> str:
 
 
 def _commands_of_scripts(*, are_settings: bool) -> str:
-    return _table(
-        ("setting" if are_settings else "command", "does"),
-        [
-            (f"`{name}`", _first_line(perform))
-            for name, perform in COMMANDS.items()
-            if (name in SETTINGS) is are_settings
-        ],
+    says = {n: _first_line(do) for n, do in COMMANDS.items() if (n in SETTINGS) is are_settings}
+    return _list(
+        line if line.startswith(f"`{name}") else f"`{name}`: {line[0].lower()}{line[1:]}"
+        for name, line in says.items()
     )
 
 
@@ -324,7 +367,6 @@ GENERATED: Mapping[str, Callable[[], str]] = {
         shared_options,
         strategies,
         strings,
-        timers,
     )
 }
 """What writes each part, by the part's name."""

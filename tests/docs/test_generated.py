@@ -4,7 +4,7 @@ import re
 
 import click
 import pytest
-from tests.docs.bounds import BOUNDS, INTERNAL
+from tests.docs.bounds import BOUNDS, INTERNAL, PLACEHOLDER
 from tests.docs.commands import SUBCOMMANDS
 from tests.docs.documents import ROOT, documents
 from tests.docs.generated import GENERATED, Part, parts_in, rewrite_part
@@ -49,6 +49,7 @@ def test_every_bound_is_listed_or_known_to_be_internal() -> None:
             source = path.read_text(encoding="utf-8")
             names = re.findall(r"^([A-Z]\w*_MAX) = ", source, re.MULTILINE)
             found |= {f"{module.removesuffix('.__init__')}.{name}" for name in names}
-    listed = {name for names in BOUNDS.values() for name in names.values()}
+    text = "".join(line for lines in BOUNDS.values() for line in lines)
+    listed = {placeholder["constant"] for placeholder in PLACEHOLDER.finditer(text)}
 
     assert {name.rpartition(".")[2] for name in found - listed} == INTERNAL
