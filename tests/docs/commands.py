@@ -105,7 +105,7 @@ def check_shell(command: str) -> None:
             for variable in variables:
                 name = variable.partition("=")[0]
                 assert f"$({name})" in makefile, f"{command}: nothing uses {name}"
-        case ["python3", "-m", "venv", _] | ["openssl", *_]:
+        case ["python3", "-m", "venv", _] | ["openssl", *_] | ["chmod", "o=", "password"]:
             pass  # tests/tls runs what is said of certificates.
         case [str(pip), "install", str(directory)] if Path(pip).name == "pip":
             assert (ROOT / directory / "pyproject.toml").exists(), command

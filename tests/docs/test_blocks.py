@@ -17,6 +17,7 @@ import yaml
 from tests.docs.commands import check_command, check_shell, run_here
 from tests.docs.documents import ROOT, Block, all_blocks, blocks_in, documents, rewrite
 from tests.docs.picture import picture_of_an_update
+from tests.docs.wire import expanded, messages
 
 from multipaxos import trace
 from multipaxos.composition import compose, describe, strategy_names
@@ -49,17 +50,15 @@ def check_datagram(block: Block, _directory: Path) -> None:
     assert json.loads(datagram) == json.loads(block.text)
 
 
-def check_link(block: Block, _directory: Path) -> None:
-    """Decode it as a link of the chain, and encode that again."""
-    assert json.loads(codec.encode_link(codec.decode_link(block.text.encode()))) == json.loads(
-        block.text
-    )
+def check_snapshot(block: Block, _directory: Path) -> None:
+    """Find it in the example of a catch-up, which another test decodes."""
+    assert json.loads(messages()["catch_up"])["snapshot"] == json.loads(block.text)
 
 
 def check_votes_and_snapshot(block: Block, _directory: Path) -> None:
     """Decode it as a durable state, and encode that again."""
-    state = codec.decode_state(block.text.encode())
-    assert json.loads(codec.encode_state(state)) == json.loads(block.text)
+    state = codec.decode_state(expanded(block.text).encode())
+    assert json.loads(codec.encode_state(state)) == json.loads(expanded(block.text))
 
 
 def check_backup(block: Block, _directory: Path) -> None:
@@ -137,7 +136,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "toml": check_toml,
     "yaml prometheus": check_prometheus,
     "json datagram": check_datagram,
-    "json link": check_link,
+    "json snapshot": check_snapshot,
     "json state": check_votes_and_snapshot,
     "json backup": check_backup,
     "json trace": check_trace,

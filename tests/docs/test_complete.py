@@ -9,15 +9,19 @@ from random import Random
 
 import pytest
 from tests.docs.commands import SUBCOMMANDS, WRAPPERS, check_command
-from tests.docs.documents import ROOT, blocks_in, documents, prose_of, read, section
+from tests.docs.documents import ROOT, documents, prose_of, read, section
 from tests.docs.tables import rows
 from tests.docs.traces import TRACE_PAGE, documented_kinds, documented_reasons
+from tests.docs.wire import links, messages
 
 from composable_paxos import LOWEST
 from multipaxos.chain.events import Reason
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import (
+    MASTER_ONLY,
+    NOT_PLAIN,
+    ON_REQUEST,
     compose,
     strategy_names,
 )
@@ -40,7 +44,6 @@ from multipaxos.trace.schema import DISK_FAULTS, ENGINES, REFUSAL_DATA, STATUSES
 COMMANDS_PAGE = "docs/reference/commands.md"
 CONFIGURATION_PAGE = "docs/reference/configuration.md"
 STRATEGIES_PAGE = "docs/reference/strategies.md"
-WIRE_PAGE = "docs/reference/wire-format.md"
 REDIS_PAGE = "docs/reference/redis.md"
 MEMORY_PAGE = "docs/explanation/memory.md"
 INVARIANTS_PAGE = "docs/reference/invariants.md"
@@ -60,7 +63,7 @@ def test_every_key_is_described() -> None:
     """The keys of the reference are those that the configuration knows."""
     described = {
         key.strip("`"): default
-        for key, default, _ in rows(read(CONFIGURATION_PAGE), ("key", "default", "is"))
+        for key, default, _ in rows(read(CONFIGURATION_PAGE), ("key", "default", "meaning"))
     }
 
     assert described.keys() == {
@@ -98,7 +101,7 @@ def test_every_field_of_the_status_is_described() -> None:
             cluster_keys=(),
         )
     )
-    table = rows(section(COMMANDS_PAGE, "## Fields of a status"), ("field", "is"))
+    table = rows(section(COMMANDS_PAGE, "## Fields of a status"), ("field", "meaning"))
     described = {word for names, _ in table for word in code_words(names)}
 
     assert described == printed.keys() | {"reachable"}
@@ -107,6 +110,8 @@ def test_every_field_of_the_status_is_described() -> None:
 def test_every_request_of_clients_is_described() -> None:
     """Each command of the port stands in the reference as it says itself that it is written."""
     described = [request.strip("`") for request, _ in rows(read(REDIS_PAGE), ("request", "reply"))]
+    for _, commands in rows(read(REDIS_PAGE), ("purpose", "commands")):
+        described += code_words(commands)
     usages = [form.usage for form in forms(TABLE).values()]
 
     assert sorted(described) == sorted(usages)
@@ -127,8 +132,8 @@ def test_what_is_unlike_redis_is_so() -> None:
 
 def test_every_command_without_a_key_is_described() -> None:
     """As it was written in the first release; those with a key stem from the program itself."""
-    text = section(REDIS_PAGE, "## One text without a key")
-    described = [command.strip("`") for command, *_ in rows(text, ("command", "result", "does"))]
+    (listed,) = re.findall(r"- (.*) work without a key", read(REDIS_PAGE))
+    described = code_words(listed)
 
     assert described == [form.usage for form in FirstRegister.forms.values()]
 
@@ -150,26 +155,32 @@ def test_the_values_of_labels_are_described() -> None:
 # ------------------------------------------------------------------------ messages, links and state
 
 
-def test_every_message_and_link_has_an_example_that_is_one() -> None:
-    """The wire format shows each message below a heading of its name, and each kind of link."""
-    messages = {structure.__name__ for structure in wire.AnyDatagram.__args__}
-    links = {structure.__name__ for structure in wire.Link.__args__}
-    headings = set(re.findall(r"^### (\w+)$", read(WIRE_PAGE), re.MULTILINE))
+def test_every_message_has_a_valid_example() -> None:
+    """Decoding and encoding it again gives the same fields with the same values."""
     shown = set()
-    for block in blocks_in(WIRE_PAGE):
-        if block.kind == "json datagram":
-            shown.add(type(codec.decode_envelope(block.text.encode()).message).__name__)
-        elif block.kind == "json link":
-            shown.add(type(codec.decode_link(block.text.encode())).__name__)
+    for text in messages().values():
+        envelope = codec.decode_envelope(text.encode())
+        assert json.loads(codec.encode_envelope(envelope)) == json.loads(text)
+        shown.add(type(envelope.message).__name__)
 
-    assert headings == messages | links
-    assert shown == messages | links
+    assert shown == {structure.__name__ for structure in wire.AnyDatagram.__args__}
+
+
+def test_every_link_has_a_valid_example() -> None:
+    """Decoding and encoding it again gives the same fields with the same values."""
+    shown = set()
+    for text in links().values():
+        link = codec.decode_link(text.encode())
+        assert json.loads(codec.encode_link(link)) == json.loads(text)
+        shown.add(type(link).__name__)
+
+    assert shown == {structure.__name__ for structure in wire.Link.__args__}
 
 
 def test_every_field_of_the_durable_state_is_described() -> None:
     """What survives a crash is listed whole."""
     text = section(MEMORY_PAGE, "## What must survive")
-    described = [name.strip("`") for name, _ in rows(text, ("field", "is"))]
+    described = [name.strip("`") for name, _ in rows(text, ("field", "meaning"))]
 
     assert described == [field.name for field in dataclasses.fields(DurableState)]
 
@@ -179,7 +190,7 @@ def test_every_field_of_the_durable_state_is_described() -> None:
 
 def test_what_strategies_may_call_is_there() -> None:
     """Strategies of users' own rely on it."""
-    (sentence,) = re.findall(r"What the base offers besides: ([^.]*)\.", read(STRATEGIES_PAGE))
+    (sentence,) = re.findall(r"Strategies can also use ([^.]*)\.", read(STRATEGIES_PAGE))
     offered = code_words(sentence)
 
     assert "take_later" in offered
@@ -221,22 +232,20 @@ def test_the_reference_of_the_trace_names_its_version_engines_and_words() -> Non
 def test_every_invariant_that_the_code_names_is_described() -> None:
     """A name in an assertion or in a checker leads to the page on invariants."""
     text = read(INVARIANTS_PAGE)
-    numbered = {
-        f"{number} {name}": checked
-        for number, name, _, _, checked in rows(text, ("", "name", "rule", "kept by", "checked"))
-    }
+    numbered = [
+        f"{number} {name}" for number, name, _, _ in rows(text, ("", "name", "rule", "kept by"))
+    ]
     named = {name for name, _, _ in rows(text, ("name", "rule", "where"))}
     named |= {name.split()[1] for name in numbered}
     for path in (ROOT / "src").rglob("*.py"):
         source = path.read_text(encoding="utf-8")
         for name in re.findall(r'"(I\d+ [A-Za-z]+)"', source):
             assert name in numbered, f"{path}: {name}"
-            assert "checkers" in numbered[name], name
         asserted = re.findall(r'assert .*, f?"([A-Z][a-z]+[A-Z][A-Za-z]+): ', source)
         stated = re.findall(r"Invariants? \(([A-Za-z]+)", source)
         assert set(asserted) | set(stated) <= named, path
 
-    assert next(iter(numbered)) == "I1 Agreement"
+    assert numbered[0] == "I1 Agreement"
     assert len(numbered) == 13
 
 
@@ -249,8 +258,9 @@ def test_every_defect_of_the_ancestor_is_tested() -> None:
 
 
 def test_the_reading_order_leaves_nothing_out() -> None:
-    """It names each package, and each module of the algorithm."""
+    """It names each package, and each module of the algorithm not named after a strategy."""
     page = read("docs/reading-the-code.md")
+    by_strategy = {f"{name.replace('-', '_')}.py" for name in NOT_PLAIN + ON_REQUEST + MASTER_ONLY}
     product = ROOT / "src/multipaxos"
     packages = [path.parent for path in product.glob("instruments/*/__init__.py")]
     algorithm = [product / name for name in ("chain", "machines", "speed", "strategies")]
@@ -259,7 +269,7 @@ def test_the_reading_order_leaves_nothing_out() -> None:
         *packages,
         *(file for each in algorithm for file in each.iterdir()),
     ):
-        if path.name not in ("__init__.py", "__main__.py", "py.typed", "__pycache__"):
+        if path.name not in ("__init__.py", "__main__.py", "py.typed", "__pycache__", *by_strategy):
             assert re.search(rf"\b{re.escape(path.name)}\b", page), path
 
 
@@ -299,6 +309,14 @@ def test_paths_that_are_named_exist(document: str) -> None:
     """What a document calls by its path is there."""
     for path in re.findall(r"`((?:src|tests|docs|packaging|tools)/[\w./-]+)`", read(document)):
         assert (ROOT / path).exists(), path
+
+
+def test_files_that_are_named_without_a_path_exist() -> None:
+    """The pages that guide a reader through the source name no module that is gone."""
+    modules = [path.as_posix() for path in (ROOT / "src").rglob("*.py")]
+    for document in ("docs/reading-the-code.md", INVARIANTS_PAGE, STRATEGIES_PAGE):
+        for name in re.findall(r"`([\w/]+\.py)`", read(document)):
+            assert any(module.endswith(f"/{name}") for module in modules), f"{document}: {name}"
 
 
 def test_lowest_is_written_as_the_trace_s_reference_says() -> None:

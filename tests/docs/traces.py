@@ -29,5 +29,5 @@ def documented_reasons() -> dict[str, tuple[str, ...]]:
     """Return the reasons of refusals that the reference has, with the data of each."""
     return {
         reason.strip("`"): tuple(_QUOTED.findall(data))
-        for reason, data, _ in rows(read(TRACE_PAGE), ("reason", "data", "says"))
+        for reason, data, _ in rows(read(TRACE_PAGE), ("reason", "data", "meaning"))
     }

@@ -1,0 +1,46 @@
+"""The examples of the wire format, with their shared parts filled in."""
+
+import json
+import re
+
+from tests.docs.documents import blocks_in, read
+from tests.docs.tables import rows
+
+PAGE = "docs/reference/wire-format.md"
+
+
+def links() -> dict[str, str]:
+    """Return the JSON of each example of a link, by kind."""
+    return {
+        kind: json.dumps({"kind": kind} | json.loads(fields))
+        for kind, fields in _examples("kind").items()
+    }
+
+
+def messages() -> dict[str, str]:
+    """Return the JSON of each example of a message, by type, in the first example's envelope."""
+    envelope = dict(list(json.loads(_block("json datagram")).items())[:6])
+    return {
+        name: json.dumps(envelope | {"type": name} | json.loads(expanded(fields)))
+        for name, fields in _examples("type").items()
+    }
+
+
+def expanded(text: str) -> str:
+    """Replace the placeholders in *text* with the examples that they stand for."""
+    examples = {
+        "LINK": links()["nothing"],
+        "FOUNDING": links()["founding"],
+        "SNAPSHOT": _block("json snapshot"),
+    }
+    return re.sub("|".join(examples), lambda found: examples[found[0]], text)
+
+
+def _examples(tag: str) -> dict[str, str]:
+    table = rows(read(PAGE), (tag, "example fields", "meaning"))
+    return {name.strip("`"): f"{{{fields.strip('`')}}}" for name, fields, _ in table}
+
+
+def _block(kind: str) -> str:
+    (text,) = [block.text for block in blocks_in(PAGE) if block.kind == kind]
+    return text
