@@ -1,4 +1,4 @@
-"""Addresses as a configuration gives them: checked when it is read, not when a packet is lost."""
+"""Configured addresses, validated when they are read rather than when packets go missing."""
 
 import re
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ HOST_LENGTH_MAX = 253
 
 
 class ConfigError(MultipaxosError):
-    """The configuration cannot be used; the message is a sentence that names the key."""
+    """The configuration is invalid; the message names the key."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,13 +26,13 @@ class Address:
 
     @override
     def __str__(self) -> str:
-        """Write ``host:port``, with an IPv6 address in brackets."""
+        """Return ``host:port``, with an IPv6 address in brackets."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}"
 
 
 def parse_address(text: str, key: str) -> Address:
-    """Return the address in *text*; ConfigError, naming *key*, if there is none."""
+    """Parse the address in *text*, or raise a ConfigError that names *key*."""
     match = re.fullmatch(r"(?:\[(?P<six>[^\[\]]+)\]|(?P<host>[^:\[\]]+)):(?P<port>[0-9]+)", text)
     if match is None:
         raise ConfigError(f'{key} must be "host:port", or "[IPv6 address]:port", not {text!r}')
@@ -49,7 +49,7 @@ def _host(host: str, key: str, *, is_bracketed: bool) -> str:
     except ValueError:
         label = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
         is_name = re.fullmatch(rf"{label}(\.{label})*\.?", host) and len(host) <= HOST_LENGTH_MAX
-        # Dotted digits are a mistyped address, and some resolvers would take 127.1 for one.
+        # Dotted digits are a mistyped address, although some resolvers would accept 127.1.
         if is_bracketed or not is_name or re.fullmatch(r"[0-9.]+", host):
             raise ConfigError(
                 f"{key} names {host!r}, which is neither a host name nor an address"
@@ -69,7 +69,7 @@ def _host(host: str, key: str, *, is_bracketed: bool) -> str:
 
 
 def address_or_none(text: str) -> Address | None:
-    """Return the address in a link; None if there is none that this version understands."""
+    """Parse an address from a link; return None if it is empty or invalid."""
     try:
         return parse_address(text, "an address in the chain") if text else None
     except ConfigError:

@@ -1,8 +1,8 @@
 """
-The file of a backup: what a chain's links amounted to after one of them, as lines of JSON.
+The backup file format: a chain's state after one link, as JSON lines.
 
-The first line says what it is, each other one holds an entry of the state, and the last one has the
-checksum of all lines before it. No server's votes and no client's requests are in it.
+The first line is the header, the last is a checksum of all the others, and each line between holds
+one entry of the state. A backup contains no votes and no client sessions.
 """
 
 import gzip
@@ -25,14 +25,14 @@ FORMAT = 1
 HEADER_BYTES_MAX = 4096
 GZIP = b"\x1f\x8b"
 BLOCK_BYTES = 2**20
-"""About so much is read at a time."""
+"""The approximate size of each read."""
 
 Line = tuple[str | None, Any]
 """``["key","text"]``: an entry; a state without keys is one line, with null for the key."""
 
 
 class BackupError(Exception):
-    """A file is no whole backup that this program can read; the message says why."""
+    """A file is not a complete, readable backup; the message says why."""
 
 
 class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
@@ -42,9 +42,9 @@ class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     ``{"multipaxos_backup":1,"taken_at":"2026-12-21T02:00:00Z","cluster":"main","chain":"…",
     "link":5123,"machine":"dictionary","version":2,"rules":{…},"time":7200000000,"entries":3}``
 
-    The state is that after *link*; *version* is that of its state machine, *rules* are the chain's.
-    *time* is the chain's own, in microseconds: entries that end name it. *entries* counts the lines
-    behind this one.
+    The backup holds the state after *link*. *version* is the state machine's version, and *rules*
+    are the chain's rules. *time* is the chain's time in microseconds, which expiry times refer to.
+    *entries* is the number of entry lines.
     """
 
     multipaxos_backup: int
@@ -81,20 +81,20 @@ def header_line(header: Header) -> bytes:
 
 
 def entry_lines(entries: list[tuple[str | None, State]]) -> bytes:
-    """Return the lines of *entries*, each a key and what is there."""
+    """Encode *entries*, one key and value per line."""
     plain = [(key, item if type(item) is str else thaw(item)) for key, item in entries]
     return _encoder.encode_lines(plain)
 
 
 def end_line(sha256: str) -> bytes:
-    """Return the last line, behind lines that have this checksum."""
+    """Return the last line, given the checksum of the preceding ones."""
     return _encoder.encode(_End(sha256)) + b"\n"
 
 
 @contextmanager
 def open_backup(path: Path | None) -> Iterator["BackupReader"]:
     """
-    Read the backup at *path*, compressed by gzip or not; None: from standard input.
+    Open the backup at *path*, which may be gzipped; None means standard input.
 
     Raises BackupError, and OSError if there is no such file.
     """
@@ -110,13 +110,13 @@ def open_backup(path: Path | None) -> Iterator["BackupReader"]:
 
 class BackupReader:
     """
-    Reads a backup from *file*, and finds out whether it is whole: only its end can tell.
+    Reads and verifies a backup. It is known to be intact only once it has been read to the end.
 
-    State: the *header*; how many *entries* and bytes were read.
+    State: the *header*, and the size and checksum of what has been read.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
-        """Read the header; BackupError if this is no backup, or one of a newer program."""
+        """Read the header; raise BackupError if it is invalid or of a newer format."""
         self._file = file
         line = file.readline(HEADER_BYTES_MAX)
         self.header = read_header(line)
@@ -124,7 +124,7 @@ class BackupReader:
         self._hash = hashlib.sha256(line)
 
     def entries(self) -> Iterator[list[Line]]:
-        """Yield the entries, many at a time; BackupError, at the end at the latest, if damaged."""
+        """Yield the entries in batches; damage raises BackupError, possibly only at the end."""
         count, last = 0, b""
         while lines := self._file.readlines(BLOCK_BYTES):
             # Any line may be the last one.
@@ -157,7 +157,7 @@ class BackupReader:
 
 
 def read_header(line: bytes) -> Header:
-    """Return what the first *line* of a file says; BackupError if that is no backup to read."""
+    """Parse a backup's first *line*, or raise BackupError."""
     try:
         found = msgspec.json.decode(line, type=_Format).multipaxos_backup
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

@@ -1,4 +1,4 @@
-"""What a new chain begins with: a backup that lies where a server's state is to be."""
+"""Seeds a new chain from a backup in the server's state directory."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -14,14 +14,14 @@ from multipaxos.runtime.options import NotStartedError
 
 LINKS_APART = 10**12
 """
-The links of a new chain begin at the next multiple of this above the backup's.
+A restored chain starts at the next multiple of this above the backup's link.
 
-The old chain went on after the backup, and fencing tokens are link numbers: none may come again.
+The old chain continued after the backup. Link numbers serve as fencing tokens, so none may repeat.
 """
 
 
 def beginning_path(directory: Path, uid: str) -> Path:
-    """Return where *uid*, whose state is kept in *directory*, looks for a backup to begin with."""
+    """Return where in its state *directory* server *uid* looks for a backup to restore."""
     return directory / f"{uid}.backup"
 
 
@@ -39,7 +39,7 @@ def read_beginning(path: Path, machine: StateMachine) -> Backup | None:
 
 
 def beginning_of(reader: BackupReader, machine: StateMachine) -> Backup:
-    """Return what a chain with *machine* begins with; BackupError if it cannot."""
+    """Return the initial state of a restored chain with *machine*, or raise BackupError."""
     header = reader.header
     _check_machine(header, machine)
     state = state_of(entry for entries in reader.entries() for entry in entries)
@@ -50,14 +50,14 @@ def beginning_of(reader: BackupReader, machine: StateMachine) -> Backup:
         chain_id=header.chain,
         instance=instance,
         sessions_max=header.rules.get("sessions_max", Settings().sessions_max),
-        # Who repeats a request from before hears that nobody knows what became of it: the old chain
-        # may have done it, before the backup or after.
+        # A retry of an older request gets an unknown outcome: the old chain may have applied it,
+        # before or after the backup.
         snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),
     )
 
 
 def state_of(entries: Iterable[Line]) -> State:
-    """Return the state that stands in a backup as *entries*."""
+    """Build the state from a backup's *entries*."""
     found = Map[str, State]().mutate()
     for key, item in entries:
         if key is None:

@@ -1,4 +1,4 @@
-"""HTTP connections with bounds on what may come in: how many, for how long, and how large."""
+"""An HTTP server with limits on connections, idle time and request size."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -13,9 +13,9 @@ from typing_extensions import override
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Bounds:
     """
-    At most *connections*, each for *idle_seconds* without a request, and *body_bytes* in a request.
+    Limits on the number of *connections*, their idle time, and the size of a request body.
 
-    Whoever sends a larger one reads *too_large*, which is of type *content_type*.
+    A larger request gets the response body *too_large*, of type *content_type*.
     """
 
     connections: int
@@ -27,10 +27,10 @@ class Bounds:
 
 class BoundedConnections(WrappingFactory):
     """
-    Makes the connections of whoever asks for pages.
+    Creates HTTP connections within the limits.
 
-    Invariant: nothing that arrives raises in the reactor, where a fault would stop the process.
-    State: the open connections, in *protocols*.
+    Invariant: no input raises an exception in the reactor, which would stop the process. State: the
+    open connections, in *protocols*.
     """
 
     noisy = False
@@ -43,7 +43,7 @@ class BoundedConnections(WrappingFactory):
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Any:
-        """Return a connection, or None, which closes it, if there are too many."""
+        """Return a connection, or None to refuse it if there are too many."""
         if len(self.protocols) >= self.bounds.connections:
             return None
         return super().buildProtocol(addr)
@@ -55,11 +55,11 @@ class BoundedConnections(WrappingFactory):
 
 
 class _BodyTooLargeError(Exception):
-    """A request announces a larger body than is taken, or one without a length."""
+    """A request's body is too large, or has no declared length."""
 
 
 class _Request(Request):
-    """A request whose body is bounded, and taken as it comes: of a larger one, nothing is read."""
+    """A request with a size-limited, unparsed body. An oversized body is never read."""
 
     @override
     def gotLength(self, length: int | None) -> None:
@@ -67,13 +67,13 @@ class _Request(Request):
         channel: Any = self.channel
         if length is None or length > channel.site.bounds.body_bytes:
             raise _BodyTooLargeError
-        # Nothing here is a form. Twisted would take one apart before anybody looks at whose it is.
+        # We take no forms, and Twisted would parse one before the request's origin is checked.
         self.requestHeaders.removeHeader(b"content-type")
         super().gotLength(length)  # type: ignore[no-untyped-call]
 
 
 class _Site(Site):
-    """The pages, without a log of who asked for them."""
+    """A site without an access log."""
 
     noisy = False
 
@@ -89,7 +89,7 @@ class _Site(Site):
 
 
 class _Connection(ProtocolWrapper):
-    """A connection that ends if anything goes wrong in it."""
+    """A connection that closes on any error."""
 
     @override
     def dataReceived(self, data: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Where the configuration says something else than the chain, whose word counts."""
+"""Warnings for a configuration that disagrees with the chain, which takes precedence."""
 
 from collections.abc import Iterator
 
@@ -7,7 +7,7 @@ from multipaxos.runtime.config import Config
 
 
 def differences(config: Config, charter: Charter | None) -> Iterator[str]:
-    """Yield in sentences what *config* says of the members and rules that *charter* does not."""
+    """Describe each difference in members or rules between *config* and *charter*."""
     if charter is None:
         return
     members = [member.uid for member in charter.members]

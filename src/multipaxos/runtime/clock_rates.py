@@ -1,5 +1,5 @@
 """
-Whether the clocks of the servers run equally fast, as a server finds out from what the others say.
+Estimates the clock drift between servers from the timestamps in their replies.
 
 A lease is safe as long as every clock keeps within ``clock_rate_error``; see
 docs/explanation/leases.md.
@@ -10,20 +10,20 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 ASK_SECONDS = 30.0
-"""So often a server asks the others for what their clocks show."""
+"""How often a server asks its peers for their clock readings."""
 WINDOW_SECONDS = 150.0
-"""Of the answers in so long a time the quickest counts: it shows the other clock best."""
+"""The length of a window. Only its fastest reply counts, because that is the most accurate."""
 WINDOWS_MIN = 4
-"""Clocks are compared once there are so many windows, the one that has just begun among them."""
+"""The number of windows needed for a comparison, including the current one."""
 WINDOWS_KEPT = 6
-"""They are compared over the last minutes, no more: a clock that was mended is forgiven."""
+"""Only recent windows are compared, so the alarm clears once a clock is fixed."""
 RESTART_SECONDS = 60.0
-"""A clock that shows so much less than before has begun anew: its machine was started again."""
+"""A clock that goes back by this much has been reset by a reboot."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """When a window *began*; and *at* which time this clock was *ahead* by the least there."""
+    """A window's start, and the time and size of the smallest offset observed in it."""
 
     began: float
     at: float
@@ -34,13 +34,13 @@ class ClockRates:
     """
     Compares the clocks of other servers with this one's.
 
-    An answer tells what the other clock showed when it left. It arrives later, never earlier. So
-    this clock seems ahead by too much, and by how much too much is the time that the answer took.
-    The quickest answer of some minutes took next to none, compared with these minutes: if this
-    clock is ahead by a second more than five minutes before, the other one runs slower by 0.3 %.
+    A reply carries the peer's clock reading from when it was sent, so the observed offset is the
+    true offset plus the network delay. For the fastest reply in a window of minutes, that delay is
+    negligible. If the offset has grown by a second in five minutes, the peer's clock is 0.3 %
+    slower than ours.
 
-    State: when the others were *asked* last; for each of them the marks of the newest windows, and
-    what its clock showed last.
+    State: when the peers were last *asked*; for each, the marks of the recent windows and its last
+    clock reading.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -51,7 +51,7 @@ class ClockRates:
         self._shown: dict[str, float] = {}
 
     def is_time_to_ask(self, *, every_seconds: float = ASK_SECONDS) -> bool:
-        """Tell whether the others are to be asked now; it is assumed that they are."""
+        """Return whether it is time to ask the peers; if so, assume that the caller does."""
         now = self._seconds()
         is_time = now - self._asked_at >= every_seconds
         if is_time:
@@ -59,7 +59,7 @@ class ClockRates:
         return is_time
 
     def heard(self, uid: str, shown: float) -> None:
-        """Take what the clock of *uid* has *shown* when its answer left."""
+        """Record the clock reading in a reply from *uid*."""
         now = self._seconds()
         marks = self._marks.setdefault(uid, deque(maxlen=WINDOWS_KEPT))
         if shown < self._shown.get(uid, 0.0) - RESTART_SECONDS:
@@ -73,14 +73,14 @@ class ClockRates:
 
     def differences(self) -> dict[str, float]:
         """
-        Return for each other server how much faster this clock runs than its: 0.01 is 1 %.
+        Return how much faster our clock runs than each peer's: 0.01 means 1 %.
 
-        Who was not heard for long enough is missing.
+        Peers with too few samples are omitted.
         """
         found = {}
         for uid, marks in self._marks.items():
-            # The answers of the newest window may all have been slow so far; and between the two
-            # that are compared lies at least one, so that what the answers took matters little.
+            # Skip the current window, which may have only slow replies so far. At least one window
+            # separates the two compared, so network delay has little effect.
             if len(marks) >= WINDOWS_MIN:
                 first, last = marks[0], marks[-2]
                 found[uid] = (last.ahead - first.ahead) / (last.at - first.at)

@@ -1,9 +1,9 @@
 """
-The keys that a cluster's servers seal their messages with, in a file that each of them has.
+The cluster key file, which holds the keys that servers seal their messages with.
 
-A line holds a key, as 64 hexadecimal digits; the newest key stands last. What follows a ``#`` is a
-comment. A first line ``unsealed`` says that messages without a seal count, too: so a cluster that
-runs without a key gets its first one.
+Each line holds one key as 64 hexadecimal digits, the newest last. ``#`` starts a comment. A first
+line ``unsealed`` also allows messages without a seal, so that a running cluster can adopt its first
+key.
 """
 
 import io
@@ -34,17 +34,17 @@ class ClusterKey:
 
     @cached_property
     def name(self) -> str:
-        """What the key is called where people and messages speak of it; it tells nothing of it."""
+        """The key's fingerprint, used in logs and on the wire. It does not reveal the key."""
         return sha256(b"cluster key " + self.secret).hexdigest()[: 2 * NAME_BYTES]
 
 
 Keys: TypeAlias = tuple[ClusterKey | None, ...]
-"""The keys that count, the newest last; None stands for messages without a seal."""
+"""The valid keys, newest last; None allows messages without a seal."""
 NO_KEY: Keys = (None,)
 
 
 def names_of(keys: Keys) -> list[str]:
-    """Return what *keys* are called: their names, or the word for messages without a seal."""
+    """Return the names of *keys*, with UNSEALED for None."""
     return [UNSEALED if each is None else each.name for each in keys]
 
 
@@ -55,9 +55,9 @@ def make_key() -> ClusterKey:
 
 def read_keys(path: Path, key: str = "cluster_key_file") -> Keys:
     """
-    Return the keys in the file *path*; ConfigError, naming *key*, says what is wrong with it.
+    Return the keys in the file *path*, or raise a ConfigError that names the setting *key*.
 
-    What is in the file is in no message.
+    Error messages never include the file's contents.
     """
     content = read_private(path, key, bytes_max=KEY_FILE_BYTES_MAX)
     try:

@@ -1,5 +1,5 @@
 """
-Which servers there are, where they listen, and how they are set; built in, or from a TOML file.
+A cluster's servers, addresses and settings: built in, or read from a TOML file.
 
     cluster = "main"
     client_password_file = "password"   # optional: clients must know what is in there
@@ -61,9 +61,9 @@ HISTORY_MAX = 10_000
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerConfig:
     """
-    One server: *peer* takes the other servers' messages, *client* its clients' requests.
+    One server's addresses: *peer* for other servers, *client* for clients.
 
-    *metrics*, where there is one, tells over HTTP how the server is.
+    The optional *metrics* address serves metrics and health checks over HTTP.
     """
 
     uid: str
@@ -75,12 +75,12 @@ class ServerConfig:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """
-    A cluster. Every server and client of it should have the same.
+    A cluster's configuration, which all its servers and clients should share.
 
-    Clients must know the *client_password*, unless it is None. A value may take *value_bytes_max*
-    bytes, as :func:`multipaxos.runtime.codec.value_bytes` counts. Servers seal their messages with
-    the keys in the *cluster_key_file*; clients need not have it. Clients use TLS if there are files
-    for that. *path* is the file that all this stands in, if any.
+    Clients must know *client_password*, unless it is None. *value_bytes_max* limits a value's size,
+    as measured by :func:`multipaxos.runtime.codec.value_bytes`. Servers seal their messages with
+    the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
+    *path* is the configuration file, if any.
     """
 
     cluster: str
@@ -94,7 +94,7 @@ class Config:
     path: Path | None = field(default=None, compare=False)
 
     def server(self, uid: str) -> ServerConfig:
-        """Return the server *uid*; ConfigError, naming those there are, if it is none of them."""
+        """Return the server *uid*, or raise a ConfigError that lists the known servers."""
         try:
             return self.servers[uid]
         except KeyError:
@@ -140,7 +140,7 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
     """
     Return the cluster that the TOML file *path* describes; ConfigError says what is wrong.
 
-    Unless it *reads the password*, the file that is to hold it need not be there.
+    If *reads_password* is false, the password file need not exist.
     """
     try:
         text = read_text(Path(path))
@@ -150,7 +150,7 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
     except TextFileError as error:
         raise ConfigError(f"the file {path} is not text: {error}") from error
     except (ValueError, RecursionError) as error:
-        # Among them integers of more digits than Python reads.
+        # This includes integers with more digits than Python will parse.
         raise ConfigError(f"the file {path} is not TOML: {error}") from error
     except ConfigError as error:
         raise ConfigError(f"in {path}: {error}") from error
@@ -266,7 +266,7 @@ def _refuse_mixed(servers: Mapping[str, ServerConfig]) -> None:
 
 
 def _refuse_shared(servers: Mapping[str, ServerConfig]) -> None:
-    # A peer address takes TCP connections as well as datagrams: a client's must be another.
+    # A peer address also accepts TCP, so it cannot double as a client address.
     key_of: dict[Address, str] = {}
     for uid, server in servers.items():
         addresses = {"peer": server.peer, "client": server.client, "metrics": server.metrics}
@@ -295,14 +295,14 @@ def _read_settings(table: Mapping[str, object]) -> Settings:
 
 
 def _setting(kind: object, name: str) -> Callable[[object, str], float]:
-    """Return what reads the setting *name*, which is of *kind*."""
+    """Return the parser for the setting *name*, whose type is *kind*."""
     if kind is int:
         return partial(read_integer, minimum=1)
     return read_rate_error if name == "clock_rate_error" else read_seconds
 
 
 def _check_settings(settings: Settings) -> None:
-    """Refuse settings, each possible by itself, that do not go together."""
+    """Refuse settings that are valid separately but conflict with each other."""
     if settings.backoff_seconds_min > settings.backoff_seconds_max:
         raise ConfigError(
             "settings.backoff_seconds_min must not be above settings.backoff_seconds_max, "

@@ -1,4 +1,4 @@
-"""What a server that other machines can reach should have, and has not."""
+"""Warns if a server that other machines can reach is missing a security setting."""
 
 from ipaddress import ip_address
 
@@ -11,11 +11,11 @@ REMEDIES = {
     "read and change everything": "client_password_file",
     "read the password on its way": "[tls]",
 }
-"""What strangers can do, and the part of the configuration that keeps them from it."""
+"""What an attacker can do, and the setting that prevents it."""
 
 
 def why_exposed(options: ServerOptions) -> str | None:
-    """Say what strangers can do to the server with these *options*; None if it is nothing."""
+    """Describe what an attacker could do to a server with these *options*, or return None."""
     config = options.config
     asks_for_certificates = config.tls is not None and config.tls.client_ca_file is not None
     is_open = {
@@ -37,6 +37,6 @@ def why_exposed(options: ServerOptions) -> str | None:
 
 
 def _is_reached(address: Address) -> bool:
-    """Tell whether other machines reach *address*."""
+    """Return whether other machines can reach *address*."""
     _, (numeric, _) = look_up_own(address)
     return not ip_address(numeric.partition("%")[0]).is_loopback

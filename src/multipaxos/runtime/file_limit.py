@@ -1,17 +1,17 @@
-"""How many sockets the operating system lets this process have."""
+"""The operating system's limit on open files, which bounds the number of connections."""
 
 import resource
 from typing import Protocol
 
 RESERVED_FILES = 200
-"""So many files a server may need besides its clients' sockets: state, peers, metrics, logs."""
+"""Descriptors reserved for everything but clients: state, peers, metrics and logs."""
 
 
 class System(Protocol):
-    """What knows and changes the limits of a process; Python's module resource is one."""
+    """Reads and sets process limits, as the ``resource`` module does."""
 
     def getrlimit(self, resource: int, /) -> tuple[int, int]:
-        """Return the limit in force, and the highest that may be asked for."""
+        """Return the soft and hard limits."""
 
     def setrlimit(self, resource: int, limits: tuple[int, int], /) -> None:
         """Change both; OSError or ValueError if that is not allowed."""
@@ -19,9 +19,9 @@ class System(Protocol):
 
 def make_room_for(connections: int, *, system: System = resource) -> int:
     """
-    Return how many of so many *connections* this process may have, at least one.
+    Return how many of the wanted *connections* this process can have, at least one.
 
-    Where its limit of open files is too low for all, it is raised as far as the system allows.
+    If the limit on open files is too low, first raise it as far as the system allows.
     """
     wanted = connections + RESERVED_FILES
     soft, hard = system.getrlimit(resource.RLIMIT_NOFILE)
@@ -31,6 +31,6 @@ def make_room_for(connections: int, *, system: System = resource) -> int:
     try:
         system.setrlimit(resource.RLIMIT_NOFILE, (granted, hard))
     except (OSError, ValueError):
-        # Some systems have one more limit, which nobody can ask for.
+        # Some systems have a further limit that getrlimit does not report.
         granted = soft
     return max(1, min(connections, granted - RESERVED_FILES))

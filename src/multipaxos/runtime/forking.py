@@ -1,9 +1,9 @@
 """
-What a forked process must not share with its parent: connections, names, and locks that are held.
+Keeps a forked process from sharing its parent's connections, client ids and locks.
 
-A fork copies a program's memory, and of its threads only the one that forks. What it had under way
-goes on in the parent alone. So whatever has a connection, a name of its own or a lock asks here to
-be told in the child, before anything else happens there.
+A fork copies all memory but only the calling thread, and work in progress continues only in the
+parent. So objects that own a connection, an id or a lock register here to be reset in the child,
+before anything else runs there.
 """
 
 import os
@@ -13,31 +13,30 @@ from weakref import WeakSet
 
 
 class Forked(Protocol):
-    """What begins anew in a forked process."""
+    """An object that must be reset in a forked process."""
 
     def after_fork(self) -> None:
-        """Let go of what is the parent's, without ending it there."""
+        """Drop the parent's resources without affecting the parent."""
 
 
 _living: WeakSet[Forked] = WeakSet()
 
 
 def tell_after_fork(one: Forked) -> None:
-    """See to it that *one* is told in each child of this process, as long as it lives."""
+    """Call ``one.after_fork()`` in each child process, for as long as *one* exists."""
     _living.add(one)
 
 
 def let_go(descriptor: int) -> None:
     """
-    Put nothing in the place of the parent's open *descriptor*, which keeps its number here.
+    Point the inherited *descriptor* at the null device, keeping its number.
 
-    To close it is left to whoever has the number. Until then, a connection, an address or a file's
-    lock would stay in use, whatever the parent does. And a loop of asyncio that was copied with it
-    must not find it: parent and child share the list (epoll) of what the parent's loop waits for,
-    and would take it off that.
+    Its owner still closes it. Left as it is, it would keep a connection, address or file lock in
+    use after the parent has released it. An inherited asyncio loop could also unregister it from
+    the epoll set that parent and child share.
     """
     nothing = os.open(os.devnull, os.O_RDWR)
-    with suppress(OSError):  # It was closed before.
+    with suppress(OSError):  # Already closed.
         os.dup2(nothing, descriptor, inheritable=False)
     os.close(nothing)
 
@@ -47,5 +46,5 @@ def _begin_anew() -> None:
         one.after_fork()
 
 
-if hasattr(os, "register_at_fork"):  # Where there is none, there is no fork either.
+if hasattr(os, "register_at_fork"):  # Platforms without it have no fork.
     os.register_at_fork(after_in_child=_begin_anew)

@@ -1,7 +1,7 @@
 """
-What a server says, as one JSON object a line: for programs that gather logs.
+A server's output as JSON lines, for log collectors.
 
-It is the same that people read, on the same stream, with the fields of the trace beside the words.
+It has the same text as the normal output, on the same streams, plus the trace's fields.
 """
 
 import io
@@ -19,7 +19,7 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.console import HIDDEN, line_of
 
 MESSAGE = "message"
-"""The event of a line that is words only."""
+"""The event name of a line that has only text."""
 LEVELS = {
     "sent": "debug",
     "delivered": "debug",
@@ -31,13 +31,13 @@ LEVELS = {
     "forgot": "warning",
     "differs": "error",
 }
-"""The levels of the trace's kinds; that of all others is info."""
+"""Log levels by kind of trace event; the default is info."""
 
 
 def line_of_json(
     server: str, level: str, event: str, text: str, fields: Mapping[str, object]
 ) -> str:
-    """Return a line of the log: *event* names its kind, *text* says it in words."""
+    """Return a log line for an *event* of that kind, described by *text*."""
     head = {
         "time": datetime.now(UTC).isoformat(timespec="microseconds"),
         "level": level,
@@ -49,7 +49,7 @@ def line_of_json(
 
 
 def speak_json(server: str) -> None:
-    """Let all that this process writes from now on be JSON, whoever writes it."""
+    """Convert all further output on standard output and standard error to JSON lines."""
     sys.stdout = _as_text(JsonLines(sys.stdout, server=server, level="info"))
     sys.stderr = _as_text(JsonLines(sys.stderr, server=server, level="error"))
 
@@ -60,13 +60,13 @@ def _as_text(lines: "JsonLines") -> TextIO:
 
 class JsonLines(io.TextIOBase):
     """
-    A text stream, such as standard error, on which all that is written becomes JSON objects.
+    A text stream that wraps everything written to it in JSON objects.
 
-    State: the *rest* of what was written, which still lacks its end.
+    State: the unfinished line.
     """
 
     def __init__(self, stream: TextIO, *, server: str, level: str) -> None:
-        """Write to *stream* what *server* says; mere words are of this *level*."""
+        """Write the output of *server* to *stream*, with *level* as the default."""
         super().__init__()
         self._stream = stream
         self._server = server
@@ -81,7 +81,7 @@ class JsonLines(io.TextIOBase):
         level: str | None = None,
         fields: Mapping[str, object] | None = None,
     ) -> None:
-        """Write an object, see :func:`line_of_json`."""
+        """Write one log line; see :func:`line_of_json`."""
         self._stream.write(
             line_of_json(self._server, level or self._level, event, text, fields or {})
         )
@@ -96,7 +96,7 @@ class JsonLines(io.TextIOBase):
 
     @override
     def flush(self) -> None:
-        """Tell what was written since the last time: several lines together are one message."""
+        """Log the buffered text as one message, even if it has several lines."""
         said, self._rest = self._rest.strip("\n"), ""
         if said.strip():
             self.say(MESSAGE, said)
@@ -121,21 +121,21 @@ class JsonLines(io.TextIOBase):
 
 
 class JsonConsole:
-    """Takes what :class:`~multipaxos.trace.ConsoleSink` takes, for :func:`speak_json`'s output."""
+    """Replaces :class:`~multipaxos.trace.ConsoleSink` after :func:`speak_json`."""
 
     def __init__(self, lines: JsonLines) -> None:
-        """Write *lines*."""
+        """Write to *lines*."""
         self._lines = lines
         self.console = Console(file=io.StringIO())
 
     def write(self, event: TraceEvent) -> None:
-        """Tell of *event*, unless its kind is for the trace's file only."""
+        """Log *event*, unless its kind appears only in trace files."""
         if event.kind not in HIDDEN:
             level = LEVELS.get(event.kind, "info")
             self._lines.say(event.kind, line_of(event).plain, level=level, fields=event.fields)
 
     def print(self, text: Text) -> None:
-        """Tell one line."""
+        """Log one line."""
         self._lines.say(MESSAGE, text.plain.strip())
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Takes up changes of the cluster's keys while the server runs."""
+"""Reloads the cluster keys while the server runs."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -10,25 +10,25 @@ from multipaxos.runtime.messenger.seals import Seals
 from multipaxos.runtime.reactor import DelayedCall, Scheduler
 
 LOOK_SECONDS = 1.0
-"""How often the files are read: they are short."""
+"""The polling interval; the files are small."""
 
 
 class KeyWatch:
     """
-    Reads the file with the cluster's keys now and then, and gives what is new to *seals*.
+    Polls the cluster key file, and passes changed keys to *seals*.
 
-    A server without a key looks into its configuration, too, whether that names a file by now. A
-    file that cannot be used changes nothing. *tell* gets a sentence about either.
+    A server without a key also polls its configuration, in case a key file is added. An invalid
+    file changes nothing. Reloads and errors are reported to *tell*.
 
-    State: the file, once keys came out of it; the configuration's text as it was last read, and the
-    file that it names; and what was wrong the last time. That is told if it is so twice: a file may
-    be caught while it is copied.
+    State: the key file, once it has been loaded; the configuration's last text, and the key file
+    that it names; and the last error. An error is reported only if it occurs twice in a row,
+    because a file may be read while it is being copied.
     """
 
     def __init__(
         self, config: Config, seals: Seals, scheduler: Scheduler, tell: Callable[[str], None]
     ) -> None:
-        """Begin with the keys that *config* names; ConfigError if they cannot be read."""
+        """Load the keys that *config* names, or raise ConfigError."""
         self._path = config.cluster_key_file
         self._config_path = config.path
         self._config_text = b""
@@ -43,15 +43,15 @@ class KeyWatch:
 
     @property
     def trouble(self) -> str:
-        """What is wrong with the newest files, which are not used; nothing if they are."""
+        """Why the latest files were rejected; empty if they were loaded."""
         return self._told
 
     def start(self) -> None:
-        """Look from now on."""
+        """Start polling."""
         self._next = self._scheduler.callLater(LOOK_SECONDS, self._look)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop polling."""
         if self._next is not None:
             self._next.cancel()
             self._next = None
@@ -78,9 +78,9 @@ class KeyWatch:
         return keys
 
     def _find_path(self) -> Path | None:
-        """Return the file that the configuration names by now."""
+        """Return the key file that the configuration currently names."""
         if self._config_path is None or not self._config_path.is_file():
-            return None  # It came out of a pipe.
+            return None  # It is built in, or was read from a pipe.
         text = self._config_path.read_bytes()
         if text != self._config_text:
             self._found = load_config(self._config_path, reads_password=False).cluster_key_file

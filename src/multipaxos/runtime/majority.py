@@ -1,4 +1,4 @@
-"""Whether a majority of the servers answers, as one of them finds out by asking."""
+"""Detects whether a majority of the servers is responding."""
 
 from collections.abc import Callable, Mapping
 from math import inf
@@ -9,31 +9,30 @@ from multipaxos.runtime.client_port.service import STILL_ASKING, CannotGoOnError
 
 VAIN_LOOKS_MAX = 3
 """
-After so many looks, *retransmit_seconds* apart, a silent majority is taken as missing.
+A silent majority counts as missing after this many checks, *retransmit_seconds* apart.
 
-So many times the others were asked, too. Looks are counted, and not seconds: a server that was
-paused has not asked meanwhile.
+The peers have then been asked that many times. We count checks rather than seconds, because a
+paused server asks nobody.
 """
 
 ASKING_SECONDS = 3.0
-"""So long the other members are asked before a server believes that it is alone."""
+"""How long a server probes the other members before it concludes that it is alone."""
 ASKED_LATELY_SECONDS = 10.0
-"""What it found out longer ago than this counts no more."""
+"""A probe that started longer ago than this is stale."""
 
 
 class Majority:
     """
-    Finds out that too few servers answer for anything to be decided.
+    Detects that too few servers respond for anything to be decided.
 
-    An idle cluster is silent, too; but a server that has something to be decided asks for it again
-    and again. It is missing a majority if it asks, hears of too few, and sees no link decided. One
-    whose health is watched must know without a client's request: it *asks around* whenever it
-    finds silence.
+    Silence alone proves nothing, because an idle cluster is silent too. But a server with pending
+    work keeps retransmitting. The majority is missing if it does so, hears from too few peers, and
+    sees no link decided. A monitored server must find out even without client requests, so it
+    probes its peers (*ask_around*) whenever they are silent.
 
-    State: the *instance* in progress, and when it was, at the last look that was not in vain; how
-    many were *vain* since; whether this server *has asked around* since; whether a majority *was
-    there* at all since the start; and since when all are *asked* whether this server is the only
-    one that is left.
+    State: the *instance* and time of the last successful check; the number of failed checks since,
+    and whether the peers were probed; whether a majority has been seen since the start; and when
+    :meth:`check_gone` started waiting for replies.
     """
 
     def __init__(
@@ -44,7 +43,7 @@ class Majority:
         *,
         ask_around: Callable[[], None] | None = None,
     ) -> None:
-        """Begin for *replica*, which has *last heard* of each peer at a time by *seconds*."""
+        """Monitor *replica*; *last_heard* has each peer's last contact, on the clock *seconds*."""
         self._replica = replica
         self._last_heard = last_heard
         self._seconds = seconds
@@ -64,7 +63,7 @@ class Majority:
         return self._vain >= VAIN_LOOKS_MAX
 
     def waits_for(self) -> tuple[PeerID, ...]:
-        """Return who is silent while a majority is missing, or was not heard of yet; or nobody."""
+        """Return the silent peers if a majority is missing or not yet seen, otherwise none."""
         if not self._was_there and self._is_there():
             self._begin()
         if self._was_there and not self.is_missing:
@@ -73,7 +72,7 @@ class Majority:
         return tuple(uid for uid in self._replica.peers if uid not in heard)
 
     def look(self) -> bool:
-        """Compare with the last look; tell whether the majority is found to be missing just now."""
+        """Run one check; return True if this is the one that finds the majority missing."""
         if self._is_there():
             self._begin()
             return False
@@ -85,7 +84,7 @@ class Majority:
         return was_asked and self._vain == VAIN_LOOKS_MAX
 
     def check_gone(self) -> None:
-        """Raise CannotGoOnError while enough members answer, or had no time to answer yet."""
+        """Raise CannotGoOnError if enough members respond, or they have not had time to."""
         replica = self._replica
         now = self._seconds()
         if now - self._asked_at > ASKED_LATELY_SECONDS:
@@ -97,7 +96,7 @@ class Majority:
             and (uid == replica.uid or self._last_heard.get(uid, -inf) > self._asked_at)
         ]
         if replica.quorums.can_decide(there):
-            # They may be gone the next time that somebody asks.
+            # Start afresh next time: they may be gone by then.
             self._asked_at = -inf
             raise CannotGoOnError(
                 f"{', '.join(sorted(there))} answer, which is enough of "
@@ -130,7 +129,7 @@ class Majority:
 
 
 def link_at(replica: BaseReplicatedValue, uid: PeerID) -> int | None:
-    """Return the link in progress at the member *uid*, as *replica* heard last; None if unknown."""
+    """Return the last known link in progress at member *uid*, or None."""
     if uid == replica.uid:
         return replica.instance if replica.is_member else None
     charter, at = replica.snapshot.charter, replica.whereabouts.get(uid)

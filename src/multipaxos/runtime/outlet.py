@@ -1,10 +1,10 @@
 """
-The output of a program that may not wait for whoever reads it.
+Output that never blocks the program.
 
-A paused terminal, a log collector that hangs, a busy disk: a write to any of them takes as long as
-it likes. To look first whether there is room does not help: another process may take it meanwhile,
-and a disk always says yes. Nor does a non-blocking file: that flag belongs to all processes that
-share the open file, and makes the writes of the others fail. So a thread waits, and nobody else.
+A write to a paused terminal, a hung log collector or a busy disk can block indefinitely. Polling
+for room first does not help: another process may take the room, and a disk always reports ready.
+Nor does O_NONBLOCK: the flag affects every process that shares the open file, and makes their
+writes fail. So a dedicated thread does the writing.
 """
 
 import atexit
@@ -21,33 +21,33 @@ from typing import IO, TextIO, cast
 from typing_extensions import Buffer, override
 
 WAITING_BYTES_MAX = 2**20
-"""Of what nobody takes the newest lines are kept, as many as fit in here."""
+"""The buffer size; when it overflows, the oldest lines are dropped."""
 BLOCK_BYTES = 2**16
-"""About as much is written at once."""
+"""The approximate size of each write."""
 GATHER_SECONDS = 0.01
-"""Lines that come so soon after others are written together: to wake the thread for each costs."""
+"""Lines within this interval are batched: waking the thread for each would be slow."""
 PAUSE_SECONDS = 1.0
-"""After an error, such as that of a full disk, the next attempt comes so much later."""
+"""The retry delay after an error, such as a full disk."""
 END_SECONDS_MAX = 2.0
-"""A process that ends waits so long until its last words are taken."""
+"""How long an exiting process waits for its output to drain."""
 
 
 def free_output(line_of: Callable[[str], str] = "... {}\n".format) -> None:
     """
-    Let nobody in this process wait for whoever reads its standard output and standard error.
+    Make writes to standard output and standard error non-blocking in this process.
 
-    *line_of* makes a line of the words that say how many others are missing.
+    *line_of* formats the notice that says how many lines were dropped.
 
-    All that Python writes there takes this way: prints, warnings, logs, tracebacks. What is written
-    last, too, for the process does not end before it is taken, or END_SECONDS_MAX have passed.
+    This covers everything that Python writes there: prints, warnings, logs and tracebacks. At exit,
+    the process waits up to END_SECONDS_MAX for the output to drain.
     """
     old = (sys.stdout, sys.stderr)
     try:
         out, err = (stream.fileno() for stream in old)
     except OSError:
-        return  # Somebody has put something else in their place, which is theirs to care for.
+        return  # The streams have been replaced; leave them to their owner.
     errors = Outlet(err, line_of=line_of)
-    # What goes to the same place keeps its order.
+    # Streams with the same destination share an outlet, which preserves their order.
     is_one = os.path.sameopenfile(out, err)
     prints = errors if is_one else Outlet(out, on_error=_tell_of_lost_output, line_of=line_of)
     for stream in old:
@@ -70,20 +70,19 @@ def _tell_of_lost_output(error: OSError) -> None:
 def _end_output(outlets: Iterable["Outlet"], old: tuple[TextIO, TextIO]) -> None:
     deadline = time.monotonic() + END_SECONDS_MAX
     are_done = [outlet.finish(max(0.0, deadline - time.monotonic())) for outlet in outlets]
-    # Whatever the interpreter still has to say may wait for a reader that is there, for no other.
+    # Restore the blocking streams for the interpreter's shutdown only if they are being read.
     sys.stdout, sys.stderr = old if all(are_done) else (None, None)
 
 
 class Outlet(io.RawIOBase):
     """
-    Takes bytes at once, and writes them to *descriptor* in order, in a thread of its own.
+    Buffers bytes without blocking, and writes them to *descriptor* from its own thread.
 
-    When more wait than *waiting_bytes_max*, the oldest lines are dropped, and a line that says how
-    many stands in their place. *on_error* is told, in that thread, why nothing can be written, once
-    until something can be again.
+    If the buffer exceeds *waiting_bytes_max*, the oldest lines are replaced by a line that counts
+    them. *on_error* is called in that thread when a write fails, once per run of failures.
 
-    State: what *waits*, and its size; how many lines before that were *dropped*, and why; the
-    present *error*; whether the thread is at rest; whether the process ends.
+    State: the buffer and its size; how many lines were *dropped*, and why; the current *error*;
+    whether the thread is idle; whether the process is exiting.
     """
 
     def __init__(
@@ -108,7 +107,7 @@ class Outlet(io.RawIOBase):
         self._is_at_rest = True
         self._is_ending = False
         self._thread: Thread | None = None
-        # Whoever holds its lock may take it again: a finalizer may print in the midst of a write.
+        # Its lock is reentrant, because a finalizer may print in the middle of a write.
         self._changed = Condition()
 
     @override
@@ -125,7 +124,7 @@ class Outlet(io.RawIOBase):
 
     @override
     def write(self, text: Buffer, /) -> int:
-        """Take *text*, to be written soon."""
+        """Buffer *text* for the thread."""
         taken = bytes(text)
         with self._changed:
             self._waits.append(taken)
@@ -141,7 +140,7 @@ class Outlet(io.RawIOBase):
         return len(taken)
 
     def finish(self, seconds: float) -> bool:
-        """Wait until all is written, or cannot be, at most *seconds*; tell whether it is."""
+        """Wait up to *seconds* for the buffer to drain; return whether everything was written."""
         with self._changed:
             self._is_ending = True
             self._changed.notify_all()
@@ -170,11 +169,11 @@ class Outlet(io.RawIOBase):
             return bytes(block)
 
     def _write_some(self, block: bytes) -> int:
-        """Write the beginning of *block*; return how much of it is done with."""
+        """Write the start of *block*; return the number of bytes written or abandoned."""
         try:
             written = os.write(self._descriptor, block)
         except BlockingIOError:
-            # Another process that shares the open file has made it so.
+            # Another process that shares the open file has made it non-blocking.
             select.select([], [self._descriptor], [], PAUSE_SECONDS)
             return 0
         except OSError as error:
@@ -183,7 +182,7 @@ class Outlet(io.RawIOBase):
         return written
 
     def _is_given_up(self, error: OSError) -> bool:
-        """Wait, for *error* may pass; if the process ends meanwhile, and it has not, give up."""
+        """Pause before a retry; if the process is exiting, drop the buffer and return True."""
         if self._error is None:
             self._on_error(error)
         with self._changed:
@@ -195,7 +194,7 @@ class Outlet(io.RawIOBase):
             self._changed.wait_for(lambda: self._is_ending, PAUSE_SECONDS)
             return False
 
-    # -- what waits --------------------------------------------------------------------------------
+    # -- the buffer --------------------------------------------------------------------------------
 
     def _make_room(self) -> None:
         self._why_dropped = (

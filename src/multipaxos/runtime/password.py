@@ -1,4 +1,4 @@
-"""The clients' password, out of a file of its own."""
+"""Reads the clients' password from its file."""
 
 from codecs import BOM_UTF8
 from pathlib import Path
@@ -11,13 +11,13 @@ PASSWORD_BYTES_MAX = 512
 
 def read_password(path: Path, key: str) -> str:
     """
-    Return the one line of the file *path*; ConfigError, naming *key*, says what is wrong with it.
+    Return the single line of the file *path*, or raise a ConfigError that names *key*.
 
-    What is in the file is in no message.
+    Error messages never include the file's contents.
     """
     bytes_max = len(BOM_UTF8) + PASSWORD_BYTES_MAX + len(b"\r\n") + 1
     content = read_private(path, key, bytes_max=bytes_max)
-    # Some editors begin a file with a mark that says that it is UTF-8.
+    # Some editors add a byte-order mark.
     line = content.removeprefix(BOM_UTF8).removesuffix(b"\n").removesuffix(b"\r")
     if not line:
         raise ConfigError(f"{key}: {path} is empty: it must hold the password on one line")

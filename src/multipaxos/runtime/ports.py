@@ -17,7 +17,7 @@ class Messenger(Protocol):
     """Carries envelopes to other servers."""
 
     def send(self, envelope: Envelope) -> None:
-        """Send *envelope*; it may be lost, doubled or late. Never raises for the network's sake."""
+        """Send *envelope*; it may be lost, duplicated or delayed. Network errors never raise."""
 
 
 class Storage(Protocol):
@@ -33,23 +33,23 @@ class Storage(Protocol):
 
     def save(self, save: Save) -> None:
         """
-        Make *save* durable; return when it survives a power cut.
+        Make *save* durable; return only once it would survive a power cut.
 
         Raises StorageError if that cannot be promised; then the server must stop.
         """
 
     def history(self, count: int) -> list[DecidedLink]:
-        """Return the newest *count* decided links that are kept, the oldest of them first."""
+        """Return the newest *count* stored decided links, oldest first."""
 
     def close(self) -> None:
         """Release the files and the lock."""
 
 
 class Clock(Protocol):
-    """Time that passes evenly and never jumps, in seconds since an arbitrary instant."""
+    """A monotonic clock, in seconds since an arbitrary instant."""
 
     def seconds(self) -> float:
-        """Return the time now, suspension of the machine included."""
+        """Return the current time, counting any time that the machine was suspended."""
 
     def call_later(self, delay_seconds: float, action: Callable[[], None]) -> Callable[[], None]:
-        """Call *action* in *delay_seconds* or later; return what cancels it."""
+        """Call *action* after at least *delay_seconds*; return a function that cancels the call."""

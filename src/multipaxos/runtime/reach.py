@@ -16,8 +16,8 @@ def why_unreachable(
     """
     Say why servers on other machines cannot reach *uid*; None if they can, or if there are none.
 
-    On Debian, and what comes from it, a machine's own name stands for 127.0.1.1 in its /etc/hosts.
-    A server that listens there is ready, hears nobody, and no cluster forms.
+    On Debian and its derivatives, /etc/hosts maps the machine's own name to 127.0.1.1. A server
+    that listens there starts normally, but no peer can reach it and no cluster forms.
     """
     own = config.server(uid).peer
     others = [other.peer.host for other in config.servers.values() if other.peer.host != own.host]

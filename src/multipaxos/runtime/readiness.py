@@ -1,4 +1,4 @@
-"""What a server waits for before it can decide with the others, in words."""
+"""Explains why a server is not ready to decide links with its peers."""
 
 from collections.abc import Collection, Mapping
 from typing import TypeAlias
@@ -7,7 +7,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 Position: TypeAlias = tuple[str, int]
-"""A chain, and the link of it that is in progress."""
+"""A chain's id and its link in progress."""
 
 
 def why_not_ready(
@@ -16,10 +16,10 @@ def why_not_ready(
     first_heard_at: Mapping[PeerID, Position],
 ) -> str | None:
     """
-    Return in words what the server waits for before it can decide with the others; None: nothing.
+    Describe what the server is waiting for; return None if it is ready.
 
-    *silent* are those of whom it hears nothing while it hears of too few; nobody while it does not.
-    The others were *first heard at* these places since the server was started.
+    *silent* lists the unresponsive peers while a majority is missing, and is otherwise empty.
+    *first_heard_at* has each peer's position at first contact since this server started.
     """
     why_not = _why_not_voting(replica)
     if why_not is not None:
@@ -58,10 +58,10 @@ def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
 
 def _link_of_others(replica: BaseReplicatedValue, first_heard_at: Mapping[PeerID, Position]) -> int:
     """
-    Return the link that this server must reach before the others can do without one more.
+    Return the link that this server must reach before another server can safely be stopped.
 
-    Any two majorities share a server. So whatever was decided before a majority spoke lies below
-    the highest link that one of them was working on then.
+    Any two majorities intersect. So everything decided before a majority reported its positions
+    lies below the highest of those positions.
     """
     links = (link for chain, link in first_heard_at.values() if chain == replica.chain_id)
     return max(links, default=0)

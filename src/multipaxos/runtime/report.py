@@ -1,4 +1,4 @@
-"""What a server tells about itself: its status and its history, as JSON."""
+"""A server's status and history, as JSON."""
 
 import json
 from collections import Counter
@@ -21,19 +21,19 @@ from multipaxos.runtime.messenger.faults import NetworkFaults
 from multipaxos.trace import plain, quoted
 
 HISTORY_BYTES_MAX = 16 * 2**20
-"""An answer of so many bytes tells of no more links."""
+"""The size limit of a history reply."""
 HISTORY_LINKS_AT_FIRST = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Addresses:
-    """Where a server's *peer* messages and its *client* connections go to; None: nobody knows."""
+    """A server's *peer* and *client* addresses; None if unknown."""
 
     peer: Address | None
     client: Address | None
 
     def plain(self) -> dict[str, str | None]:
-        """Return them as texts."""
+        """Return the addresses as strings."""
         return {
             "peer": None if self.peer is None else str(self.peer),
             "client": None if self.client is None else str(self.client),
@@ -44,7 +44,7 @@ NOWHERE = Addresses(peer=None, client=None)
 
 
 def addresses(charter: Charter | None, config: Config) -> dict[PeerID, Addresses]:
-    """Return the addresses of each server; what the configuration says of one comes first."""
+    """Return each server's addresses; the configuration overrides the charter."""
     told = () if charter is None else charter.members
     return {
         **{
@@ -72,12 +72,12 @@ def status(
     cluster_keys: Sequence[str],
 ) -> str:
     """
-    Return how the server is, as JSON.
+    Return the server's status as JSON.
 
-    *seconds_left* asks the driver about a timer; *silence_seconds* says for each peer how long ago
-    it was heard of, None if never; *refused* counts refused messages by reason; *faults* are those
-    on purpose, None: there is no layer that could make any; *addresses* are those of all servers;
-    *alarms* say what is wrong; *cluster_keys* are the names of the keys that count between servers.
+    *seconds_left* queries the driver's timers. *silence_seconds* has the time since each peer was
+    last heard from, or None if it never was. *refused* counts refused messages by reason. *faults*
+    are the injected network faults, or None if injection is off. *addresses* covers all servers,
+    *alarms* are the active alarms, and *cluster_keys* names the valid keys.
     """
     acceptor = replica.paxos.state
     return json.dumps(
@@ -114,9 +114,9 @@ def members(
     addresses: Mapping[PeerID, Addresses],
 ) -> str:
     """
-    Return as JSON who the members are, and how they are as far as this server knows.
+    Return the members and their last known status, as JSON.
 
-    The arguments are those of :func:`status`, of which this is the part that costs nothing.
+    This is the cheap part of :func:`status`, whose docstring describes the arguments.
     """
     told = _charter(replica.snapshot.charter, addresses)
     silence = {**silence_seconds, replica.uid: 0.0}
@@ -136,7 +136,7 @@ def members(
 
 
 def _charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -> dict[str, Any]:
-    """Return the members and rules, by the names that the commands to change them take."""
+    """Return the members and rules, named as in the commands that change them."""
     if charter is None:
         return {"members": None, "rules": None, "charter_since": None}
     return {
@@ -155,7 +155,7 @@ def _charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -> 
 
 
 def phase(replica: BaseReplicatedValue) -> str:
-    """Return in words how far the server is on its way to serving."""
+    """Describe the server's progress towards serving."""
     if not replica.chain_id:
         return f"no memory: waiting for {', '.join(replica.waits_for()) or 'nobody'}"
     charter = replica.snapshot.charter
@@ -169,7 +169,7 @@ def phase(replica: BaseReplicatedValue) -> str:
 
 
 def position(replica: BaseReplicatedValue) -> str:
-    """Return in words which link the server has reached."""
+    """Describe the link that the server has reached."""
     if replica.memoryless:
         return "no state yet"
     if replica.instance == 0:
@@ -188,7 +188,7 @@ def history(newest: Callable[[int], Sequence[DecidedLink]], count: int) -> str:
     """
     Return the *newest* links as JSON: each with its number and what it holds, as in the trace.
 
-    At most *count*, and not many more bytes than HISTORY_BYTES_MAX: large links are few.
+    Return at most *count* links, and fewer if they would exceed HISTORY_BYTES_MAX.
     """
     asked = min(count, HISTORY_LINKS_AT_FIRST)
     while True:

@@ -1,8 +1,7 @@
 """
-What a service manager, such as systemd, is told: that a server is ready, how it is, that it lives.
+Notifies a service manager such as systemd of a server's readiness, status and liveness.
 
-The protocol is that of sd_notify(3): lines NAME=value, in datagrams to a socket that the
-environment names.
+The protocol is sd_notify(3): NAME=value lines, sent as datagrams to the socket in NOTIFY_SOCKET.
 """
 
 import socket
@@ -18,35 +17,35 @@ if TYPE_CHECKING:
     from multipaxos.runtime.server import Server
 
 LOOK_SECONDS = 1.0
-"""How often the loop looks how the server is, at least."""
+"""The longest interval between status checks."""
 LOOKS_PER_ALARM = 60
-"""Alarms are looked for more rarely: their numbers change all the time."""
+"""Alarms are refreshed less often, because the figures in them change constantly."""
 BEAT_SECONDS = 10.0
-"""How often there is a sign of life, at least."""
+"""The longest interval between heartbeats."""
 BEATS_PER_WATCHDOG = 4
-"""So many there are in the time that the manager waits for one."""
+"""Heartbeats per watchdog timeout."""
 EXTENSION = "EXTEND_TIMEOUT_USEC=60000000"
-"""While the server starts, each sign of life gives it a minute more."""
+"""During start-up, each heartbeat extends the timeout to a minute from now."""
 
 
 class ServiceManager:
     """
-    Tells the service manager that started this process how its server is; if none did, nobody.
+    Reports the server's status to the service manager, if there is one.
 
-    The manager restarts a server whose loop hangs. It must not restart one whose disk is slow: that
-    would only wait for the same disk again, after it has read the whole state from there. So a
-    thread sends the signs of life: if the loop has turned since the last one, or if the server is
-    at its disk.
+    The manager restarts a server whose event loop hangs. It must not restart one whose disk is
+    merely slow, which would then have to reload its whole state from that disk. So a thread sends
+    the heartbeats, provided that the loop has run since the last one or the server is waiting for
+    its disk.
 
-    State: the *server*, once it has read its state; whether the loop *has turned*; whether the
-    manager was told that the server *is ready*; the newest *status*; the newest *alarms*, and how
-    many *looks* there were; and whether it was complained of the manager.
+    State: the *server*, once its state is loaded; whether the loop has run; whether readiness has
+    been reported; the latest *status* and *alarms*; the number of checks; and whether a failure to
+    notify has been logged.
     """
 
     def __init__(
         self, environment: Mapping[str, str], pid: int, complain: Callable[[str], object]
     ) -> None:
-        """Read in the *environment* what is expected of the process *pid*; nothing is told yet."""
+        """Read the manager's settings for process *pid* from *environment*; send nothing yet."""
         self._address = environment.get("NOTIFY_SOCKET", "")
         self._complain = complain
         self.beat_seconds = BEAT_SECONDS
@@ -63,32 +62,32 @@ class ServiceManager:
 
     @property
     def is_there(self) -> bool:
-        """Whether anybody wants to know."""
+        """Whether a service manager expects notifications."""
         return bool(self._address)
 
     def begin(self) -> None:
-        """Send signs of life from now on."""
+        """Start sending heartbeats."""
         if self.is_there:
             self.say("Reads its state.")
             Thread(target=self._beat_on, daemon=True, name="tell the service manager").start()
 
     def follow(self, server: "Server", reactor: Scheduler) -> None:
-        """Tell how *server* is, from now on."""
+        """Start reporting the status of *server*."""
         if self.is_there:
             self._server = server
             self._look(server, reactor)
 
     def say(self, status: str) -> None:
-        """Show *status*, a sentence, to whoever asks the manager."""
+        """Set the *status* line that the manager displays."""
         if status != self._status and self._tell(f"STATUS={printable(status)}"):
             self._status = status
 
     def stop(self) -> None:
-        """Tell that the server stops."""
+        """Report that the server is stopping."""
         self._tell("STOPPING=1")
 
     def beat(self) -> None:
-        """Send a sign of life, if there is one."""
+        """Send a heartbeat, unless the server is hung."""
         is_at_disk = self._server is None or self._server.driver.is_saving
         if self._has_turned or is_at_disk:
             self._tell("WATCHDOG=1", *(() if self._is_ready else (EXTENSION,)))
@@ -114,10 +113,10 @@ class ServiceManager:
         reactor.callLater(seconds, lambda: self._look(server, reactor))
 
     def _tell(self, *lines: str) -> bool:
-        """Send *lines*, without waiting for a busy manager; tell whether it has them."""
+        """Send *lines* without blocking; return whether they were sent."""
         if not self.is_there:
             return False
-        # A name in Linux' abstract namespace is written with an @ for the NUL character.
+        # In Linux's abstract namespace, a leading @ stands for the NUL character.
         address = "\0" * self._address.startswith("@") + self._address.removeprefix("@")
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:

@@ -1,4 +1,4 @@
-"""The standard input of a server: whoever started it tells it things there, and ends with it."""
+"""A server's standard input, which carries fault settings and closes when the parent exits."""
 
 import os
 import sys
@@ -22,17 +22,17 @@ _ENDED = Failure(ConnectionDone())  # type: ignore[no-untyped-call]
 
 class StandardInput:
     """
-    Hands what comes in to *protocol*, in the loop of *reactor*, and its end.
+    Delivers standard input, and its end, to *protocol* in the thread of *reactor*.
 
-    A thread waits for it. Twisted's own StandardIO would make the open file non-blocking for all
-    who share it, such as everybody on a terminal, and at its end close standard output as well.
+    A separate thread does the reading. Twisted's StandardIO would make the open file non-blocking
+    for every process that shares it, as on a terminal, and would also close standard output.
     """
 
     disconnecting = False
-    """What a protocol asks of its transport."""
+    """Twisted's protocols expect this attribute on a transport."""
 
     def __init__(self, protocol: Protocol, reactor: Reactor) -> None:
-        """Begin to read."""
+        """Start reading."""
         self._protocol = protocol
         self._reactor = reactor
         protocol.makeConnection(self)  # type: ignore[no-untyped-call]
@@ -40,19 +40,19 @@ class StandardInput:
 
     def _read(self) -> None:
         try:
-            # Where it is closed, its descriptor belongs to whatever was opened since.
+            # If standard input was closed, its descriptor may now belong to another file.
             while sys.stdin is not None and (text := os.read(sys.stdin.fileno(), BLOCK_BYTES)):
                 self._reactor.callFromThread(partial(self._protocol.dataReceived, text))
         except OSError:
-            pass  # A terminal that hung up, say: nobody is there either.
+            pass  # Treat errors, such as a terminal hangup, as the end of the input.
         self._reactor.callFromThread(partial(self._protocol.connectionLost, _ENDED))
 
 
 class FaultLines(LineOnlyReceiver):
     """
-    Takes faults of the network, for the lab: hands each line to *take*, what is wrong to *say*.
+    Reads the lab's fault settings: passes each line to *take*, and errors to *say*.
 
-    When the input ends, whoever started the server has: *on_end* is called.
+    *on_end* is called when the input ends, which means that the parent has exited.
     """
 
     delimiter = b"\n"
@@ -64,7 +64,7 @@ class FaultLines(LineOnlyReceiver):
         say: Callable[[str], Any],
         on_end: Callable[[], None],
     ) -> None:
-        """Be ready for a line."""
+        """Store the callbacks."""
         self._take = take
         self._say = say
         self._on_end = on_end

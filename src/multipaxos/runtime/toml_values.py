@@ -1,4 +1,4 @@
-"""Values of a TOML file: each is what its key asks for, or the key is named in a ConfigError."""
+"""Validates values from a TOML file; errors name the invalid key."""
 
 from collections.abc import Mapping
 
@@ -6,7 +6,7 @@ from multipaxos.runtime.address import ConfigError
 
 SECONDS_MAX = 3600.0
 RATE_ERROR_LIMIT = 0.5
-"""With clocks as wrong as this, a master could trust a third of its lease."""
+"""At this clock error, a master could trust only a third of its lease."""
 
 
 def refuse_unknown(table: Mapping[str, object], known: tuple[str, ...], prefix: str) -> None:
@@ -33,15 +33,15 @@ def read_integer(value: object, key: str, *, minimum: int, maximum: int = 10**9)
 
 
 def read_seconds(value: object, key: str) -> float:
-    """Return *value*, a time: above 0 and at most SECONDS_MAX."""
+    """Return *value*, a duration above 0 and at most SECONDS_MAX."""
     seconds = read_number(value, key)
-    if not 0 < seconds <= SECONDS_MAX:  # NaN is in no range.
+    if not 0 < seconds <= SECONDS_MAX:  # This also rejects NaN.
         raise ConfigError(f"{key} must be above 0 and at most {SECONDS_MAX:g}, not {value!r}")
     return seconds
 
 
 def read_rate_error(value: object, key: str) -> float:
-    """Return *value*, how wrong a clock may be: from 0 to below RATE_ERROR_LIMIT."""
+    """Return *value*, a clock rate error of at least 0 and below RATE_ERROR_LIMIT."""
     rate = read_number(value, key)
     if not 0 <= rate < RATE_ERROR_LIMIT:
         raise ConfigError(f"{key} must be at least 0 and below {RATE_ERROR_LIMIT}, not {value!r}")

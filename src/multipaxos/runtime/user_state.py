@@ -1,4 +1,4 @@
-"""Where programs of this user keep their state on this machine, by its customs."""
+"""The platform's conventional directory for per-user state."""
 
 from pathlib import Path
 
@@ -7,9 +7,9 @@ from multipaxos.runtime.address import ConfigError
 
 def default_directory(cluster: str) -> Path:
     """
-    Return where the servers of *cluster* keep their state if nothing else is said.
+    Return the default state directory for the servers of *cluster*.
 
-    Raises ConfigError where this user has no home directory, as some services and containers.
+    Raises ConfigError if the user has no home directory, as in some services and containers.
     """
     directory = user_directory("multipaxos")
     if directory is None:
@@ -22,11 +22,11 @@ def default_directory(cluster: str) -> Path:
 
 def user_directory(program: str) -> Path | None:
     """Return the directory for the state of *program*; None if this user has no home."""
-    from platformdirs import user_state_path  # noqa: PLC0415 - most servers are told where
+    from platformdirs import user_state_path  # noqa: PLC0415 - rarely needed
 
     try:
         path = user_state_path(program, appauthor=False)
     except RuntimeError:
         return None
-    # Older versions of platformdirs leave "~" in the path, which would be a directory named so.
+    # Older versions of platformdirs leave "~" unexpanded, which would become a directory name.
     return path if path.is_absolute() else None
