@@ -1,4 +1,4 @@
-"""The colours in which servers and events are told apart, on a terminal and in diagrams."""
+"""The colours that distinguish servers and events, on a terminal and in diagrams."""
 
 BLUE, ORANGE, GREEN, PURPLE, AMBER, RED, VIOLET, SKY = (
     "#007bc1",
@@ -10,7 +10,7 @@ BLUE, ORANGE, GREEN, PURPLE, AMBER, RED, VIOLET, SKY = (
     "#8a5fd0",
     "#007fa3",
 )
-"""Each stands out from white as much as from black; their hues are ones that most eyes tell."""
+"""Each has equal contrast on white and on black, and a hue that most people can distinguish."""
 
 ERROR_STYLE, SERVES_STYLE, WAITS_STYLE = RED, GREEN, AMBER
 

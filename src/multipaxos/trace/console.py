@@ -1,4 +1,4 @@
-"""The trace on a terminal: one line an event, for someone who watches the servers talk."""
+"""The trace on a terminal, one line per event."""
 
 import textwrap
 from collections.abc import Callable
@@ -45,7 +45,7 @@ STYLES = {
 """Colours by kind of event and type of message; all else is dim."""
 
 TRAFFIC = frozenset({"sent", "delivered", "refused", "datagram refused"})
-"""Kinds of which a repetition, while nothing else happens, is told as a number."""
+"""Kinds whose repetitions are only counted while there is no progress."""
 STACK_INDENT = 4
 STACK_NAME_WIDTH = 20
 STACK_WIDTH_MIN = 40
@@ -73,27 +73,26 @@ HIDDEN = frozenset(
     }
 )
 """
-Kinds that the file has and the console has not: each is the reason or the echo of another, and why
-a server halts it says itself, as its last words.
+Kinds shown only in trace files. Each is the cause or the echo of another event, and a halting
+server prints its reason itself.
 """
 
 
 class _PipeConsole(Console):
     @override
     def on_broken_pipe(self) -> None:
-        """Report it like any other failed write, where rich would end the process."""
+        """Raise as for any other failed write; by default, rich would exit the process."""
         raise BrokenPipeError
 
 
 class ConsoleSink:
     """
-    Prints traffic and what comes of it, coloured on a terminal and plain in a pipe.
+    Prints messages and their results, coloured on a terminal and plain in a pipe.
 
-    When nothing can be printed any more (the pipe is closed, the disk behind it full) it tells
-    *on_closed* why, once, and prints no more.
+    If a write fails (a closed pipe, a full disk), it calls *on_closed* once and stops printing.
 
-    State: which lines stand there since something last came of the traffic; how many repetitions of
-    them were not printed, and when that is told.
+    State: the lines printed since the last progress; the number of suppressed repetitions, and when
+    to report it.
     """
 
     def __init__(
@@ -115,8 +114,8 @@ class ConsoleSink:
         """
         Print *event*, unless its kind is for the file only.
 
-        Traffic that only repeats what stands there already, while nothing comes of it, is counted.
-        The number is printed before the next new line, and at growing intervals.
+        While there is no progress, repeated lines are only counted. The count is printed before the
+        next new line, and at growing intervals.
         """
         if event.kind in HIDDEN:
             return
@@ -154,7 +153,7 @@ class ConsoleSink:
             return
         try:
             if self.console.color_system is None:
-                # Rich comes to the same line, and takes ten times as long as all else here.
+                # Rich would print the same line, but take ten times as long as everything else.
                 self.console.file.write(f"{text.plain}\n")
                 self.console.file.flush()
             else:
@@ -168,7 +167,7 @@ class ConsoleSink:
 
 
 def stack_lines(description: str, console: Console) -> list[Text]:
-    """Return the strategies of *description* for *console*: whole lines, wrapped on a terminal."""
+    """Format the strategies in *description* for *console*, wrapping only on a terminal."""
     shown = [Text("  strategies, outermost first:", style="dim")]
     for line in description.splitlines():
         parts = [line]
@@ -182,7 +181,7 @@ def stack_lines(description: str, console: Console) -> list[Text]:
 
 
 def _is_state_of_waiting(event: TraceEvent) -> bool:
-    # It is said again and again, and nothing comes of it.
+    # These events repeat, and are not progress.
     return event.kind in ("waiting", "round lost")
 
 

@@ -1,4 +1,4 @@
-"""Trace events, and the observer that makes them of what a driver does."""
+"""Trace events, and the observer that creates them from a driver's activity."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.trace.plain import plain
 
 VERSION = 3
-"""The version of the schema. It grows with every change that a reader must know of."""
+"""The schema version, incremented for every change that affects readers."""
 
 DECIMALS = 6
 """Times are written to the microsecond."""
@@ -23,10 +23,9 @@ DECIMALS = 6
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TraceEvent:
     """
-    Something that happened: *kind*, on *server*, at *seconds* of its clock.
+    An event of some *kind* on *server*, at *seconds* on its clock.
 
-    The *fields* are plain values, as :func:`multipaxos.trace.plain.plain` makes them; which there
-    are depends on the kind.
+    The *fields* depend on the kind, and are plain values from :func:`multipaxos.trace.plain.plain`.
     """
 
     seconds: float
@@ -39,18 +38,18 @@ class Sink(Protocol):
     """Where trace events go."""
 
     def write(self, event: TraceEvent) -> None:
-        """Take *event*. Never raises: a trace must not change the run."""
+        """Record *event*. Never raises: a trace must not change the run."""
 
     def close(self) -> None:
-        """Write out what is held back; nothing comes after."""
+        """Flush and close the sink."""
 
 
 class TraceObserver:
     """
-    Tells *sinks* of everything that the driver of *server* does, with the trace's time.
+    Writes everything that the driver of *server* does to *sinks*, as timestamped events.
 
-    State: the timers that run, each with the time at which it began and the clock's reading at
-    which it will end.
+    State: the running timers, each with its start in trace time and its deadline on the server's
+    clock.
     """
 
     def __init__(
@@ -65,8 +64,8 @@ class TraceObserver:
         """
         Write to *sinks*, in this order; *seconds* is the trace's time.
 
-        *began* returns what the server's own clock showed when the event in hand began: from there
-        on its timers count. *instant* turns a reading of that clock into the trace's time.
+        *began* returns when the current event began on the server's own clock; its timers count
+        from then. *instant* converts a reading of that clock to trace time.
         """
         self.server = server
         self.seconds = seconds
@@ -97,7 +96,7 @@ class TraceObserver:
         clock: str,
         about: Mapping[str, object],
     ) -> None:
-        """Record ``trace``: what the events that follow are events of."""
+        """Record ``trace``, the header that describes the run."""
         self.record(
             "trace",
             {
@@ -116,7 +115,7 @@ class TraceObserver:
         self.record("started", {"memory": memory})
 
     def stopped(self) -> None:
-        """Record ``stopped``: the process ends as it was asked to."""
+        """Record ``stopped``: the process was asked to stop."""
         self.record("stopped", {})
 
     def halted(self, reason: str) -> None:
@@ -157,11 +156,11 @@ class TraceObserver:
         self.record("duplicated", self.traffic(envelope))
 
     def datagram_refused(self, reason: str, address: str) -> None:
-        """Record ``datagram refused``: for this *reason*, what *address* sent was no message."""
+        """Record ``datagram refused``: a message from or to *address* was dropped for *reason*."""
         self.record("datagram refused", {"reason": reason, "address": address})
 
     def saved(self, outbox: Outbox) -> None:
-        """Record ``saved``, with what an invariant's checker needs of the state."""
+        """Record ``saved``, with the parts of the state that the invariant checkers need."""
         assert outbox.save is not None
         state = outbox.save.state
         self.record(
@@ -178,7 +177,7 @@ class TraceObserver:
         )
 
     def happened(self, event: Event) -> None:
-        """Record what the protocol says of itself, under its own kind."""
+        """Record a protocol event under its own kind."""
         self.record(event.kind.value, {**event.details, **self._claim(event), "text": event.text})
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
@@ -202,12 +201,12 @@ class TraceObserver:
         self.record("answered", {"request": answer.request_id, "outcome": answer.outcome})
 
     def _claim(self, event: Event) -> dict[str, float]:
-        """Return from when until when a lease is believed in, where *event* tells of one."""
+        """Return the interval in which a lease is considered valid, if *event* starts one."""
         if event.kind not in _CLAIMS:
             return {}
         began, seconds = self._began(), event.details["seconds"]
         assert isinstance(seconds, float | int)
-        # A timer that was set in this same event is told of later, and counts from its beginning.
+        # A timer set in this same event is not reported yet; it counts from the event's start.
         since, end = self._instant(began), began + seconds
         if event.kind is EventKind.LEASE_BEGAN:
             hourglass = event.details["lease"]
@@ -222,7 +221,7 @@ class TraceObserver:
         self.record("called", _call(request_id, command))
 
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """Record ``returned``: what the client of *command* was told, or that it never will be."""
+        """Record ``returned``: the client's answer to *command*, or that it will get none."""
         chosen = outcome if isinstance(outcome, Chosen) else None
         self.record(
             "returned",
@@ -240,7 +239,7 @@ class Silence(TraceObserver):
     """The observer without a sink: nothing is recorded."""
 
     def __init__(self) -> None:
-        """Have neither server nor clock."""
+        """Create an observer without a server or a clock."""
         super().__init__("", lambda: 0.0, ())
 
     @override

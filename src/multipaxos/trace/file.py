@@ -1,4 +1,4 @@
-"""The trace as a file: one JSON object a line, to be read by a program or with ``grep``."""
+"""The trace as a file: one JSON object per line, for programs and for ``grep``."""
 
 import errno
 import json
@@ -16,22 +16,22 @@ class FileSink:
     """
     Appends each event to a file as one line of JSON.
 
-    A file that cannot be written any more ends the trace with a sentence on standard error, not the
-    server: the trace is no part of what the server promises.
+    A write error ends the trace, with a message on standard error. The server keeps running,
+    because its guarantees do not depend on the trace.
     """
 
     def __init__(self, path: Path) -> None:
         """
-        Open *path* to append to it. Raises OSError if that is not possible, or no trace is there.
+        Open *path* for appending. Raises OSError if that fails, or if the file is not a trace.
 
-        What a killed process left of a line is cut off: nothing could be read behind it. A whole
-        event that only lacks its line end, as some editors save it, gets it back.
+        A partial last line, left by a killed process, is removed: it would make the rest
+        unreadable. A complete last line that only lacks its newline gets one.
         """
         self.path = path
         if path.is_file():
             _end_last_line(path)
-        # One write a line: a process that is killed leaves a half line hardly ever, and lines of
-        # several processes that share a file do not mix.
+        # One write per line: a killed process rarely leaves a partial line, and processes that
+        # share a file do not interleave within lines.
         self._file = path.open("ab", buffering=0)
 
     def write(self, event: TraceEvent) -> None:
@@ -42,7 +42,7 @@ class FileSink:
             line = format_line(event).encode("ascii") + b"\n"
             written = self._file.write(line)
             if written < len(line):
-                # The disk took what it had room for: the next attempt says what is wrong.
+                # A short write means a full disk; the next write raises the error.
                 self._file.write(line[written:])
         except OSError as error:
             sys.stderr.write(f"The trace ends here: {self.path} cannot be written: {error}\n")
@@ -53,17 +53,17 @@ class FileSink:
         try:
             self._file.close()
         except OSError:
-            # What was not written by now will not be; the file counts as closed all the same.
+            # Unwritten data is lost, but the file is closed anyway.
             assert self._file.closed
 
 
 def format_line(event: TraceEvent) -> str:
-    """Return *event* as a JSON object on one line of ASCII, without the line's end."""
+    """Return *event* as one line of ASCII JSON, without a newline."""
     return json.dumps(plain_event(event))
 
 
 def plain_event(event: TraceEvent) -> dict[str, object]:
-    """Return *event* as the object that stands for it in a file."""
+    """Return *event* as a JSON-compatible dict."""
     reserved = {"time": round(event.seconds, DECIMALS), "server": event.server, "kind": event.kind}
     assert reserved.keys().isdisjoint(event.fields), "a field may not hide time, server or kind"
     return {**reserved, **event.fields}
@@ -73,8 +73,8 @@ def parse_line(line: str) -> TraceEvent:
     """
     Return the event that :func:`format_line` wrote.
 
-    Raises :class:`~multipaxos.trace.schema.TraceError` for any other line. Whether the event is one
-    of this version, :func:`~multipaxos.trace.schema.check_event` tells.
+    Raises :class:`~multipaxos.trace.schema.TraceError` for any other line. Use
+    :func:`~multipaxos.trace.schema.check_event` to validate the event against the schema.
     """
     try:
         fields = json.loads(line)
@@ -86,19 +86,18 @@ def parse_line(line: str) -> TraceEvent:
 
 
 def write_trace(path: Path, events: Iterable[TraceEvent]) -> None:
-    """Write *events* to a new file at *path*, in place of one that is there. Raises OSError."""
+    """Write *events* to *path*, replacing any existing file. Raises OSError."""
     with path.open("w", encoding="ascii") as file:
         file.writelines(f"{format_line(event)}\n" for event in events)
 
 
 def read_trace(path: Path, *, leaves_out_half_line: bool = False) -> Iterator[TraceEvent]:
     """
-    Yield the events of the file at *path*, in the order in which they were written, each checked.
+    Yield the validated events of the file at *path*, in order.
 
-    ``-`` is standard input; how the file may be encoded and compressed says
-    :func:`~multipaxos.text_file.read_lines`. Raises TraceError, with a sentence that names the file
-    and the line, for a trace of another version, one that is damaged, and one that is cut off,
-    unless *leaves_out_half_line*; OSError if the file cannot be read.
+    ``-`` is standard input; see :func:`~multipaxos.text_file.read_lines` for encodings and
+    compression. Raises TraceError, naming the file and line, if the trace is damaged, of another
+    version, or truncated (unless *leaves_out_half_line*). Raises OSError if it cannot be read.
     """
     try:
         for number, event in numbered_events(read_lines(path)):
@@ -119,10 +118,10 @@ def _pass_half_line(number: int, *, may_be: bool) -> None:
 
 def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | None]]:
     """
-    Yield the events on the *lines* of a trace, each checked, with the number of its line, from 1.
+    Yield the line number, from 1, and the validated event for each of a trace's *lines*.
 
-    None stands for half a line, as a killed process leaves it at the end. Empty lines are passed
-    over. Raises TraceError, with a sentence that names the line.
+    A partial last line, as left by a killed process, yields None. Blank lines are skipped. Raises
+    TraceError, naming the line.
     """
     is_first = True
     for number, line in enumerate(lines, start=1):
@@ -143,7 +142,7 @@ def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | No
 
 
 def _is_half(line: str | bytes) -> bool:
-    """Tell whether *line* breaks off; an editor may have taken away the end of a whole one."""
+    """Return whether *line* is truncated, rather than just missing its newline."""
     try:
         json.loads(line)
     except (ValueError, RecursionError):

@@ -1,4 +1,4 @@
-"""The protocol's values as plain ones: what JSON can hold, and a reader needs no classes for."""
+"""Converts the protocol's values to plain, JSON-compatible ones."""
 
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
@@ -12,7 +12,7 @@ from composable_paxos import ProposalID
 from multipaxos.chain.links import RequestID
 
 PLAIN_ALREADY: Final = frozenset({str, int, float, bool, type(None)})
-"""The types of most of what a message is made of: they are recognized first, by a look-up."""
+"""The most common types in a message, checked first as a fast path."""
 
 
 def plain(value: object) -> object:
@@ -37,7 +37,7 @@ def plain(value: object) -> object:
     if isinstance(value, list | tuple):
         return [plain(item) for item in value]
     if isinstance(value, Mapping):
-        # A Map's own order is that of hashes, which differ from run to run.
+        # A Map iterates in hash order, which differs from run to run.
         keys = sorted(value) if isinstance(value, Map) else value
         return {str(key): plain(value[key]) for key in keys}
     assert isinstance(value, AbstractSet), f"no plain form for {kind}"
@@ -46,5 +46,5 @@ def plain(value: object) -> object:
 
 @cache
 def _names_of_fields(kind: type) -> tuple[str, ...] | None:
-    """Return the names of the fields of *kind*, or None if it is no dataclass."""
+    """Return the field names of *kind*, or None if it is not a dataclass."""
     return tuple(field.name for field in fields(kind)) if is_dataclass(kind) else None

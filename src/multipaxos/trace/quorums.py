@@ -1,4 +1,4 @@
-"""The quorums of a traced cluster: those that its header tells of, and those of each link."""
+"""The quorums of a traced cluster: as stated in the header, and for each link."""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
@@ -11,14 +11,14 @@ if TYPE_CHECKING:
 
 
 def told_quorums(quorums: Quorums) -> Mapping[str, object]:
-    """Return what a header says *about* the run with *quorums*: nothing, if they are majorities."""
+    """Return the header's *about* entry for *quorums*; it is empty for plain majorities."""
     if type(quorums) is not Quorums or quorums == Quorums.majority(quorums.acceptors):
         return {}
     return {"quorums": [quorums.promise_size, quorums.accept_size]}
 
 
 def quorums_of(header: Mapping[str, Any]) -> Quorums:
-    """Return the quorums that a *header* tells of. Raises ValueError where they cannot be."""
+    """Return the quorums stated in *header*. Raises ValueError if they are invalid."""
     servers = header["servers"]
     match header["about"].get("quorums"):
         case None:
@@ -32,7 +32,7 @@ def quorums_of(header: Mapping[str, Any]) -> Quorums:
 
 
 def largest_quorums(headers: Iterable[Mapping[str, Any]]) -> Quorums:
-    """Return the quorums of the *headers*' largest cluster: a server may know fewer members."""
+    """Return the quorums of the largest cluster in *headers*: some servers may know fewer."""
     return quorums_of(max(headers, key=lambda header: len(header["servers"])))
 
 
@@ -40,14 +40,14 @@ class QuorumsByLink:
     """
     The quorums of each link of a traced chain.
 
-    Who votes on a link, the links before it decide; servers tell of that in ``members``. Where none
-    does, as in the traces of earlier programs, the servers that the header names vote on each link.
+    Earlier links determine who votes on a link, and servers report this in ``members`` events.
+    Without those, as in traces of older versions, the servers in the header vote on every link.
 
-    *tells_members* is whether the servers' programs know of members in the chain.
+    *tells_members* says whether the traced servers record their members in the chain.
     """
 
     def __init__(self, events: Sequence["TraceEvent"], usual: Quorums) -> None:
-        """Look through all of *events*; *usual* are the quorums of which the headers tell."""
+        """Scan all *events*; *usual* are the quorums stated in the headers."""
         self._usual = usual
         headers = (event.fields for event in events if event.kind == "trace")
         has_sizes = any("quorums" in header["about"] for header in headers)  # type: ignore[operator]
@@ -68,7 +68,7 @@ class QuorumsByLink:
         self._known = [known[link] for link in self._first_links]
 
     def of(self, link: int) -> Quorums:
-        """Return the quorums of *link*, as far as the trace tells who votes there."""
+        """Return the quorums of *link*, as far as the trace shows its voters."""
         place = bisect_right(self._first_links, link)
         return self._known[place - 1] if place else self._usual
 
@@ -91,6 +91,6 @@ def _all_of(voters: Iterable[str]) -> Quorums:
 
 
 def _tells_of_founding_by_all(event: "TraceEvent") -> bool:
-    """Tell whether *event* shows a program that founds a chain with the votes of all servers."""
+    """Return whether *event* is from a version that needs all servers' votes to found a chain."""
     message: Any = event.fields.get("message")
     return isinstance(message, Mapping) and bool(message.get("release"))

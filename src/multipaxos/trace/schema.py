@@ -1,8 +1,8 @@
 """
-What a trace holds, as data: the kinds of events, the fields of each, and a check.
+The trace schema: the kinds of events, their fields, and validation.
 
-docs/reference/trace.md says the same in words. A reader may rely on it: :func:`check_event` lets
-nothing pass that lacks a field, has one too many, or holds something else in it.
+docs/reference/trace.md describes the same schema. Readers can rely on it: :func:`check_event`
+rejects missing fields, extra fields and wrong types.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -74,7 +74,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
         "link": "count or none",
         "reason": "text",
     },
-    # What the protocol says of itself.
+    # Protocol events.
     "promised": {**_SAID, "proposal_id": "proposal", "accepted_id": "proposal"},
     "accepted": {**_SAID, "proposal_id": "proposal", "value": "value"},
     "refused": {
@@ -116,7 +116,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
     "members": {**_SAID, "charter": "charter"},
     "forgot": {**_SAID, "witness": "uid", "voted": "count"},
     "differs": {**_SAID, "others": "uids"},
-    # What only an engine knows that sees all servers.
+    # Events from engines that see all servers.
     "chosen": {
         "instance": "count",
         "proposal_id": "proposal",
@@ -146,7 +146,7 @@ EMPTY = "it is empty: a trace begins with an event of kind 'trace'"
 
 
 class TraceError(MultipaxosError, ValueError):
-    """What was read is no trace of this version; the message says in a sentence where and why."""
+    """The input is not a valid trace of this version; the message says where and why."""
 
 
 REFUSAL_DATA: Mapping[str, str] = {
@@ -160,11 +160,11 @@ REFUSAL_DATA: Mapping[str, str] = {
     Reason.BEHIND: "asked",
     Reason.AHEAD: "asked",
 }
-"""The field that goes with each reason of a refusal; with the other reasons goes none."""
+"""The extra field that each refusal reason requires; other reasons have none."""
 
 
 def check_event(event: TraceEvent) -> None:
-    """Raise TraceError, with a sentence, unless *event* is as this version describes it."""
+    """Raise TraceError unless *event* matches the schema."""
     if not _is_number(event.seconds):
         raise TraceError("an event's time is a number of seconds")
     if not _are_texts(event.server, event.kind):
@@ -190,7 +190,7 @@ def check_event(event: TraceEvent) -> None:
 
 
 def _check_together(event: TraceEvent) -> None:
-    """Check what fields of *event* say together."""
+    """Check the constraints between the fields of *event*."""
     match event.kind:
         case "refused":
             _check_refusal(event.fields)
@@ -229,9 +229,9 @@ def check_header(event: TraceEvent) -> None:
 
 def check_trace(events: Iterable[TraceEvent]) -> Iterator[TraceEvent]:
     """
-    Yield *events*, each one checked, and the first one as header.
+    Validate and yield *events*; the first must be a header.
 
-    Raises TraceError that names the place, counted from 1, and says what is wrong there.
+    Raises TraceError with the position of the invalid event, counted from 1.
     """
     place = 0
     for place, event in enumerate(events, start=1):
@@ -251,11 +251,11 @@ def check_next(event: TraceEvent, *, is_first: bool) -> None:
     check_event(event)
 
 
-# ------------------------------------------------------------------------------- what a field holds
+# -------------------------------------------------------------------------------------- field types
 
 
 def _is_number(value: object) -> bool:
-    # JSON as Python reads it has NaN and Infinity, which nothing can be compared with.
+    # Python's JSON parser accepts NaN and Infinity, which would break comparisons.
     return isinstance(value, int | float) and not isinstance(value, bool) and isfinite(value)
 
 
@@ -302,4 +302,4 @@ _CHECKS: Mapping[str, tuple[_Check, str]] = {
     "uids": (_stands_for(tuple[str, ...]), "a list of names"),
     "value": (_stands_for(TRACED_VALUE), "a link"),
 }
-"""What a field may hold: the check, and what a sentence calls it."""
+"""The field types: each one's check, and its description in error messages."""

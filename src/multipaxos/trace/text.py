@@ -1,4 +1,4 @@
-"""Plain trace values in words: how messages, links and values are written for people."""
+"""Formats the messages, links and values of a trace for people."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -7,14 +7,14 @@ from typing import Any
 from multipaxos.machines import pipelines
 
 LENGTH_MAX = 40
-"""A value longer than this many characters is shortened where many stand on one screen."""
+"""Longer values are truncated in compact output."""
 ARGUMENTS_MAX = 6
-"""Of a command with more arguments than this, the first are shown there."""
+"""The number of a command's arguments shown in compact output."""
 PIPELINED_MAX = 4
-"""Of a pipeline with more commands than this, the first are shown there."""
+"""The number of a pipeline's commands shown in compact output."""
 REASON_LENGTH_MAX = 200
 NOTHING = "0."
-"""How :data:`composable_paxos.LOWEST`, the proposal of nobody, is written in a trace."""
+"""How a trace writes :data:`composable_paxos.LOWEST`, which means no proposal."""
 
 
 _BYTE = re.compile(r"\\U0010ff([89a-f][0-9a-f])")
@@ -23,9 +23,9 @@ _BYTE = re.compile(r"\\U0010ff([89a-f][0-9a-f])")
 
 def printable(value: str, *, length_max: int | None = None) -> str:
     """
-    Return *value* with all that a terminal would obey, or not show, written as an escape.
+    Return *value* with control and non-printing characters escaped.
 
-    With *length_max*, a longer value is cut and its length given.
+    A value longer than *length_max* is truncated, and its full length is shown.
     """
     shown = value if length_max is None else value[:length_max]
     escaped = shown if shown.isprintable() else "".join(map(_escaped, shown))
@@ -37,7 +37,7 @@ def _escaped(character: str) -> str:
 
 
 def quoted(value: object, *, length_max: int | None = LENGTH_MAX) -> str:
-    """Return a register's *value* in quotes, printable; None, the value before any, in words."""
+    """Return *value* escaped and in quotes, or ``no value`` for None."""
     if value is None:
         return "no value"
     shown = _BYTE.sub(r"\\x\1", printable(str(value), length_max=length_max))
@@ -48,7 +48,7 @@ def quoted(value: object, *, length_max: int | None = LENGTH_MAX) -> str:
 
 
 def describe_state(state: Any, *, length_max: int | None = LENGTH_MAX) -> str:
-    """Return in words the plain *state* of a state machine: ``"hello"``, or ``a "1", b "2"``."""
+    """Describe a state machine's plain *state*: ``"hello"``, or ``a "1", b "2"``."""
     match state:
         case None | str():
             return quoted(state, length_max=length_max)
@@ -63,7 +63,7 @@ def describe_state(state: Any, *, length_max: int | None = LENGTH_MAX) -> str:
 
 
 def describe_link(link: Any, *, length_max: int | None = LENGTH_MAX) -> str:
-    """Return in words what the plain *link* holds: ``"hello"`` or ``A is master for 2 s``."""
+    """Describe the plain *link*: ``"hello"``, or ``A is master for 2 s``."""
     match link:
         case {"type": "Updates", "updates": [*updates]}:
             return ", ".join(_describe_update(update, length_max) for update in updates)
@@ -136,7 +136,7 @@ def describe_message(message: Mapping[str, Any]) -> str:
 
 
 def message_name(message: Mapping[str, Any]) -> str:
-    """Return what the plain *message* is: ``Accept 2.A``."""
+    """Return the name of the plain *message*: ``Accept 2.A``."""
     name = printable(str(message["type"]))
     return f"{name} {_number(message['proposal_id'])}" if "proposal_id" in message else name
 
@@ -145,10 +145,10 @@ def _number(proposal_id: Any) -> str:
     return printable(str(proposal_id), length_max=LENGTH_MAX)
 
 
-def message_content(  # noqa: C901, PLR0911 - one a message
+def message_content(  # noqa: C901, PLR0911 - one case per message
     message: Mapping[str, Any], say: Callable[[Any], str] = describe_link
 ) -> str:
-    """Return what the plain *message* tells beyond its name, links as *say* says them."""
+    """Describe the content of the plain *message*, using *say* for links."""
     match message["type"]:
         case "Promise" if message["accepted_id"] == NOTHING:
             return "nothing accepted"
@@ -175,7 +175,7 @@ def message_content(  # noqa: C901, PLR0911 - one a message
 
 
 def links_in_words(numbers: Sequence[Any]) -> str:
-    """Return which links the *numbers*, one after the other, are: ``link 3``, ``links 3 to 5``."""
+    """Describe the consecutive link *numbers*: ``link 3``, or ``links 3 to 5``."""
     if not numbers:
         return "no links"
     first, last = numbers[0], numbers[-1]
@@ -183,7 +183,7 @@ def links_in_words(numbers: Sequence[Any]) -> str:
 
 
 def describe_result(result: Any) -> str:
-    """Return in words the plain *result* of a command; nothing where it only says "done"."""
+    """Describe a command's plain *result*; a mere acknowledgement gives an empty string."""
     match result:
         case None | True:
             return ""
@@ -201,12 +201,12 @@ def describe_result(result: Any) -> str:
 
 
 def _describe_read(result: Any) -> str:
-    # What only says "nothing there" or "done" elsewhere is all that a read says.
+    # For a read, None is a real result and must be shown.
     return quoted(result) if result is None or isinstance(result, str) else describe_result(result)
 
 
 def describe_place(message: Mapping[str, Any]) -> str:
-    """Return what the ``IAmAt`` *message* says of its sender's place, and of its receiver's."""
+    """Describe the sender's position in an ``IAmAt``, and any vote of the receiver's it reports."""
     if message["newborn"]:
         return "new too"
     if not message.get("release"):
@@ -219,7 +219,7 @@ def describe_place(message: Mapping[str, Any]) -> str:
 
 
 def why_refused(fields: Mapping[str, Any]) -> str:
-    """Return the reason of a ``refused`` event with these *fields*, without what was refused."""
+    """Return only the reason from the *fields* of a ``refused`` event."""
     return printable(str(fields["text"]).partition(": ")[2])
 
 
@@ -227,20 +227,20 @@ def describe_refusal(
     fields: Mapping[str, Any],
     describe: Callable[[Mapping[str, Any]], str] = describe_message,
 ) -> str:
-    """Return what the server of a ``refused`` event with these *fields* does, and why."""
+    """Describe the ``refused`` event with these *fields*."""
     message, sender = describe(fields["message"]), printable(str(fields["sender"]))
     return f"refuses {message} of {sender}: {why_refused(fields)}"
 
 
 def describe_strange_datagram(fields: Mapping[str, Any]) -> str:
-    """Return what the server of a ``datagram refused`` event with these *fields* did, and why."""
+    """Describe the ``datagram refused`` event with these *fields*."""
     reason = printable(str(fields["reason"]), length_max=REASON_LENGTH_MAX)
     return f"refused what came from {printable(str(fields['address']))}: {reason}"
 
 
 def how_resolved(fields: Mapping[str, Any]) -> str:
-    """Return how the server of a ``resolved`` event with these *fields* knows what was chosen."""
+    """Describe how the server of a ``resolved`` event learned what was chosen."""
     if fields["acceptors"]:
         return f"accepted by {', '.join(printable(str(uid)) for uid in fields['acceptors'])}"
-    # Whoever is told under which number it was chosen, and has accepted that, counts no votes.
+    # A server that is told that the proposal it accepted was chosen counts no votes.
     return f"told that {_number(fields['proposal_id'])} was chosen"

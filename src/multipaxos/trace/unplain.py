@@ -1,4 +1,4 @@
-"""The way back from plain values to the protocol's own: for readers that check what was traced."""
+"""Converts plain trace values back to the protocol's types, for checkers."""
 
 import types
 from collections.abc import Callable, Mapping, Sequence
@@ -15,15 +15,15 @@ from multipaxos.machines.values import freeze
 _Reader: TypeAlias = Callable[[Any], Any]
 
 TRACED_VALUE: Any = Link | str | None
-"""What a proposal's value can be in a trace: a link; where bare roles are explored, a text."""
+"""A proposal's value in a trace: a link, or a string when bare Paxos roles are explored."""
 
 
 def unplain(value: object, hint: Any) -> Any:
     """
-    Return what :func:`~multipaxos.trace.plain.plain` made *value* of, where that was a *hint*.
+    Convert *value* back to the type *hint*; the inverse of :func:`~multipaxos.trace.plain.plain`.
 
-    *hint* is a type: a class of the protocol, a union of such, ``str``, ``tuple[int, ...]`` and the
-    like. Raises ValueError, with a sentence, for everything else than such a value.
+    *hint* may be a protocol class, a union of them, ``str``, ``tuple[int, ...]`` and so on. Raises
+    ValueError if *value* does not match it.
     """
     try:
         return _reader(hint)(value)
@@ -32,22 +32,22 @@ def unplain(value: object, hint: Any) -> Any:
 
 
 def parse_message(message: object) -> Message | ChainMessage:
-    """Return the message that the plain *message* stands for. Raises ValueError."""
+    """Parse the plain *message*. Raises ValueError."""
     return unplain(message, Message | ChainMessage)  # type: ignore[no-any-return]
 
 
 def parse_link(link: object) -> Link:
-    """Return the link that the plain *link* stands for. Raises ValueError."""
+    """Parse the plain *link*. Raises ValueError."""
     return unplain(link, Link)  # type: ignore[no-any-return]
 
 
 def parse_outcome(outcome: object) -> Outcome:
-    """Return the outcome that the plain *outcome* stands for. Raises ValueError."""
+    """Parse the plain *outcome*. Raises ValueError."""
     return unplain(outcome, Outcome)  # type: ignore[no-any-return]
 
 
 def parse_proposal(text: object) -> ProposalID:
-    """Return the proposal that is written as *text*: ``2.A``. Raises ValueError."""
+    """Parse a proposal id such as ``2.A``. Raises ValueError."""
     if isinstance(text, str):
         number, dot, uid = text.partition(".")
         if dot and number.isascii() and number.isdigit():
@@ -56,7 +56,7 @@ def parse_proposal(text: object) -> ProposalID:
 
 
 def parse_request(text: object) -> RequestID:
-    """Return the request id that is written as *text*: ``client/7``. Raises ValueError."""
+    """Parse a request id such as ``client/7``. Raises ValueError."""
     if isinstance(text, str):
         client, slash, sequence = text.rpartition("/")
         if slash and sequence.isascii() and sequence.isdigit():
@@ -69,7 +69,7 @@ def parse_request(text: object) -> RequestID:
 
 @cache
 def _reader(hint: Any) -> _Reader:
-    """Return what reads values of the type *hint*."""
+    """Return the parser for the type *hint*."""
     special = _SPECIAL.get(hint)
     if special is not None:
         return special
@@ -186,7 +186,7 @@ _OPAQUE: dict[tuple[str, str], _Reader] = {
     ("Answered", "result"): _read_result,
     ("Chosen", "result"): _read_result,
 }
-"""The fields, by class and name, whose content is the state machine's own affair."""
+"""The fields, by class and name, whose content is defined by the state machine."""
 
 _LATER = frozenset(
     {
@@ -204,7 +204,7 @@ _LATER = frozenset(
         ("Sync", "digest"),
     }
 )
-"""The fields, by class and name, that traces of earlier programs do not have."""
+"""The fields, by class and name, that are missing in traces of older versions."""
 
 _SPECIAL: dict[Any, _Reader] = {
     ProposalID: parse_proposal,
