@@ -1,4 +1,4 @@
-"""What can be built on a replicated value: examples to read, which work as they are."""
+"""Coordination recipes built on a replicated value, ready to use and meant to be read."""
 
 from multipaxos.recipes.configuration import AsyncConfiguration, Configuration
 from multipaxos.recipes.counter import AsyncCounter, Counter

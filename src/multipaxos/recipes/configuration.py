@@ -1,5 +1,5 @@
 """
-Settings that many programs share: each has all of them at hand, and learns of each change.
+Shared settings: each program keeps a local copy and is notified of changes.
 
 >>> value.set("config/colour", "blue")
 True
@@ -31,13 +31,14 @@ PAUSE_SECONDS = 1.0
 
 class _Texts(Mapping[str, str]):
     """
-    All texts whose keys begin with a *prefix*, by the rest of the key.
+    The values of all keys that start with *prefix*, indexed by the rest of the key.
 
-    State: the texts, which are replaced, not changed; when they were last read, and which keys.
+    State: the values, in a dict that is replaced but never mutated; the link and the keys of the
+    last full read.
     """
 
     def __init__(self, prefix: str, on_change: Callable[[str, str | None], object]) -> None:
-        """Have none yet."""
+        """Start empty."""
         self._prefix = prefix
         self._pattern = f"{literal(prefix)}*"
         self._on_change = on_change
@@ -46,11 +47,11 @@ class _Texts(Mapping[str, str]):
         self._read_keys: frozenset[str] = frozenset()
 
     def _reading(self, keys: Sequence[str]) -> Command:
-        """Return the command that reads *keys*, and one that is never there: MGET wants one."""
+        """Return the command that reads *keys*, plus a dummy: MGET needs at least one."""
         return ("MGET", *keys, f"{self._prefix}\0")
 
     def _take(self, keys: Sequence[str], outcome: Outcome) -> None:
-        """Have what was read, and note as of which link that is."""
+        """Store the values that were read, and the link of the read."""
         found = dict(zip(keys, result_of(outcome), strict=False))  # type: ignore[arg-type]
         self._texts = {
             key.removeprefix(self._prefix): str(text)
@@ -61,14 +62,14 @@ class _Texts(Mapping[str, str]):
         self._read_keys = frozenset(keys)
 
     def _heed(self, change: Change) -> None:
-        """Have one text more, or less, unless it was read as of a later link."""
+        """Apply *change*, unless the last full read already covers it."""
         assert change.key is not None, "only a gap in the changes names no key"
         if change.link > self._read_at or change.key not in self._read_keys:
             changed = {**self._texts, change.key.removeprefix(self._prefix): change.value}
             self._texts = {name: text for name, text in changed.items() if text is not None}
 
     def _tell(self, before: Mapping[str, str]) -> None:
-        """Tell the program what is other than *before*."""
+        """Call *on_change* for each value that differs from *before*."""
         for name in sorted(before.keys() | self._texts.keys()):
             if before.get(name) != self._texts.get(name):
                 with going_on():
@@ -89,10 +90,10 @@ class _Texts(Mapping[str, str]):
 
 class Configuration(_Texts):
     """
-    All texts whose keys begin with a *prefix*, by the rest of the key, as they are now.
+    A live view of all keys that start with *prefix*, indexed by the rest of the key.
 
-    It is for reading: to change a setting, set its key. A thread follows the changes; what was
-    changed a moment ago may not have come yet.
+    The view is read-only: to change a setting, set its key. A thread follows the changes, so the
+    view may lag slightly.
     """
 
     def __init__(
@@ -103,14 +104,14 @@ class Configuration(_Texts):
         on_change: Callable[[str, str | None], object] = lambda _name, _text: None,
     ) -> None:
         """
-        Read what there is, and follow it until :meth:`close`.
+        Read the current settings, and follow changes until :meth:`close`.
 
         *on_change* is called in the thread with each name and its new text, None if it was deleted.
         """
         super().__init__(prefix, on_change)
         self._value = value
         self._is_closed = Event()
-        # Watched first: no change is between the two.
+        # Watch before reading, so that no change is missed.
         self._changes = value.watch(prefix=prefix)
         try:
             self._read()
@@ -134,7 +135,7 @@ class Configuration(_Texts):
             self._tell(before)
 
     def _read_anew(self) -> None:
-        """Read all texts, once a server answers: changes were missed."""
+        """Reread everything after a gap, retrying until a server answers."""
         while not self._is_closed.is_set():
             with suppress(MultipaxosError):
                 self._read()
@@ -142,7 +143,7 @@ class Configuration(_Texts):
             self._is_closed.wait(PAUSE_SECONDS)
 
     def close(self) -> None:
-        """Follow the changes no longer."""
+        """Stop following changes."""
         self._is_closed.set()
         self._changes.close()
         if current_thread() is not self._thread:
@@ -156,7 +157,7 @@ class Configuration(_Texts):
 
 
 class AsyncConfiguration(_Texts):
-    """The same for asyncio: it reads when an ``async with`` begins, and follows until it ends."""
+    """:class:`Configuration` for asyncio. It is live inside ``async with``."""
 
     _changes: AsyncWatch
     _task: "asyncio.Task[None]"
@@ -168,12 +169,12 @@ class AsyncConfiguration(_Texts):
         prefix: str,
         on_change: Callable[[str, str | None], object] = lambda _name, _text: None,
     ) -> None:
-        """Have no texts yet. *on_change* is called in the loop."""
+        """Start empty. *on_change* is called in the event loop."""
         super().__init__(prefix, on_change)
         self._value = value
 
     async def __aenter__(self) -> Self:
-        # Watched first: no change is between the two.
+        # Watch before reading, so that no change is missed.
         self._changes = await self._value.watch(prefix=self._prefix).__aenter__()
         try:
             await self._read()
@@ -202,7 +203,7 @@ class AsyncConfiguration(_Texts):
             self._tell(before)
 
     async def _read_anew(self) -> None:
-        """Read all texts, once a server answers: changes were missed."""
+        """Reread everything after a gap, retrying until a server answers."""
         while True:
             with suppress(MultipaxosError):
                 await self._read()

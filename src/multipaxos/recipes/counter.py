@@ -1,5 +1,5 @@
 """
-A counter that begins anew after a while: how often somebody did something in the last minute.
+A counter that can reset after a fixed window, for example to limit requests per minute.
 
 >>> visits = Counter(value, key="visits:ann", window_seconds=60)
 >>> [visits.add() <= 2 for _ in range(3)]
@@ -17,16 +17,16 @@ V = TypeVar("V")
 
 
 class _Counter(Recipe[V]):
-    """Counts at one key, from its first addition on for *window_seconds*; None: for ever."""
+    """A counter at one key that resets *window_seconds* after its first addition, or never."""
 
     def __init__(self, value: V, *, key: str, window_seconds: float | None = None) -> None:
-        """Count nothing yet."""
+        """Store the settings; nothing is written before the first addition."""
         super().__init__(value)
         self.key = key
         self.window_seconds = window_seconds
 
     def adding(self, amount: int = 1) -> Rule[int]:
-        """Add *amount*; return the sum. UnknownOutcomeError if nobody knows whether it was done."""
+        """Add *amount* and return the total. Raises UnknownOutcomeError if in doubt."""
         addition = ("INCRBY", self.key, str(amount))
         if self.window_seconds is None:
             total: int = yield Ask(addition)
@@ -36,19 +36,19 @@ class _Counter(Recipe[V]):
         return int(counted)
 
     def reading(self) -> Rule[int]:
-        """Return the sum so far."""
+        """Return the current total."""
         return int((yield from ask("GET", self.key)) or 0)
 
 
 class Counter(_Counter[Value]):
-    """Counts at one key, for ever or for a window of time; so it also limits rates."""
+    """A counter at one key. With a time window it serves as a rate limiter."""
 
     add = blocking(_Counter.adding)
     read = blocking(_Counter.reading)
 
 
 class AsyncCounter(_Counter[AsyncMethods]):
-    """The same for asyncio."""
+    """:class:`Counter` for asyncio."""
 
     add = awaiting(_Counter.adding)
     read = awaiting(_Counter.reading)

@@ -1,5 +1,5 @@
 """
-One leader among many candidates, with a token that tells each term from all others.
+Leader election, with a term number that serves as a fencing token.
 
 >>> with Session(value, name="ann") as session, Election(session, key="leader") as term:
 ...     print("I lead, in term", term)
@@ -19,15 +19,15 @@ class _Election(OfSession[S], Generic[S]):
     """
     Lets one of many sessions lead, until it resigns or dies.
 
-    The number of the *term* grows with each leader. Whatever a leader writes to should refuse a
-    lower one than it has seen: a leader that was paused does not know that its time is over. A
-    session's *on_lost* is told the key ``<key>/leader`` shortly before somebody else can lead.
+    The *term* grows with each new leader. Anything that a leader writes to should refuse a term
+    lower than one it has seen, because a paused leader does not know that its lease has expired.
+    The session's *on_lost* is called with ``<key>/leader`` shortly before another can take over.
 
     State: the term, None while this session does not lead.
     """
 
     def __init__(self, session: S, *, key: str) -> None:
-        """Be no candidate yet."""
+        """Prepare the election at *key*, without becoming a candidate yet."""
         super().__init__(session, key=key)
         self._leader = f"{key}/leader"
         self._candidate = f"{key}/candidates/{session.name or session.life}"
@@ -35,11 +35,11 @@ class _Election(OfSession[S], Generic[S]):
 
     @property
     def term(self) -> int | None:
-        """The term in which this session leads; None if it does not, as far as it can know."""
+        """The term in which this session believes that it leads, or None."""
         return self._term if self.session.holds(self._leader) else None
 
     def campaigning(self, *, timeout_seconds: float | None = None) -> Rule[int | None]:
-        """Wait until this session leads; return the term, None if that takes too long."""
+        """Wait until this session leads; return the term, or None on timeout."""
         give_up_at = yield from end_after(timeout_seconds)
         while self.term is None:
             yield from self.session.having(self._candidate)
@@ -51,7 +51,7 @@ class _Election(OfSession[S], Generic[S]):
         return self._term
 
     def resigning(self) -> Rule[None]:
-        """Lead no more, and be no candidate."""
+        """Give up both leadership and candidacy."""
         self._term = None
         yield from self.session.releasing(self._leader)
         yield from self.session.releasing(self._candidate)
@@ -61,7 +61,7 @@ class _Election(OfSession[S], Generic[S]):
         return holder_in((yield from ask("GET", self._leader)))
 
     def asking_who_stands(self) -> Rule[list[str]]:
-        """Return the names of all candidates, the leader among them."""
+        """Return the names of all candidates, including the leader."""
         beginning = f"{self.key}/candidates/"
         keys = yield from self._below()
         return [key.removeprefix(beginning) for key in keys if key.startswith(beginning)]
@@ -85,7 +85,7 @@ class Election(_Election[Session]):
 
 
 class AsyncElection(_Election[AsyncSession]):
-    """The same for asyncio."""
+    """:class:`Election` for asyncio."""
 
     campaign = awaiting(_Election.campaigning)
     resign = awaiting(_Election.resigning)

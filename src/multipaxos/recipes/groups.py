@@ -1,5 +1,5 @@
 """
-Who is here, and how many may be: for programs that each have a session.
+Group membership, semaphores and barriers, built on sessions.
 
 >>> with Session(value, name="ann") as session:
 ...     party = Party(session, key="chat")
@@ -19,24 +19,24 @@ from multipaxos.recipes.wishes import Recipe, Rule, ask, awaiting, blocking
 S = TypeVar("S", bound=AnySession)
 
 LOOKS_PER_LEASE = 8
-"""Who waits looks so often in the time of a lease."""
+"""Polls per lease while waiting."""
 
 
 class OfSession(Recipe[object], Generic[S]):
-    """What a *session* takes part in, by keys that begin with *key*."""
+    """A recipe that belongs to a *session* and uses the keys under *key*."""
 
     def __init__(self, session: S, *, key: str) -> None:
-        """Take no part yet."""
+        """Store *session* and *key*; nothing is written yet."""
         super().__init__(session.value)
         self.session: S = session
         self.key = key
 
     def _below(self) -> Rule[list[str]]:
-        """Return the keys that begin with this one and a slash."""
+        """Return the keys that start with ``<key>/``."""
         return sorted((yield from ask("KEYS", f"{literal(self.key)}/*")) or ())
 
     def _pause(self, give_up_at: float) -> Rule[bool]:
-        """Wait a moment; tell whether there is time left."""
+        """Sleep for one polling interval; return False instead if the deadline has passed."""
         now = yield Look()
         if now >= give_up_at:
             return False
@@ -46,30 +46,30 @@ class OfSession(Recipe[object], Generic[S]):
 
 
 def end_after(timeout_seconds: float | None) -> Rule[float]:
-    """Return when it will be so many seconds later; None: never."""
+    """Return the deadline *timeout_seconds* from now; None gives infinity."""
     now = yield Look()
     return float("inf") if timeout_seconds is None else now + timeout_seconds
 
 
 class _Party(OfSession[S], Generic[S]):
-    """Knows who is here: each member for as long as its session lives."""
+    """Tracks a group's members. Each stays a member as long as its session lives."""
 
     def joining(self) -> Rule[bool]:
-        """Be here; False if somebody else of the same name is."""
+        """Join the group; return False if another member has the same name."""
         return (yield from self.session.having(f"{self.key}/{self.session.name}"))
 
     def leaving(self) -> Rule[bool]:
-        """Be here no more; tell whether it was."""
+        """Leave the group; return whether this session was a member."""
         return (yield from self.session.releasing(f"{self.key}/{self.session.name}"))
 
     def counting(self) -> Rule[list[str]]:
-        """Return the names of all who are here."""
+        """Return the names of all members."""
         keys = yield from self._below()
         return [key.removeprefix(f"{self.key}/") for key in keys]
 
 
 class Party(_Party[Session]):
-    """Knows who is here: each member for as long as its session lives."""
+    """Tracks a group's members. Each stays a member as long as its session lives."""
 
     join = blocking(_Party.joining)
     leave = blocking(_Party.leaving)
@@ -77,7 +77,7 @@ class Party(_Party[Session]):
 
 
 class AsyncParty(_Party[AsyncSession]):
-    """The same for asyncio."""
+    """:class:`Party` for asyncio."""
 
     join = awaiting(_Party.joining)
     leave = awaiting(_Party.leaving)
@@ -86,13 +86,13 @@ class AsyncParty(_Party[AsyncSession]):
 
 class _Semaphore(OfSession[S], Generic[S]):
     """
-    Lets at most so many sessions in at a time.
+    Admits a limited number of holders at a time.
 
-    Each *permit* is a key. State: those that this object has taken, the newest last.
+    Each permit is a key. State: the permits that this object holds, newest last.
     """
 
     def __init__(self, session: S, *, key: str, permits: int) -> None:
-        """Have no permit yet. All who compete must name the same number of *permits*."""
+        """Start without a permit. All competitors must use the same number of *permits*."""
         super().__init__(session, key=key)
         if permits < 1:
             raise ValueError(f"permits must be at least 1, not {permits!r}")
@@ -100,7 +100,7 @@ class _Semaphore(OfSession[S], Generic[S]):
         self._taken: list[Hold] = []
 
     def acquiring(self, *, timeout_seconds: float | None = None) -> Rule[bool]:
-        """Wait until a permit is free, and take it; False if that takes too long."""
+        """Wait for a free permit and take it; return False on timeout."""
         give_up_at = yield from end_after(timeout_seconds)
         while True:
             for number in range(self.permits):
@@ -114,12 +114,12 @@ class _Semaphore(OfSession[S], Generic[S]):
                 return False
 
     def releasing(self) -> Rule[bool]:
-        """Give the newest permit back; False if it was lost, or there is none."""
+        """Release the newest permit; return False if it was lost or none is held."""
         return bool(self._taken) and (yield from self.session.giving_back(self._taken.pop()))
 
 
 class Semaphore(_Semaphore[Session]):
-    """Lets at most so many sessions in at a time."""
+    """Admits a limited number of holders at a time."""
 
     acquire = blocking(_Semaphore.acquiring)
     release = blocking(_Semaphore.releasing)
@@ -132,7 +132,7 @@ class Semaphore(_Semaphore[Session]):
 
 
 class AsyncSemaphore(_Semaphore[AsyncSession]):
-    """The same for asyncio."""
+    """:class:`Semaphore` for asyncio."""
 
     acquire = awaiting(_Semaphore.acquiring)
     release = awaiting(_Semaphore.releasing)
@@ -145,17 +145,17 @@ class AsyncSemaphore(_Semaphore[AsyncSession]):
 
 
 class _Barrier(OfSession[S], Generic[S]):
-    """Lets nobody pass before so many have come. Each barrier is for one use."""
+    """Blocks until enough parties have arrived. A barrier can be used only once."""
 
     def __init__(self, session: S, *, key: str, parties: int) -> None:
-        """Wait for *parties*, this one included."""
+        """Create a barrier for *parties* participants, including this one."""
         super().__init__(session, key=key)
         if parties < 1:
             raise ValueError(f"parties must be at least 1, not {parties!r}")
         self.parties = parties
 
     def waiting(self, *, timeout_seconds: float | None = None) -> Rule[bool]:
-        """Wait for the others; False if that takes too long. Who dies meanwhile does not count."""
+        """Wait for the others; return False on timeout. Parties that die meanwhile do not count."""
         give_up_at = yield from end_after(timeout_seconds)
         mine = f"{self.key}/{self.session.life}"
         while (yield from ask("GET", self.key)) is None:
@@ -170,12 +170,12 @@ class _Barrier(OfSession[S], Generic[S]):
 
 
 class Barrier(_Barrier[Session]):
-    """Lets nobody pass before so many have come. Each barrier is for one use."""
+    """Blocks until enough parties have arrived. A barrier can be used only once."""
 
     wait = blocking(_Barrier.waiting)
 
 
 class AsyncBarrier(_Barrier[AsyncSession]):
-    """The same for asyncio."""
+    """:class:`Barrier` for asyncio."""
 
     wait = awaiting(_Barrier.waiting)

@@ -5,7 +5,7 @@ A replicated lock with a fencing token, for threads and for asyncio; the rules a
 ...     print("print this, under token", token)
 print this, under token 1
 
-What the lock protects, here the printer, refuses a lower token than it has seen.
+The protected resource, here the printer, should refuse a token lower than one it has seen.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from multipaxos.runtime.forking import tell_after_fork
 
 NEVER = float("inf")
 now_seconds = boot_seconds
-"""A holder whose machine slept must know, when it wakes, that its time is over."""
+"""Boot time, so that a holder sees its lease expire even if its machine was suspended."""
 
 
 class LockLostError(MultipaxosError):
@@ -42,7 +42,7 @@ class LockLostError(MultipaxosError):
 
 
 class BlockingText(Protocol):
-    """A value as :func:`multipaxos.connect` gives it; with a *key* before the rest, of that key."""
+    """A value from :func:`multipaxos.connect`. Its methods take an optional leading *key*."""
 
     def get(self, *key: str) -> str | None:
         """Return the text."""
@@ -52,7 +52,7 @@ class BlockingText(Protocol):
 
 
 class AsyncText(Protocol):
-    """A value as :func:`multipaxos.connect_async` gives it."""
+    """A value from :func:`multipaxos.connect_async`."""
 
     async def get(self, *key: str) -> str | None:
         """Return the text."""
@@ -66,9 +66,9 @@ V = TypeVar("V", BlockingText, AsyncText)
 
 class _Holding(Generic[V]):
     """
-    What both locks know: the terms, where the text is kept, and what is held.
+    What both locks share: the lease terms, the lock's location and the current grant.
 
-    State: the *grant*, None while the lock is not held; the *candidacy*, for as long as it takes.
+    State: the *grant*, None while the lock is not held; the *candidacy*, kept until it succeeds.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class _Holding(Generic[V]):
         clock_rate_error: float = 0.01,
         name: str = "",
     ) -> None:
-        """Hold nothing yet; others see *name*. ValueError for a lease that does not last."""
+        """Start unlocked; others see *name*. Raises ValueError for an invalid lease."""
         if not 0 < lease_seconds < NEVER:
             raise ValueError(f"lease_seconds must be above 0, not {lease_seconds!r}")
         self.terms = Terms(lease_seconds=lease_seconds, clock_rate_error=clock_rate_error)
@@ -92,17 +92,17 @@ class _Holding(Generic[V]):
         tell_after_fork(self)
 
     def after_fork(self) -> None:
-        """Hold nothing: what is held is the parent's."""
+        """Forget the grant, which belongs to the parent."""
         self.grant, self._candidacy = None, _new_candidacy(self.name)
 
     @property
     def token(self) -> int:
-        """The fencing token of what is held; LockLostError if nothing is."""
+        """The current fencing token; raises LockLostError if the lock is not held."""
         return self._held().record.token
 
     @property
     def seconds_left(self) -> float:
-        """For how long the lock is still held; zero or less if it is not."""
+        """The time left on the lease; zero or less if the lock is not held."""
         return 0.0 if self.grant is None else self.grant.until - now_seconds()
 
     def _acquiring(self, timeout_seconds: float | None) -> Rule:
@@ -154,33 +154,33 @@ class Lock(_Holding[BlockingText]):
     """
     A lock for threads, kept in *value*: in a register, or in a dictionary at *key*.
 
-    ``with`` renews it by itself for as long as the work takes. Whoever calls :meth:`acquire` must
-    :meth:`renew` it before *lease_seconds* are over, or lose it. One object is one candidate:
-    threads that compete have one each.
+    ``with`` renews the lock automatically. After :meth:`acquire`, call :meth:`renew` within
+    *lease_seconds* or lose the lock. Each object is one candidate, so competing threads need one
+    each.
     """
 
     _renewal: Renewal | None = None
 
     def holder(self) -> str | None:
-        """Return the name of whoever held it last and did not release it; None if nobody did."""
+        """Return the last holder's name, even if its lease has expired; None if released."""
         return _name_in(self._value.get(*self._key))
 
     def acquire(self, *, timeout_seconds: float | None = None) -> bool:
         """
-        Wait until the lock is held, *timeout_seconds* at most; tell whether it is.
+        Wait up to *timeout_seconds* for the lock; return whether it is held.
 
-        What is held already is renewed. So a leader may ask again and again whether it is one, and
-        work while it is.
+        A lock that is already held is renewed, so a leader can call this in a loop and work while
+        it returns True.
         """
         self.grant = follow(self._acquiring(timeout_seconds), self._fulfil)
         return self.grant is not None
 
     def renew(self) -> None:
-        """Hold it for a whole lease from now on; LockLostError if somebody else has it."""
+        """Start a new lease; raise LockLostError if the lock was lost."""
         self._take(follow(self._renewing(), self._fulfil))
 
     def release(self) -> None:
-        """Let others have it. If that fails, they have it when its time is up."""
+        """Release the lock. If that fails, it becomes free when the lease expires."""
         follow(self._releasing(), self._fulfil)
 
     def __enter__(self) -> int:
@@ -211,12 +211,12 @@ class Lock(_Holding[BlockingText]):
 
 
 class AsyncLock(_Holding[AsyncText]):
-    """The same lock for asyncio: *value* comes from :func:`multipaxos.connect_async`."""
+    """:class:`Lock` for asyncio; *value* comes from :func:`multipaxos.connect_async`."""
 
     _renewal: AsyncRenewal | None = None
 
     async def holder(self) -> str | None:
-        """Return the name of whoever held it last and did not release it; None if nobody did."""
+        """Return the last holder's name, even if its lease has expired; None if released."""
         return _name_in(await self._value.get(*self._key))
 
     async def acquire(self, *, timeout_seconds: float | None = None) -> bool:
@@ -225,11 +225,11 @@ class AsyncLock(_Holding[AsyncText]):
         return self.grant is not None
 
     async def renew(self) -> None:
-        """Hold it for a whole lease from now on; LockLostError if somebody else has it."""
+        """Start a new lease; raise LockLostError if the lock was lost."""
         self._take(await follow_async(self._renewing(), self._fulfil))
 
     async def release(self) -> None:
-        """Let others have it. If that fails, they have it when its time is up."""
+        """Release the lock. If that fails, it becomes free when the lease expires."""
         await follow_async(self._releasing(), self._fulfil)
 
     async def __aenter__(self) -> int:

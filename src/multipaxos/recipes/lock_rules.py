@@ -1,24 +1,24 @@
 """
-The rules of a replicated lock with a fencing token, without any clock or connection of their own.
+The rules of a replicated lock with a fencing token, free of clocks and I/O.
 
-The lock is one text, changed by compare-and-set alone: who holds it, under which *token*, and how
-often that holder has renewed it. The token grows with each new holder, for ever. Whoever guards
-what the lock is for (a file, a printer, a database) remembers the highest token that it has seen,
-and refuses lower ones: that keeps out a holder who slept through the end of its time and does not
-know it. (M. Kleppmann, How to do distributed locking, 2016; C. Gray and D. Cheriton, Leases, 1989)
+The lock is one record, changed only by compare-and-set: the holder, its *token*, and its number of
+renewals. The token grows with each new holder. The protected resource (a file, a printer, a
+database) remembers the highest token that it has seen and refuses lower ones. This keeps out a
+holder that was paused past the end of its lease. (M. Kleppmann, How to do distributed locking,
+2016; C. Gray and D. Cheriton, Leases, 1989)
 
 Time is never compared between two machines:
 
 - A holder trusts the lock for a lease, counted **from before it asked**, on its own clock.
-- Whoever waits takes it over when it has seen the same text for a lease, counted **from after it
-  was told**, on its own clock. A holder that lives has renewed the text meanwhile.
+- A waiter takes over once the record has stayed the same for a lease, counted **from after it read
+  the record**, on its own clock. A live holder would have renewed it by then.
 
-With clock rates within 1-r and 1+r of true time, a holder trusts (1-r)/(1+r) of the lease that the
-others wait. So the two never overlap; and should a clock be worse than that, the token still
-protects what is guarded.
+With clock rates between 1-r and 1+r, a holder trusts only (1-r)/(1+r) of the lease that the others
+wait out, so two holders never overlap. If a clock is worse than that, the token still protects the
+resource.
 
-Each rule is a generator: it yields what it wants to be done (:data:`Wish`), is sent the answer, and
-returns its result. So the same rules run blocking, under asyncio and in the simulator.
+Each rule is a generator: it yields an operation (:data:`Wish`), is sent the answer, and returns its
+result. So the same rules run in threads, under asyncio and in the simulator.
 """
 
 import json
@@ -29,14 +29,14 @@ from typing import Any, TypeAlias
 from multipaxos.client.errors import UnknownOutcomeError
 
 POLLS_PER_LEASE = 8
-"""A waiting client looks this many times per lease."""
+"""Polls per lease while waiting."""
 TRIES_MAX = 5
 """The number of attempts at a renewal that comes too late or seems lost."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockRecord:
-    """What the text says: the newest *token*, whose it is (None: nobody's), its *renewals*."""
+    """The lock's record: the newest *token*, its *owner* (None if free) and its *renewals*."""
 
     token: int = 0
     owner: str | None = None
@@ -44,12 +44,12 @@ class LockRecord:
 
     @property
     def text(self) -> str:
-        """The record as it is kept."""
+        """The record as stored."""
         return json.dumps({"token": self.token, "owner": self.owner, "renewals": self.renewals})
 
 
 def parse_record(text: str | None) -> LockRecord:
-    """Return the record in *text*, None: nobody ever held the lock. ValueError for other texts."""
+    """Parse *text*, where None means a lock that was never held. Raises ValueError."""
     if text is None:
         return LockRecord()
     try:
@@ -68,7 +68,7 @@ def parse_record(text: str | None) -> LockRecord:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Read the text; the answer is that, or None."""
+    """Read the text; the answer is None if it is unset."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,12 +81,12 @@ class CompareAndSet:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """Look at the clock; the answer is in seconds."""
+    """Read the clock; the answer is in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sleep:
-    """Go on in some *seconds*."""
+    """Sleep for *seconds*."""
 
     seconds: float
 
@@ -97,7 +97,7 @@ Rule: TypeAlias = Generator[Wish, Any, "Grant | None"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grant:
-    """The lock is held under *record* until the own clock shows *until* seconds."""
+    """The lock is held under *record* until the local clock reaches *until*."""
 
     record: LockRecord
     until: float
@@ -105,7 +105,7 @@ class Grant:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Terms:
-    """How long a lease lasts, and how far the rates of clocks may be from that of true time."""
+    """The length of a lease, and the tolerated error in clock rates."""
 
     lease_seconds: float
     clock_rate_error: float = 0.01
@@ -120,10 +120,10 @@ class Terms:
 @dataclass(slots=True)
 class Candidacy:
     """
-    What a candidate knows while it waits, over as many calls of :func:`acquire` as it takes.
+    A waiting candidate's state, kept across calls of :func:`acquire`.
 
-    State: *owner*, a name that was never used before; the record that was *seen* last, and when for
-    the first time; when the newest bid was asked for.
+    State: a unique *owner* name; the record last *seen*, and when it first appeared; when the
+    newest bid was started.
     """
 
     owner: str
@@ -133,7 +133,7 @@ class Candidacy:
 
 
 def acquire(candidacy: Candidacy, terms: Terms, *, give_up_at: float) -> Rule:
-    """Return a grant, which ends the *candidacy*; None if time is up."""
+    """Return a grant, which ends the *candidacy*, or None on timeout."""
     owner = candidacy.owner
     while True:
         before = yield Look()
@@ -141,13 +141,12 @@ def acquire(candidacy: Candidacy, terms: Terms, *, give_up_at: float) -> Rule:
         record = parse_record(text)
         now = yield Look()
         if record.owner == owner:
-            # An answer was lost; it was granted all the same, after it was asked for.
+            # An earlier bid succeeded but its answer was lost. Count from when it was started.
             return (yield from _in_time(record, candidacy.asked_at, terms))
         if record != candidacy.seen:
             candidacy.seen, candidacy.seen_at = record, now
         if record.owner is None or now - candidacy.seen_at >= terms.lease_seconds:
-            # Not from now on: what was asked for earlier, and seemed lost, may have been done since
-            # the text was read.
+            # Count from before the read: an earlier bid that seemed lost may have succeeded since.
             candidacy.asked_at = before
             bid = LockRecord(token=record.token + 1, owner=owner)
             if (yield from _set(text, bid)):
@@ -159,7 +158,7 @@ def acquire(candidacy: Candidacy, terms: Terms, *, give_up_at: float) -> Rule:
 
 
 def renew(held: LockRecord, terms: Terms) -> Rule:
-    """Return a new grant for what is *held*; None if somebody else has taken the lock over."""
+    """Return a new grant for the *held* record, or None if it cannot be renewed."""
     known = held
     for _ in range(TRIES_MAX):
         asked_at = yield Look()
@@ -169,8 +168,8 @@ def renew(held: LockRecord, terms: Terms) -> Rule:
                 return Grant(record=renewed, until=asked_at + terms.held_seconds)
             known = renewed
             continue
-        # What the text says now may stem from an earlier try that seemed lost: the others may have
-        # seen it since then. Only a text that this very try has written counts from here.
+        # The record may come from an earlier attempt that seemed lost, and waiters may already be
+        # timing it. Only a record written by the current attempt starts a new lease.
         known = parse_record((yield Read()))
         if (known.owner, known.token) != (held.owner, held.token):
             return None
@@ -178,7 +177,7 @@ def renew(held: LockRecord, terms: Terms) -> Rule:
 
 
 def _in_time(granted: LockRecord, asked_at: float, terms: Terms) -> Rule:
-    """Return the grant, or a new one if its time was up before it was known."""
+    """Return the grant, renewing it if it expired before the answer arrived."""
     until = asked_at + terms.held_seconds
     if (yield Look()) < until:
         return Grant(record=granted, until=until)
@@ -186,7 +185,7 @@ def _in_time(granted: LockRecord, asked_at: float, terms: Terms) -> Rule:
 
 
 def release(held: LockRecord) -> Rule:
-    """Let others have what is *held*; the token stays, so that the next one is higher."""
+    """Release the *held* record, keeping its token so that the next one is higher."""
     known = held
     for _ in range(TRIES_MAX):
         if (yield from _set(known.text, replace(known, owner=None))):
@@ -202,5 +201,5 @@ def _set(expected: str | None, record: LockRecord) -> Generator[Wish, Any, bool]
     try:
         return bool((yield CompareAndSet(expected, record.text)))
     except UnknownOutcomeError:
-        # It may be done, now or later. The next look at the text shows it.
+        # It may still take effect; a later read will show.
         return False

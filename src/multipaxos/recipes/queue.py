@@ -1,5 +1,5 @@
 """
-Work that somebody will do: each item at least once, and by one worker at a time.
+A work queue: each item is processed at least once, by one worker at a time.
 
 >>> with Session(value, name="worker-1") as session:
 ...     queue = Queue(session, key="letters")
@@ -21,7 +21,7 @@ from multipaxos.recipes.wishes import Rule, Transact, ask, awaiting, blocking, t
 S = TypeVar("S", bound=AnySession)
 
 WINDOW = 50
-"""So many items are looked at together."""
+"""The number of items read per request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +29,9 @@ class Item:
     """
     An item that this worker has taken: its *number* in the queue, and its *text*.
 
-    The *token* is higher than that of whoever had it before. What the work changes should refuse a
-    lower one than it has seen: a worker that was paused does not know that another has begun anew.
-    The *hold* says that it is this worker's.
+    The *token* is higher than any earlier worker's. Anything that the work changes should refuse a
+    token lower than one it has seen, because a paused worker does not know that another has taken
+    over. *hold* is this worker's claim on the item.
     """
 
     number: int
@@ -44,23 +44,23 @@ class _Queue(OfSession[S], Generic[S]):
     """
     Keeps items in order until a worker says that they are done.
 
-    Whoever takes an item holds it by its session: if the worker dies, somebody else gets it.
+    A worker holds an item through its session: if the worker dies, another one gets the item.
     """
 
     def putting(self, text: str) -> Rule[int]:
-        """Append an item; return its number. UnknownOutcomeError if nobody knows."""
+        """Append an item and return its number. Raises UnknownOutcomeError if in doubt."""
         last_key = f"{self.key}/last"
         while True:
             last = yield from ask("GET", last_key)
             number = int(last or 0) + 1
             item = ("SET", f"{self.key}/item/{number}", text)
-            # Where nobody knows whether it was put, whoever asked must decide, and not this loop.
+            # An unknown outcome propagates to the caller: a retry could add the item twice.
             counted = ("SET", last_key, str(number))
             if (yield Transact((counted, item), {last_key: last})) is not None:
                 return number
 
     def taking(self, *, timeout_seconds: float | None = None) -> Rule[Item | None]:
-        """Wait for an item that nobody has, and take it; None if that takes too long."""
+        """Wait for an unclaimed item and take it; return None on timeout."""
         give_up_at = yield from end_after(timeout_seconds)
         while True:
             item = yield from self._take_first()
@@ -84,7 +84,7 @@ class _Queue(OfSession[S], Generic[S]):
                 hold, (now, token) = taken
                 if now is not None:
                     return Item(number, now, token, hold)
-                # It was done since this worker looked.
+                # Another worker finished it after our read.
                 yield from self.session.giving_back(hold)
         return None
 
@@ -99,12 +99,12 @@ class _Queue(OfSession[S], Generic[S]):
             yield from transact({first_key: held[0]}, ("SET", first_key, str(first + 1)))
 
     def finishing(self, item: Item) -> Rule[bool]:
-        """Say that *item* is done; False if it was lost meanwhile, and somebody may do it anew."""
+        """Mark *item* as done; return False if the claim was lost, so that it may be redone."""
         done = ("DEL", f"{self.key}/item/{item.number}")
         return (yield from self.session.giving_back(item.hold, done))
 
     def returning(self, item: Item) -> Rule[bool]:
-        """Give *item* back, for somebody else to do."""
+        """Return *item* to the queue for another worker."""
         return (yield from self.session.giving_back(item.hold))
 
 
@@ -118,7 +118,7 @@ class Queue(_Queue[Session]):
 
 
 class AsyncQueue(_Queue[AsyncSession]):
-    """The same for asyncio."""
+    """:class:`Queue` for asyncio."""
 
     put = awaiting(_Queue.putting)
     take = awaiting(_Queue.taking)

@@ -1,4 +1,4 @@
-"""Renewing by itself what would end: in a thread of its own, or in a task of asyncio."""
+"""Renews leases in the background, in a thread or an asyncio task."""
 
 import asyncio
 import logging
@@ -15,20 +15,20 @@ _log = logging.getLogger(__name__)
 
 @contextmanager
 def going_on() -> Iterator[None]:
-    """Let what fails here end nothing, for it may succeed the next time. Other faults are told."""
+    """Suppress exceptions, since the next attempt may succeed; log the unexpected ones."""
     try:
         yield
     except MultipaxosError:
-        pass  # Whoever holds something knows until when.
-    except Exception:  # noqa: BLE001 - whatever a program that is called here may raise
+        pass  # Holders track their own deadlines.
+    except Exception:  # noqa: BLE001 - a callback may raise anything
         _log.exception("a program that was called here has failed")
 
 
 class Renewal:
-    """Calls *renew* every so many seconds, in a thread that does not keep the program alive."""
+    """Calls *renew* periodically in a daemon thread."""
 
     def __init__(self, renew: Callable[[], object], *, every_seconds: float) -> None:
-        """Begin."""
+        """Start the thread."""
         self._renew = renew
         self._every_seconds = every_seconds
         self._is_over = Event()
@@ -36,7 +36,7 @@ class Renewal:
         self._thread.start()
 
     def stop(self) -> None:
-        """Renew nothing any more; what is under way ends first, but where it asks for this."""
+        """Stop renewing, and wait for the thread unless called from it."""
         self._is_over.set()
         if current_thread() is not self._thread:
             self._thread.join()
@@ -48,16 +48,16 @@ class Renewal:
 
 
 class AsyncRenewal:
-    """The same in a task of the running loop."""
+    """Calls *renew* periodically in a task of the running loop."""
 
     def __init__(self, renew: Callable[[], Awaitable[object]], *, every_seconds: float) -> None:
-        """Begin."""
+        """Start the task."""
         self._renew = renew
         self._every_seconds = every_seconds
         self._task = asyncio.create_task(self._run())
 
     async def stop(self) -> None:
-        """Renew nothing any more."""
+        """Stop renewing."""
         if asyncio.current_task() is not self._task:
             self._task.cancel()
             await asyncio.wait([self._task])

@@ -1,5 +1,5 @@
 """
-Keys that vanish with whoever set them: what most of coordination is made of.
+Ephemeral keys, which vanish with their owner: the basis of most recipes.
 
 >>> with Session(value, name="worker-1") as session:
 ...     session.hold("jobs/backup")
@@ -30,7 +30,7 @@ V = TypeVar("V")
 
 
 def holder_in(text: str | None) -> str | None:
-    """Return the name of whoever holds a key with this *text*; None if nobody does."""
+    """Return the holder's name from a key's *text*, or None if the key is free."""
     if text is None:
         return None
     try:
@@ -44,7 +44,7 @@ def holder_in(text: str | None) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """That this session has *key*: while *text* is there, which no other hold ever has."""
+    """A session's claim on *key*, valid while the key contains the unique *text*."""
 
     key: str
     text: str
@@ -52,10 +52,10 @@ class Hold:
 
 class _Session(Recipe[V], Generic[V]):
     """
-    Holds keys for as long as it lives, and a lease longer.
+    Holds keys while it lives, and for up to one lease afterwards.
 
-    Each key has the holder's *name* as its text, with a random word that tells this hold from all
-    others. State: what is held, each with the time on the own clock until which it is.
+    Each key's value has the holder's *name* and a random id that is unique to the hold. State: the
+    holds, each with its deadline on the local clock.
     """
 
     def __init__(
@@ -69,10 +69,10 @@ class _Session(Recipe[V], Generic[V]):
         clock: Callable[[], float] = boot_seconds,
     ) -> None:
         """
-        Hold nothing yet.
+        Start without any keys.
 
-        What was held is free *lease_seconds* after this program dies. *on_lost* is told of a key
-        shortly before others can have it, as far as a program that was paused can be told.
+        Held keys become free within *lease_seconds* after this program dies. *on_lost* is called
+        with a key shortly before others can take it, or later if the program was paused.
         """
         super().__init__(value)
         self.terms = Terms(lease_seconds=lease_seconds, clock_rate_error=clock_rate_error)
@@ -89,11 +89,11 @@ class _Session(Recipe[V], Generic[V]):
         self._until: dict[Hold, float] = {}
 
     def after_fork(self) -> None:
-        """Hold nothing: what is held is the parent's."""
+        """Forget all holds, which belong to the parent."""
         self._begin()
 
     def holds(self, key: str) -> bool:
-        """Tell whether *key* is held now, as far as this program can know: it may be paused."""
+        """Return whether *key* is held. A pause can make the answer stale."""
         now = self._clock()
         return any(hold.key == key and now < until for hold, until in tuple(self._until.items()))
 
@@ -105,9 +105,9 @@ class _Session(Recipe[V], Generic[V]):
 
     def taking(self, key: str, *more: tuple[str, ...]) -> Rule[tuple[Hold, Sequence[Any]] | None]:
         """
-        Take *key*, which vanishes with this session, and do *more* in the same step.
+        Take the ephemeral *key*, and run the commands in *more* in the same transaction.
 
-        Return the hold and the results of that; None if the key is not free.
+        Return the hold and their results, or None if the key is not free or the outcome is unknown.
         """
         words = {"holder": self.name, "hold": secrets.token_hex(8)}
         hold = Hold(key, json.dumps(words, ensure_ascii=False))
@@ -120,27 +120,27 @@ class _Session(Recipe[V], Generic[V]):
         return hold, results[1:]
 
     def having(self, key: str) -> Rule[bool]:
-        """Take *key*, which vanishes with this session; tell whether it is held now."""
+        """Take the ephemeral *key*; return whether it is now held."""
         return self.holds(key) or (yield from self.taking(key)) is not None
 
     # -- keeping -----------------------------------------------------------------------------------
 
     def renewing(self) -> Rule[None]:
-        """Hold all keys for another lease."""
+        """Extend all holds by another lease."""
         for hold in tuple(self._until):
             asked_at = yield Look()
             try:
                 longer = ("PEXPIRE", hold.key, self._milliseconds)
                 renewed = yield Transact((longer,), {hold.key: hold.text})
             except MultipaxosError:
-                continue  # Nobody knows. It is held as long as before.
+                continue  # The outcome is unknown, so the old deadline applies.
             # It may have been released meanwhile.
             if hold in self._until:
                 until = asked_at + self.terms.held_seconds
                 self._until[hold] = 0.0 if renewed is None else until
 
     def tell_lost(self) -> None:
-        """Tell of keys that others can have soon, since they were not renewed."""
+        """Drop the holds that are about to expire, and call *on_lost* for each."""
         in_time = self._clock() + self.terms.held_seconds / RENEWALS_PER_LEASE
         for hold, until in tuple(self._until.items()):
             if until < in_time and self._until.pop(hold, None) is not None:
@@ -149,13 +149,13 @@ class _Session(Recipe[V], Generic[V]):
     # -- releasing ---------------------------------------------------------------------------------
 
     def giving_back(self, hold: Hold, *more: tuple[str, ...]) -> Rule[bool]:
-        """Let others have the key of *hold*, and do *more* in one step; False if it is lost."""
+        """Release *hold* and run *more* in the same transaction; return False if it was lost."""
         self._until.pop(hold, None)
         done = yield from transact({hold.key: hold.text}, ("DEL", hold.key), *more)
         return done is not None
 
     def releasing(self, key: str) -> Rule[bool]:
-        """Let others have *key*; tell whether it was held."""
+        """Release *key*; return whether it was held."""
         was_held = False
         for hold in tuple(self._until):
             if hold.key == key:
@@ -163,17 +163,17 @@ class _Session(Recipe[V], Generic[V]):
         return was_held
 
     def releasing_all(self) -> Rule[None]:
-        """Let others have all keys."""
+        """Release all keys."""
         for hold in tuple(self._until):
             yield from self.giving_back(hold)
 
 
 class Session(_Session[Value]):
     """
-    Holds keys that vanish with this program, and renews them in a thread of its own.
+    Holds keys that vanish with this program, and renews them in a background thread.
 
-    A program can be paused for longer than a lease, and not know it. What a key protects must then
-    refuse its work by itself: see the tokens of :class:`~multipaxos.recipes.Lock`.
+    A program can be paused for longer than a lease without noticing. The protected resource must
+    then reject its work: see the fencing tokens of :class:`~multipaxos.recipes.Lock`.
     """
 
     _renewals: tuple[Renewal, ...] = ()
@@ -185,7 +185,7 @@ class Session(_Session[Value]):
 
     @override
     def after_fork(self) -> None:
-        """Hold nothing; but renew what is held from now on, if the parent did."""
+        """Forget the parent's holds; restart background renewal if it was running."""
         super().after_fork()
         if self._renewals:
             self.start()
@@ -198,16 +198,16 @@ class Session(_Session[Value]):
         self.close()
 
     def start(self) -> None:
-        """Renew by itself from now on what is held."""
+        """Start renewing in the background."""
         every_seconds = self.terms.held_seconds / RENEWALS_PER_LEASE
-        # Each by itself: what is lost is told in time though a renewal waits for an answer.
+        # Two threads, so that losses are reported on time even while a renewal is blocked.
         self._renewals = (
             Renewal(self.renew, every_seconds=every_seconds),
             Renewal(self.tell_lost, every_seconds=every_seconds / 4),
         )
 
     def close(self) -> None:
-        """Let others have all keys."""
+        """Stop renewing, and release all keys."""
         renewals, self._renewals = self._renewals, ()
         for renewal in renewals:
             renewal.stop()
@@ -215,7 +215,7 @@ class Session(_Session[Value]):
 
 
 class AsyncSession(_Session[AsyncMethods]):
-    """The same for asyncio."""
+    """:class:`Session` for asyncio."""
 
     _renewals: tuple[AsyncRenewal, ...] = ()
 
@@ -235,16 +235,16 @@ class AsyncSession(_Session[AsyncMethods]):
         await self.close()
 
     def start(self) -> None:
-        """Renew by itself from now on what is held."""
+        """Start renewing in the background."""
         every_seconds = self.terms.held_seconds / RENEWALS_PER_LEASE
-        # Each by itself: what is lost is told in time though a renewal waits for an answer.
+        # Two tasks, so that losses are reported on time even while a renewal is blocked.
         self._renewals = (
             AsyncRenewal(self.renew, every_seconds=every_seconds),
             AsyncRenewal(self._tell_lost, every_seconds=every_seconds / 4),
         )
 
     async def close(self) -> None:
-        """Let others have all keys."""
+        """Stop renewing, and release all keys."""
         renewals, self._renewals = self._renewals, ()
         for renewal in renewals:
             await renewal.stop()

@@ -1,8 +1,8 @@
 """
-What the rules of a recipe wish for, and how blocking and asyncio programs fulfil it.
+The operations ("wishes") that recipes yield, and their blocking and asyncio interpreters.
 
-A rule is a generator: it yields a wish, is sent the answer, and returns its result. It never waits
-by itself. So each rule is written once, for threads, for asyncio and for the simulator.
+A rule is a generator: it yields a wish, is sent the answer, and returns its result. It never
+blocks, so the same rule serves threads, asyncio and the simulator.
 """
 
 import asyncio
@@ -27,14 +27,14 @@ M = TypeVar("M")
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Have a *command* done; the answer is its result."""
+    """Run *command*; the answer is its result."""
 
     command: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Transact:
-    """Have *commands* done in one step, if each key holds what is *watched*; None if not."""
+    """Run *commands* atomically if the *watched* keys match; otherwise the answer is None."""
 
     commands: Sequence[tuple[str, ...]]
     watched: Mapping[str, str | None] = field(default_factory=dict)
@@ -45,7 +45,7 @@ Rule: TypeAlias = Generator[Wish, Any, A]
 
 
 def ask(*command: str) -> Rule[Any]:
-    """Return the result of *command*; None if nobody knows whether it was done."""
+    """Return the result of *command*, or None if its outcome is unknown."""
     try:
         return (yield Ask(command))
     except UnknownOutcomeError:
@@ -55,7 +55,7 @@ def ask(*command: str) -> Rule[Any]:
 def transact(
     watched: Mapping[str, str | None], *commands: tuple[str, ...]
 ) -> Rule[Sequence[Any] | None]:
-    """Return the results of *commands*; None if they were not done, or nobody knows."""
+    """Return the results of *commands*, or None if they were aborted or the outcome is unknown."""
     try:
         results: Sequence[Any] | None = yield Transact(commands, watched)
     except UnknownOutcomeError:
@@ -64,7 +64,7 @@ def transact(
 
 
 class Recipe(Generic[V]):
-    """What is built on a replicated *value*, with rules as methods."""
+    """The base class of recipes: a replicated *value*, with rules as methods."""
 
     def __init__(self, value: V) -> None:
         """Build on *value*."""
@@ -74,7 +74,7 @@ class Recipe(Generic[V]):
 def blocking(
     rule: Callable[Concatenate[S, P], Rule[A]],
 ) -> Callable[Concatenate[S, P], A]:
-    """Return the method that follows *rule*, and waits for each answer."""
+    """Turn *rule* into a blocking method."""
 
     def method(self: S, /, *arguments: P.args, **options: P.kwargs) -> A:
         return follow(rule(self, *arguments, **options), lambda wish: _fulfil(self.value, wish))
@@ -85,7 +85,7 @@ def blocking(
 def awaiting(
     rule: Callable[Concatenate[S, P], Rule[A]],
 ) -> Callable[Concatenate[S, P], Awaitable[A]]:
-    """Return the method that follows *rule*, and awaits each answer."""
+    """Turn *rule* into a coroutine method."""
 
     async def method(self: S, /, *arguments: P.args, **options: P.kwargs) -> A:
         steps = rule(self, *arguments, **options)
