@@ -57,7 +57,7 @@ class LocalWatch(AsyncIterator[Change]):
         return change
 
     async def close(self) -> None:
-        """Watch no more."""
+        """Stop watching."""
         self._is_closed = True
         self._log.wake(self, None)
         if self._promise is not None:
@@ -94,7 +94,7 @@ class LocalWatch(AsyncIterator[Change]):
 
 
 def told(changes: Changes, server: Server) -> Iterator[Change]:
-    """Yield what somebody is told of *changes* at *server*."""
+    """Convert *changes* at *server* to the form that watchers receive."""
     if changes.changes is None:
         yield _missed(server, None)
         return

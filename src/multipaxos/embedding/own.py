@@ -13,22 +13,22 @@ from multipaxos.runtime.server import Server
 
 @dataclass(frozen=True, slots=True)
 class Own:
-    """The *server*, and how to *ask* it for a command; its steps are what the program awaits."""
+    """The local *server*, and a function that runs commands on it. Methods yield awaitables."""
 
     server: Server
     surroundings: Surroundings
     ask: Callable[..., Awaitable[Outcome]]
 
     def look(self, *, asks_around: bool) -> Generator[Awaitable[Any], Any, Roster]:
-        """Return what the server knows of the members."""
+        """Return the server's view of the members."""
         yield from ()
         return read_roster(self.server.members(asks_around=asks_around))
 
     def execute(self, command: Command) -> Generator[Awaitable[Any], Any, Outcome]:
-        """Return what becomes of *command*."""
+        """Run *command* and return its outcome."""
         outcome: Outcome = yield self.ask(*command)
         return outcome
 
     def pause(self, seconds: float) -> Generator[Awaitable[Any], Any, None]:
-        """Let *seconds* pass."""
+        """Sleep for *seconds*."""
         yield self.surroundings.sleep(seconds)

@@ -53,8 +53,8 @@ class ReplicatedValue(AsyncMethods):
 
     It serves its peers and other clients as ``multipaxos server`` does, on the addresses in
     *config*: a :class:`Config`, the path of a TOML file, or None for three servers on this machine.
-    The rest is as on that command's line: *state*, *storage*, *master*, *directory*, *trace*; the
-    strategies of ``--with`` are called *extra* here.
+    *state*, *storage*, *master*, *directory* and *trace* match that command's options, and *extra*
+    matches ``--with``.
 
     >>> async def main():
     ...     async with ReplicatedValue("A", "cluster.toml", directory="state") as value:
@@ -63,16 +63,15 @@ class ReplicatedValue(AsyncMethods):
     >>> asyncio.run(main())
     'hello'
 
-    Its methods are coroutines, under asyncio and under Twisted (there, ``Deferred.fromCoroutine``
-    runs them). All calls come from the thread of the loop. *on_change* is told of each new value,
-    in order; *on_halt* gets a sentence, should the server stop by itself: its disk failed, say.
+    Its methods are coroutines, for asyncio or Twisted (use ``Deferred.fromCoroutine``). Call them
+    only from the event loop's thread. *on_change* receives each change, in order. *on_halt*
+    receives the reason if the server stops by itself, for example after a disk failure.
 
-    State: the *server*, while it runs; the names under which this program asks, each for one
-    request at a time, with the sequence used last; what waits for an outcome, and which changes
-    were not told yet.
+    State: the *server*, while it runs; a pool of client names, each used for one request at a time,
+    with their last sequence numbers; the pending requests; and the undelivered changes.
     """
 
-    def __init__(  # noqa: PLR0913 - as many as the command's line has
+    def __init__(  # noqa: PLR0913 - one per command-line option
         self,
         uid: str,
         config: Config | Path | str | None = None,
@@ -92,7 +91,7 @@ class ReplicatedValue(AsyncMethods):
         """
         Check the arguments; nothing runs before :meth:`start`.
 
-        Raises ConfigError. A *reactor* need only be given where there are several.
+        Raises ConfigError. Pass a *reactor* only if the program has several.
         """
         config = _read(config)
         config.server(uid)
@@ -133,8 +132,8 @@ class ReplicatedValue(AsyncMethods):
         """
         Load the state, open the sockets, and take part in the cluster.
 
-        Raises NotStartedError, ConfigError or StorageError, each with a sentence that says why.
-        Warns where servers on other machines cannot reach this one.
+        Raises NotStartedError, ConfigError or StorageError. Warns if servers on other machines
+        cannot reach this one.
         """
         if self.server is not None:
             raise NotStartedError(f"server {self.options.uid} is already running in this program")
@@ -167,14 +166,14 @@ class ReplicatedValue(AsyncMethods):
         if self._surroundings is not None:
             self._surroundings.check_thread()
             self._end("it was stopped")
-            # The reactor closes sockets in its next turn; whoever starts again finds them free.
+            # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
             await self._surroundings.sleep(0)
 
     def after_fork(self) -> None:
         """Leave the server to the parent: two under one uid would break each other's promises."""
         if self.server is not None and self._surroundings is not None:
             self._surroundings.let_go()
-            # It is kept, for a forked process must not close a database that it did not open.
+            # Keep a reference: a forked process must not close a database that it did not open.
             self._parents, self.server, self._surroundings = self.server, None, None
             self._stopped_for = "it runs in the process that this one was forked from"
         self._free_names.clear()
@@ -198,9 +197,9 @@ class ReplicatedValue(AsyncMethods):
     @override
     async def execute(self, *command: Text) -> Outcome:
         """
-        Return what became of *command*; after *timeout_seconds*, that it is unknown.
+        Run *command* and return its outcome, which is Unknown after *timeout_seconds*.
 
-        Raises NotRunningError where nothing was asked because the server does not run.
+        Raises NotRunningError, without submitting anything, if the server is not running.
         """
         if not all(isinstance(text, str | bytes) for text in command):
             raise TypeError("a command is made of texts or bytes")
@@ -225,14 +224,14 @@ class ReplicatedValue(AsyncMethods):
                 break
             await surroundings.sleep(SystemRandom().uniform(0, PAUSE_SECONDS_MAX))
         if not isinstance(outcome, Unknown):
-            # A later request under the name of one that is still under way would hide it.
+            # Reuse a name only after its request is settled: a later one would supersede it.
             self._free_names.append(request_id)
         if isinstance(outcome, Chosen):
             return _as_asked(outcome, command)
         return outcome
 
     async def stale_get(self, *key: Text) -> StaleValue:
-        """Return what this server has, without asking the others: it may be out of date."""
+        """Read the local value without asking the peers; it may be out of date."""
         server, _ = self._running()
         command = _texts_from(stale_command(*key))
         fault = _fault(command, server)
@@ -252,14 +251,14 @@ class ReplicatedValue(AsyncMethods):
         """
         Return an iterator over all changes from now on: of *key*, or of everything.
 
-        With a *prefix*, over those of all keys that begin with it.
+        With *prefix*, watch all keys that start with it.
 
-        Where this server skipped links in a catch-up, one Change says that some were *missed*.
+        If this server skips links in a catch-up, one Change reports that some were *missed*.
         """
         server, surroundings = self._running()
         return LocalWatch(server, surroundings, key, prefix)
 
-    # -- own affairs -------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     @override
     async def _roster(self) -> Roster:
@@ -303,7 +302,7 @@ class ReplicatedValue(AsyncMethods):
         try:
             outcome: Outcome = await promise
         finally:
-            # Also where whoever waited was cancelled.
+            # This also runs if the caller is cancelled.
             self._open.pop(request_id, None)
             server.forget(request_id, promise.keep)
             if timer.active():
@@ -311,7 +310,7 @@ class ReplicatedValue(AsyncMethods):
         return outcome
 
     def _changed(self, changes: Changes) -> None:
-        # Not at once: the driver is in the midst of an event, which must not fail for their sake.
+        # Defer the callback: an exception in it must not break the driver's current event.
         if self._on_change is None or self.server is None or self._surroundings is None:
             return
         if not self._untold:
@@ -325,7 +324,7 @@ class ReplicatedValue(AsyncMethods):
             try:
                 self._on_change(change)
             except BaseException:
-                # The loop tells of it; the rest is told in its next turn.
+                # The loop reports the exception; deliver the rest in its next turn.
                 if len(self._untold) > 1 and self._surroundings is not None:
                     self._surroundings.later(0, self._tell)
                 raise
@@ -333,7 +332,7 @@ class ReplicatedValue(AsyncMethods):
                 self._untold.popleft()
 
     def _halted(self, reason: str) -> None:
-        # Not at once: the driver is in the midst of the event that stops it.
+        # Defer it: the driver is in the middle of the event that stops it.
         assert self._surroundings is not None, "only what was started stops"
         self._stopped_for = reason
         self._surroundings.later(0, lambda: self._end_halted(reason))
@@ -371,7 +370,7 @@ def _dated(texts: Command, server: Server) -> Command:
 
 
 def _fault(command: Command, server: Server) -> str | None:
-    """Return what is wrong with *command*: nothing that cannot be saved may be proposed."""
+    """Return why *command* is invalid, or None. Only what can be saved may be proposed."""
     if not command:
         return "ERR there is no command"
     sizes = [value_bytes(text) for text in command]

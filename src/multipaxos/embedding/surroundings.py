@@ -13,7 +13,7 @@ from multipaxos.runtime.forking import let_go
 A = TypeVar("A")
 
 _reactors: dict[asyncio.AbstractEventLoop, Any] = {}
-"""The reactors that were made, by their loops; those of loops that are closed go with the next."""
+"""The reactor of each loop. Those of closed loops are removed on the next lookup."""
 
 
 class NotRunningError(MultipaxosError):
@@ -27,22 +27,22 @@ class Promise(Protocol[A]):
         """Wait for the result."""
 
     def keep(self, result: A) -> None:
-        """Give the *result*; a second one, or one that nobody waits for any more, is ignored."""
+        """Set the *result*; do nothing if it is already set or was cancelled."""
 
 
 class Surroundings:
     """
-    The *reactor* that a server runs on, and the kind of thing that its callers can await.
+    The *reactor* that a server runs on, and the awaitables that suit its callers.
 
-    Under asyncio, Twisted's sockets and timers run on asyncio's own loop, through a reactor that is
-    made for it and is never run by itself. Elsewhere it is Twisted's installed reactor.
+    Under asyncio, Twisted's sockets and timers run on the asyncio loop, through a dedicated reactor
+    that is never run itself. Otherwise the installed Twisted reactor is used.
     """
 
     def __init__(self, reactor: Any = None) -> None:
         """
-        Look whether this is a task of asyncio, or a callback of Twisted.
+        Detect whether the caller is an asyncio task or a Twisted callback.
 
-        A *reactor* that is given is taken instead.
+        An explicit *reactor* overrides the detection.
         """
         self._loop = _loop_of_this_task() if reactor is None else None
         self._thread = threading.get_ident()
@@ -56,7 +56,7 @@ class Surroundings:
             self.reactor = installed
 
     def check_thread(self) -> None:
-        """Raise NotRunningError if this is not the thread of the loop: nothing is done then."""
+        """Raise NotRunningError unless called from the event loop's thread."""
         if threading.get_ident() != self._thread:
             raise NotRunningError(
                 "the server runs in another thread: hand the call to its loop, with "
@@ -64,28 +64,28 @@ class Surroundings:
             )
 
     def let_go(self) -> None:
-        """Let a forked process keep none of the sockets, where all are the server's own."""
+        """Drop the inherited sockets after a fork, if the reactor is dedicated to servers."""
         if self._loop is not None:
             for one in {*self.reactor.getReaders(), *self.reactor.getWriters()}:
                 let_go(one.fileno())
 
     def promise(self) -> "Promise[Any]":
-        """Return what the caller can await here."""
+        """Return a promise that the caller's event loop can await."""
         return _DeferredPromise() if self._loop is None else _FuturePromise(self._loop)
 
     def later(self, seconds: float, action: Callable[[], object]) -> Any:
-        """Call *action* in *seconds*; return what can cancel that."""
+        """Call *action* in *seconds*; return a cancellable handle."""
         return self.reactor.callLater(seconds, action)
 
     async def sleep(self, seconds: float) -> None:
-        """Wait."""
+        """Sleep for *seconds*."""
         promise = self.promise()
         self.later(seconds, lambda: promise.keep(None))
         await promise
 
 
 class _FuturePromise(Generic[A]):
-    """A promise for tasks of asyncio."""
+    """A promise for asyncio tasks."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._future: asyncio.Future[A] = loop.create_future()
@@ -114,7 +114,7 @@ class _DeferredPromise(Generic[A]):
 
 
 def _loop_of_this_task() -> asyncio.AbstractEventLoop | None:
-    # Twisted's reactor may itself run on asyncio's loop; its callbacks are no tasks.
+    # Twisted's reactor may itself run on an asyncio loop, but its callbacks are not tasks.
     try:
         loop = asyncio.get_running_loop()
     except RuntimeError:
@@ -123,7 +123,7 @@ def _loop_of_this_task() -> asyncio.AbstractEventLoop | None:
 
 
 def _reactor_on(loop: asyncio.AbstractEventLoop) -> Any:
-    from twisted.internet.asyncioreactor import AsyncioSelectorReactor  # noqa: PLC0415 - not always
+    from twisted.internet.asyncioreactor import AsyncioSelectorReactor  # noqa: PLC0415 - optional
 
     for other in [each for each in _reactors if each.is_closed()]:
         _close(_reactors.pop(other))
@@ -133,7 +133,7 @@ def _reactor_on(loop: asyncio.AbstractEventLoop) -> Any:
 
 
 def _close(reactor: Any) -> None:
-    # What wakes it when another thread calls has two descriptors, which nobody else closes.
+    # The reactor's waker has two descriptors that nothing else closes.
     for waker in tuple(reactor._internalReaders):  # noqa: SLF001 - Twisted has no other way
         reactor._internalReaders.discard(waker)  # noqa: SLF001
         waker.connectionLost(None)
