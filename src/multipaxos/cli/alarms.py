@@ -1,4 +1,4 @@
-"""What is wrong with a cluster, as the statuses of its servers tell together."""
+"""Cluster-wide alarms, derived from the statuses of all servers."""
 
 import textwrap
 from collections.abc import Iterator, Mapping
@@ -14,7 +14,7 @@ WIDTH_MIN = 20
 
 
 def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict[str, str]:
-    """Return what is wrong with all servers together, by the names of the alarms."""
+    """Return the description of each cluster-wide alarm, by name."""
     statuses = {uid: each for uid, each in found.items() if not isinstance(each, ClientError)}
     told = [each for each in statuses.values() if each.get("members")]
     if not told:
@@ -22,7 +22,7 @@ def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict
     newest = max(told, key=lambda status: int(status["link"]))
     voters = [member["uid"] for member in newest["members"] if member["votes"]]
     if not found.keys() >= set(voters):
-        return {}  # Somebody was not asked.
+        return {}  # Not all voters were asked.
     sizes = (newest["rules"][f"{phase}_size"] for phase in ("promise", "accept"))
     needed = max(size or len(voters) // 2 + 1 for size in sizes)
     missing = [uid for uid in voters if not _serves(statuses.get(uid))]
@@ -39,7 +39,7 @@ def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict
 
 
 def alarm_lines(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> Iterator[Text]:
-    """Yield what is wrong, in lines of at most *width*."""
+    """Yield all alarms, wrapped to *width*."""
     for said in alarms_of_cluster(found).values():
         yield from _wrapped(f"{said[0].upper()}{said[1:]}.", ERROR_STYLE, width)
     for uid, status in found.items():

@@ -54,13 +54,13 @@ def backup(reach: Reach, path: Path, force: bool, quiet: bool) -> None:
 
 
 def in_words(header: Header) -> str:
-    """Return what the backup with this *header* holds."""
+    """Summarize the backup with this *header*."""
     count = f"{header.entries:,} {'entry' if header.entries == 1 else 'entries'}"
     return f"link {header.link} of cluster {header.cluster}, a {header.machine} with {count}"
 
 
 def plain(header: Header) -> Mapping[str, Any]:
-    """Return what *header* says, for JSON."""
+    """Return *header* as JSON-compatible data."""
     return {
         name: getattr(header, name)
         for name in header.__struct_fields__
@@ -69,17 +69,17 @@ def plain(header: Header) -> Mapping[str, Any]:
 
 
 class _Copy:
-    """A backup on its way into *file*. State: its *header* and *size* so far, and the checksum."""
+    """A backup being written to *file*. State: its *header*, *size* and checksum so far."""
 
     def __init__(self, file: BinaryIO) -> None:
-        """Begin where the file is now."""
+        """Start at the file's current position."""
         self.header: Header | None = None
         self.size = 0
         self._file = file
         self._checksum = hashlib.sha256()
 
     def fetch(self, client: Client, timeout_seconds: float) -> None:
-        """Write all that the server of *client* sends, and the last line."""
+        """Download the backup through *client*, and append the checksum line."""
         for part in client.backup(timeout_seconds=timeout_seconds):
             self.header = self.header or read_header(part)
             self._checksum.update(part)
@@ -87,7 +87,7 @@ class _Copy:
         self._write(end_line(self._checksum.hexdigest()))
 
     def can_be_undone(self) -> bool:
-        """Remove what was written, if that can be done."""
+        """Remove what was written, if possible; return whether nothing is left."""
         if self.size and self._file.seekable():
             self._file.seek(-self.size, os.SEEK_CUR)
             self._file.truncate()
@@ -99,7 +99,7 @@ class _Copy:
 
 
 def _fetch(reach: Reach, file: BinaryIO) -> tuple[Header, int]:
-    """Write a backup of the first server that gives one to *file*; return its header and size."""
+    """Write a backup to *file*, trying each server in turn; return its header and size."""
     errors: dict[str, ClientError] = {}
     for uid, server in _masters_last(reach).items():
         copy = _Copy(file)
@@ -119,7 +119,7 @@ def _fetch(reach: Reach, file: BinaryIO) -> tuple[Header, int]:
 
 
 def _masters_last(reach: Reach) -> Mapping[str, Server]:
-    """Return the servers in the order in which they are asked: a master has the most to do."""
+    """Return the servers in the order to try them: the master, which is busiest, comes last."""
     if len(reach.servers) == 1:
         return reach.servers
     found = ask_all(reach)

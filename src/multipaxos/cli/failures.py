@@ -26,7 +26,7 @@ from multipaxos.client.fate import BUSY
 from multipaxos.trace import printable
 
 ABOUT_TLS = ("TLS", "certificate")
-"""Words in the reasons of servers that run, and are where they should be."""
+"""Words that mark an error as a TLS problem, not a stopped server or a wrong address."""
 
 
 class NoResultError(FailedError):

@@ -1,4 +1,4 @@
-"""``multipaxos inspect``: say what is in a backup, and whether it is whole."""
+"""``multipaxos inspect``: describe and verify a backup."""
 
 import json
 import sqlite3
@@ -60,7 +60,7 @@ def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 @contextmanager
 def reading(path: Path, *, given: Path | None = None) -> Iterator[BackupReader]:
-    """Open the backup at *path*, *given* by another name; what is wrong is an error message."""
+    """Open the backup at *path*; error messages call it *given*, if set."""
     given = given or path
     name = "Standard input" if given == PIPE else given
     try:
@@ -75,7 +75,7 @@ def reading(path: Path, *, given: Path | None = None) -> Iterator[BackupReader]:
 
 
 def _refuse_state_file(path: Path, name: object) -> None:
-    """Say what a server's own state file is, and that it is no backup."""
+    """If *path* is a server's state file, explain that it is not a backup."""
     with path.open("rb") as file:
         beginning = file.read(len(SQLITE))
     whose: tuple[str, str] | None = None
@@ -96,8 +96,8 @@ def _refuse_state_file(path: Path, name: object) -> None:
 
 
 def _owner_of_database(path: Path) -> tuple[str, str] | None:
-    # A server may have the database open. As an immutable file it is read without a lock, and
-    # nothing beside it is touched.
+    # A server may have the database open. With immutable=1, SQLite takes no lock and leaves the
+    # companion files alone.
     uri = f"{path.absolute().as_uri()}?mode=ro&immutable=1"
     with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as database:
         for uid, cluster in database.execute("SELECT uid, cluster FROM identity"):

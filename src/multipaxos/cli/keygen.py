@@ -1,4 +1,4 @@
-"""``multipaxos keygen``: the key that a cluster's servers know each other by."""
+"""``multipaxos keygen``: create or rotate the key that authenticates a cluster's servers."""
 
 import os
 import stat
@@ -100,7 +100,7 @@ def _check_servers(
     password_path: Path | None,
     config_path: Path | None,
 ) -> None:
-    """Refuse to go on unless all servers have the newest of *keys*: they would be locked out."""
+    """Fail unless all servers have the newest of *keys*; any others would be locked out."""
     from multipaxos.cli.reaching import Reach, find_servers
     from multipaxos.cli.status import ask_everybody
     from multipaxos.client import ClientError
@@ -144,7 +144,7 @@ def _write_new(path: Path, keys: Keys) -> None:
 
 
 def _rewrite(path: Path, keys: Keys) -> None:
-    """Replace the file at *path*, in one step, by one that the same users can read."""
+    """Atomically replace the file at *path*, keeping its owner and permissions."""
     place = path.resolve()
     new = place.with_name(f".{place.name}.new")
     try:

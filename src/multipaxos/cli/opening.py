@@ -14,7 +14,7 @@ from multipaxos.runtime.tls.files import TlsFiles
 
 
 def opener(config: Config) -> Connect:
-    """Return what opens connections to the servers of *config*."""
+    """Return the function that opens connections to the servers of *config*."""
     if config.tls is None:
         return socket.create_connection
     with bad_config_refused():
@@ -29,7 +29,7 @@ def _opener(files: TlsFiles) -> Connect:
 
 
 def as_addresses_say(config: Config, addresses: str | None) -> Config:
-    """Return *config* with TLS if the *addresses* want it, and without if they do not."""
+    """Return *config* with TLS turned on or off, if the scheme of *addresses* specifies it."""
     try:
         wants_tls = None if addresses is None else asks_for_tls(addresses)
     except BadArgumentError as error:

@@ -38,7 +38,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Seconds(click.ParamType[float]):
-    """A time: above 0 and at most a day."""
+    """A duration above 0 and at most a day."""
 
     name = "seconds"
 
@@ -63,7 +63,7 @@ class FilePath(click.Path):
     """A path that is not empty."""
 
     def __init__(self, *, what: str, file_okay: bool = True, dir_okay: bool = True) -> None:
-        """Take the path of a *what*, such as a file, which need not exist."""
+        """Accept the path of a *what*, such as a file, which need not exist."""
         super().__init__(path_type=Path, file_okay=file_okay, dir_okay=dir_okay)
         self.what = what
 
@@ -111,7 +111,7 @@ class WholeNumber(click.ParamType[int]):
     name = "number"
 
     def __init__(self, minimum: int, maximum: int) -> None:
-        """Take numbers from *minimum* to *maximum*."""
+        """Accept numbers from *minimum* to *maximum*."""
         self.minimum = minimum
         self.maximum = maximum
 
@@ -138,7 +138,7 @@ def refuse_page_options(why: str) -> None:
 
 
 def shown_name(param: click.Parameter | None, otherwise: str) -> str:
-    """Return the name of *param* as users type it; *otherwise* if click does not tell."""
+    """Return the name of *param* as users type it, or *otherwise* if it is None."""
     if param is None:
         return otherwise
     if isinstance(param, click.Argument) and param.metavar is not None:
@@ -255,7 +255,7 @@ def config_option(command: F) -> F:
 
 
 def timeout_option(default_seconds: float) -> Callable[[F], F]:
-    """Return what adds ``--timeout``."""
+    """Return a decorator that adds ``--timeout``."""
     return click.option(
         "--timeout",
         "timeout_seconds",
@@ -275,7 +275,7 @@ def json_option(command: F) -> F:
 
 
 def password_option(command: F) -> F:
-    """Add ``--password-file``, and what a client says of TLS."""
+    """Add ``--password-file`` and the client's TLS options."""
     return click.option(
         "--password-file",
         "password_path",

@@ -1,4 +1,4 @@
-"""``multipaxos recover``: go on with the best survivor when a majority is gone for good."""
+"""``multipaxos recover``: continue with the best survivor after losing a majority for good."""
 
 import time
 from collections.abc import Mapping
@@ -154,7 +154,7 @@ def _refuse_if_enough(
 
 
 def _go_on_alone(reach: Reach, best: Survivor) -> str:
-    """Let the *best* survivor continue, once it has seen itself that the others are silent."""
+    """Let the *best* survivor continue, once it has confirmed that the others are silent."""
     server = reach.servers[best.uid]
     deadline = time.monotonic() + ASKING_SECONDS_MAX
     try:

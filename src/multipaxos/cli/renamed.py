@@ -1,4 +1,4 @@
-"""Options with a better name than they used to have; the former one keeps working."""
+"""Renamed options, whose former names keep working."""
 
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -29,7 +29,7 @@ class RenamedOption(click.Option):
 
 
 def elect_master_option(text: str) -> Callable[[F], F]:
-    """Return what adds ``--elect-master``, with the help *text*."""
+    """Return a decorator that adds ``--elect-master``, with the help *text*."""
     return click.option(
         "--elect-master", "--master", "master", cls=RenamedOption, is_flag=True, help=text
     )

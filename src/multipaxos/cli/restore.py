@@ -1,4 +1,4 @@
-"""``multipaxos restore``: let a new cluster begin with a backup."""
+"""``multipaxos restore``: start a new cluster from a backup."""
 
 import os
 import shutil

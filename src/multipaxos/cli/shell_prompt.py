@@ -93,7 +93,7 @@ class NameCompleter(Completer):
     """Completes the names of commands, and shows the syntax of each."""
 
     def __init__(self, usages: Mapping[str, str]) -> None:
-        """Know the commands by their *usages*."""
+        """Complete the commands in *usages*."""
         self.usages = usages
 
     @override

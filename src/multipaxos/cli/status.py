@@ -249,7 +249,7 @@ def _value(answer: Mapping[str, Any]) -> str:
 def _absence(
     uid: str, error: ClientError, found: Mapping[str, dict[str, Any] | ClientError]
 ) -> tuple[str, str]:
-    """Return why *uid* has no status, and the style: it is no error if *uid* is not a member."""
+    """Return why *uid* has no status, and the style; a missing non-member is not an error."""
     statuses = [each for each in found.values() if not isinstance(each, ClientError)]
     rosters = [status["members"] for status in statuses if status.get("members") is not None]
     if rosters and not any(member["uid"] == uid for roster in rosters for member in roster):

@@ -1,4 +1,4 @@
-"""The options of client commands that concern TLS."""
+"""The TLS options of client commands."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -12,7 +12,7 @@ from multipaxos.runtime.tls.files import TlsFiles
 F = TypeVar("F", bound=Callable[..., Any])
 
 GIVEN = f"{__name__}.given"
-"""Under this name, a command's context has the files that its options name."""
+"""The key under which click's context stores the files given in these options."""
 
 OPTIONS = {
     "ca_file": "Use TLS, and trust servers whose certificate is from the CA in this file. Default: "
@@ -24,7 +24,7 @@ OPTIONS = {
 
 def tls_options(file: click.ParamType[Any]) -> Callable[[F], F]:
     """
-    Return what adds the options; they take a *file* each.
+    Return a decorator that adds the options, each of type *file*.
 
     Commands do not see them: :func:`files_of_client` puts them into the configuration.
     """
@@ -50,11 +50,11 @@ def tls_options(file: click.ParamType[Any]) -> Callable[[F], F]:
 
 
 def files_of_client(configured: TlsFiles | None) -> TlsFiles | None:
-    """Return the files of this command: those that its options name, then the *configured* ones."""
+    """Return this command's TLS files; its options override the *configured* ones."""
     context = click.get_current_context(silent=True)
     given = None if context is None else context.meta.get(GIVEN)
     if given is None:
-        return configured  # This is no client command.
+        return configured  # This is not a client command.
     if configured is not None and configured.client_ca_file is None:
         # No server asks for a certificate, and the servers' own may not be on this machine.
         configured = replace(configured, certificate_file=None, key_file=None)

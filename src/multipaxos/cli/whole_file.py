@@ -1,4 +1,4 @@
-"""A file that appears under its name when it is whole and on disk, or not at all."""
+"""Writes a file atomically: it appears complete and durable, or not at all."""
 
 import os
 import tempfile
@@ -16,8 +16,8 @@ def whole_file(path: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
     """
     Yield a file that gets the name *path* at the end, unless there is an exception.
 
-    Only its owner may read it. Raises BadInputError if *path* exists and *may not be replaced*, and
-    FailedError if the file cannot be written.
+    Only its owner may read it. Raises BadInputError if *path* exists and *may_replace* is false,
+    and FailedError if the file cannot be written.
     """
     _refuse(path, may_replace=may_replace)
     try:
@@ -48,12 +48,12 @@ def _refuse(path: Path, *, may_replace: bool) -> None:
 def _give_name(unfinished: Path, path: Path, *, may_replace: bool) -> None:
     if not may_replace:
         try:
-            # Unlike a rename, it never replaces a file that somebody has made meanwhile.
+            # Unlike a rename, a hard link never replaces a file that was created meanwhile.
             path.hardlink_to(unfinished)
         except FileExistsError:
             _refuse(path, may_replace=False)
         except OSError:
-            pass  # Some file systems have no links.
+            pass  # Some file systems have no hard links.
         else:
             return
         _refuse(path, may_replace=False)
