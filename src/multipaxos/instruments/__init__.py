@@ -1,1 +1,1 @@
-"""What looks at the product: simulator, explorer, judges, lab and benchmark. No server needs it."""
+"""Simulator, explorer, checkers, lab and benchmark. No server depends on them."""

@@ -1,5 +1,5 @@
 """
-The benchmark: what it asks of servers, who asks, and what is made of the answers.
+The benchmark: workloads, load generators and the analysis of their results.
 
 Read it in this order: plan, tape, histogram, tally; connection, loader, load_process; driving,
 measuring, measurement.

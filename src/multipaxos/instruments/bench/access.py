@@ -1,4 +1,4 @@
-"""How a load gets to servers that do not let everybody in."""
+"""Credentials for benchmarking servers that require TLS or a password."""
 
 import socket
 from dataclasses import dataclass
@@ -7,10 +7,10 @@ from dataclasses import dataclass
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Access:
     """
-    What the servers want: TLS or not, and a *password*, if any.
+    The TLS settings and the *password*, if any.
 
-    The files are those of :class:`multipaxos.runtime.tls.files.TlsFiles`, as texts, for a load
-    process is told of them as JSON.
+    The files are those of :class:`multipaxos.runtime.tls.files.TlsFiles`, as strings, because they
+    are passed to a load process as JSON.
     """
 
     uses_tls: bool = False
@@ -20,13 +20,13 @@ class Access:
     password: str | None = None
 
     def enter(self, opened: socket.socket, host: str) -> socket.socket:
-        """Return the connection *opened* to *host* once the server lets it in; OSError if not."""
+        """Start TLS and authenticate on *opened* as needed; return the socket. Raises OSError."""
         if not self.uses_tls and self.password is None:
             return opened
-        from multipaxos.instruments.bench.entering import enter  # noqa: PLC0415 - it is large
+        from multipaxos.instruments.bench.entering import enter  # noqa: PLC0415 - slow import
 
         return enter(self, opened, host)
 
 
 ANYBODY = Access()
-"""For servers that let everybody in."""
+"""For servers without TLS or a password."""

@@ -1,4 +1,4 @@
-"""Single questions to a server that speaks the protocol of Redis, outside of any load."""
+"""One-off commands to a Redis-compatible server, outside the measured load."""
 
 import json
 import socket
@@ -18,14 +18,14 @@ DELETED_TOGETHER = 1000
 
 
 class AskingError(Exception):
-    """A server did not answer, or refused; the message is a sentence without its full stop."""
+    """A server refused or did not answer; the message has no final full stop."""
 
 
 class Asker(AbstractContextManager["Asker"]):
-    """A connection on which one command follows the other; each waits for its reply."""
+    """A blocking connection that sends one command at a time."""
 
     def __init__(self, endpoint: Endpoint, access: Access = ANYBODY) -> None:
-        """Connect to *endpoint*; AskingError if nobody is there."""
+        """Connect to *endpoint*, or raise AskingError."""
         self.name = f"the server at {endpoint[0]}:{endpoint[1]}"
         self._reader = hiredis.Reader()
         try:
@@ -40,11 +40,11 @@ class Asker(AbstractContextManager["Asker"]):
         self._socket.close()
 
     def ask(self, *arguments: bytes) -> Any:
-        """Return the reply to a command; AskingError if it is an error, or does not come."""
+        """Return the reply to a command; raise AskingError on an error reply or a timeout."""
         return self.send(encode(*arguments))
 
     def send(self, request: bytes) -> Any:
-        """Return the reply to a command that is encoded already."""
+        """Return the reply to an already encoded command."""
         try:
             self._socket.sendall(request)
             while (reply := self._reader.gets()) is False:
@@ -61,7 +61,7 @@ class Asker(AbstractContextManager["Asker"]):
         return reply
 
     def fill(self, content: Content) -> None:
-        """Write everything once that a load reads."""
+        """Write every key that the load will read."""
         for request in filling(content):
             self.send(request)
 
@@ -78,24 +78,24 @@ class Asker(AbstractContextManager["Asker"]):
 
     @property
     def is_master(self) -> bool:
-        """Whether this server says that it is the master, in the words of Redis."""
+        """Whether the server's ROLE is master."""
         role = self.ask(b"ROLE")
         return isinstance(role, list) and role[:1] == [b"master"]
 
     @property
     def holds_lease(self) -> bool:
-        """Whether this server of ours holds the lease of a master just now."""
+        """Whether this multipaxos server currently holds the master lease."""
         status = json.loads(self.ask(b"MULTIPAXOS", b"STATUS"))
         return bool(status["lease"]) and status["lease"]["kind"] == "held"
 
 
 def find_master(endpoints: Iterable[Endpoint], access: Access = ANYBODY) -> Endpoint | None:
-    """Return which of *endpoints* says that it is the master; None if none does."""
+    """Return the first of *endpoints* whose ROLE is master, or None."""
     return _first(endpoints, lambda asker: asker.is_master, access)
 
 
 def find_holder(endpoints: Iterable[Endpoint]) -> Endpoint | None:
-    """Return which of *endpoints* holds the lease of a master; None if none does."""
+    """Return the first of *endpoints* that holds the master lease, or None."""
     return _first(endpoints, lambda asker: asker.holds_lease, ANYBODY)
 
 

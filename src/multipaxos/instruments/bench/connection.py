@@ -1,4 +1,4 @@
-"""One client of a load: a connection, and its requests that are under way."""
+"""One benchmark client: a connection and its requests in flight."""
 
 import errno
 import os
@@ -23,11 +23,11 @@ READING = select.EPOLLIN
 WRITING = select.EPOLLOUT
 
 Address = tuple[socket.AddressFamily, Any, str]
-"""Where a server is, as the operating system wants it, and the host that was named."""
+"""A server's address family, socket address and host name."""
 
 
 def address_of(endpoint: Endpoint) -> Address:
-    """Return the address of *endpoint*; OSError, naming it, if there is none."""
+    """Resolve *endpoint*, or raise an OSError that names the host."""
     host, port = endpoint
     try:
         family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
@@ -40,9 +40,8 @@ class Connection:
     """
     A client that sends the next entry of its *tape* when the last one is answered.
 
-    State: the *entry* that is under way, if any, when it *began*, how many of its replies came
-    (*answered*), and what of it is not sent. Where all goes well, an entry costs one ``recv``, one
-    comparison and one ``send``.
+    State: the *entry* in flight, if any; when it *began*; how many of its requests are *answered*;
+    and its unsent bytes. Normally an entry costs one ``recv``, one comparison and one ``send``.
     """
 
     def __init__(
@@ -54,13 +53,13 @@ class Connection:
         epoll: select.epoll,
         access: Access,
     ) -> None:
-        """Be client *number*, which says where on the *tape* and with which address it begins."""
+        """Create client *number*, which determines its first address and *tape* position."""
         self.number = number
         self.entry: Entry | None = None
         self.answered = 0
         self.is_open = False
         self._places = islice(cycle(addresses), number % len(addresses), None)
-        # Each begins somewhere else, and all go around.
+        # Each client starts at a different position and wraps around.
         self._tape = islice(cycle(tape), number * 97 % len(tape), None)
         self._tally = tally
         self._epoll = epoll
@@ -76,7 +75,7 @@ class Connection:
     # -- the connection ----------------------------------------------------------------------------
 
     def open(self) -> int:
-        """Begin to connect to the next address; return the file descriptor."""
+        """Start connecting to the next address; return the file descriptor."""
         family, address, self._host = next(self._places)
         self._socket = socket.socket(family, socket.SOCK_STREAM)
         self._socket.settimeout(0)
@@ -90,7 +89,7 @@ class Connection:
         return descriptor
 
     def close(self) -> None:
-        """Let go of the connection; what is under way has an unknown outcome."""
+        """Close the connection; requests in flight count as unknown."""
         if self.entry is not None:
             self._tally.unknown += self.entry.size - self.answered
         self.entry = None
@@ -100,7 +99,7 @@ class Connection:
             self._socket = None
 
     def finish_opening(self) -> None:
-        """Take note that the connection came about; OSError if it did not."""
+        """Complete the connection, or raise OSError if it failed."""
         error = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if error:
             raise OSError(error, os.strerror(error))
@@ -126,7 +125,7 @@ class Connection:
             self._epoll.modify(self._socket, READING | WRITING)
 
     def send_rest(self) -> None:
-        """Send what the operating system did not take before."""
+        """Continue a partial send."""
         try:
             sent = self._socket.send(self._unsent)
         except BlockingIOError:
@@ -136,11 +135,11 @@ class Connection:
             self._epoll.modify(self._socket, READING)
 
     def receive(self) -> int:
-        """Take what came; return the time if the entry is answered by now, else 0."""
+        """Read replies; return the current time if the entry is complete, otherwise 0."""
         try:
             data = self._socket.recv(self._receive_bytes)
         except BlockingIOError:
-            return 0  # With TLS, what came may say nothing yet.
+            return 0  # With TLS, the bytes may not contain application data yet.
         now = monotonic_ns()
         entry = self.entry
         if entry is not None and data == entry.expected and not self.answered:
@@ -157,7 +156,7 @@ class Connection:
         return self._receive_in_parts(data, now)
 
     def _receive_in_parts(self, data: bytes, now: int) -> int:
-        """Take some replies of many, or part of one, or one that is not as expected."""
+        """Handle partial or unexpected replies: the slow path."""
         self._reader.feed(data)
         good = 0
         while (reply := self._reader.gets()) is not False:
@@ -172,7 +171,7 @@ class Connection:
         return now
 
     def _take(self, reply: Any) -> bool:
-        """Count a *reply*; tell whether it is as it must be."""
+        """Count *reply*; return whether it is correct."""
         entry = self.entry
         if entry is None or self.answered == entry.size:
             self._tally.fail("a reply that nobody asked for")

@@ -1,4 +1,4 @@
-"""What servers count of themselves, read from their metrics."""
+"""The servers' own counters, read from their metrics."""
 
 from dataclasses import dataclass, fields
 from http.client import HTTPConnection, HTTPException
@@ -11,7 +11,7 @@ ANSWER_SECONDS_MAX = 10.0
 
 
 class CountsError(Exception):
-    """The metrics of a server cannot be had; the message is a sentence without its full stop."""
+    """A server's metrics are unavailable; the message has no final full stop."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +19,7 @@ class Counts:
     """
     What servers did since they started, or in a span of time.
 
-    *answers* are the requests of clients that were chosen.
+    *answers* counts the client requests that were chosen.
     """
 
     answers: int = 0
@@ -39,7 +39,7 @@ class Counts:
 
 
 def read_counts(text: str) -> Counts:
-    """Return what *text*, in Prometheus' format, says."""
+    """Parse the counters in *text*, which is in Prometheus format."""
     answers = saves = messages = links = 0
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
@@ -56,7 +56,7 @@ def read_counts(text: str) -> Counts:
 
 
 def counts_at(endpoint: Endpoint) -> Counts:
-    """Ask the server whose metrics are at *endpoint*; CountsError if it does not say."""
+    """Fetch the counters from the metrics at *endpoint*, or raise CountsError."""
     connection = HTTPConnection(*endpoint, timeout=ANSWER_SECONDS_MAX)
     try:
         connection.request("GET", "/metrics")

@@ -1,4 +1,4 @@
-"""On what kind of disk a directory is: one that is kept in memory makes every save look quick."""
+"""Detects a directory's file system: an in-memory one makes every save look fast."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
 
 def file_system_of(directory: Path, mounts: str) -> str:
     """
-    Return the kind of file system that holds *directory*, such as ``ext4``; "" if nobody knows.
+    Return the type of the file system that holds *directory*, such as ``ext4``, or "".
 
     *mounts* is the text of ``/proc/self/mounts``.
     """
@@ -16,7 +16,7 @@ def file_system_of(directory: Path, mounts: str) -> str:
     for line in mounts.splitlines():
         _, where, mounted, *_ = line.split()
         place = where.replace("\\040", " ")
-        # What was mounted last over a place is what is seen there.
+        # A later mount hides an earlier one at the same path.
         if resolved.is_relative_to(place) and len(place) >= len(found):
             found, kind = place, mounted
     return kind
@@ -32,5 +32,5 @@ def kind_of_disk(directory: Path) -> str:
 
 
 def is_in_memory(directory: Path) -> bool:
-    """Tell whether *directory* is lost with the power; False where that cannot be found out."""
+    """Return whether *directory* is on an in-memory file system; False if unknown."""
     return kind_of_disk(directory) in IN_MEMORY

@@ -1,4 +1,4 @@
-"""Load processes, as whoever starts them sees them."""
+"""Starts and controls load processes."""
 
 import json
 import subprocess
@@ -20,19 +20,19 @@ PROGRAM = (sys.executable, "-m", "multipaxos.instruments.bench.load_process")
 
 
 class LoadFailedError(Exception):
-    """A load process came to no result; the message is a sentence without its full stop."""
+    """A load process produced no result; the message has no final full stop."""
 
 
 class LoadProcess(AbstractContextManager["LoadProcess"]):
     """
-    A child process that plays one plan; leaving it as a context ends it.
+    A child process that runs one plan; it is stopped when the context exits.
 
-    State: how many *answers* and *errors* it told of so far, and its *result*, once there is one.
-    *program* may be another one that reads the same plan and tells the same things.
+    State: the *answers* and *errors* reported so far, and the final *result*. *program* can be any
+    load generator with the same input and output.
     """
 
     def __init__(self, plan: LoadPlan, program: Sequence[str] = PROGRAM) -> None:
-        """Start it and hand it the *plan*."""
+        """Start the process and send it the *plan*."""
         self.answers = 0
         self.errors = 0
         self.result: LoadResult | None = None
@@ -42,7 +42,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
             program,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            # Ctrl+C is for whoever started it, who ends it in order.
+            # Only the parent gets Ctrl+C; it then stops the child cleanly.
             process_group=0,
         )
         self._reader = threading.Thread(target=self._read, daemon=True)
@@ -52,7 +52,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
     @override
     def __exit__(self, *_: object) -> None:
         assert self._process.stdin is not None
-        # It takes that for the end of whoever started it.
+        # The child exits when its input closes.
         with suppress(OSError):
             self._process.stdin.close()
         try:
@@ -68,18 +68,18 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
         return self._process.pid
 
     def wait_until_ready(self, seconds: float) -> None:
-        """Wait until all clients are connected; LoadFailedError if they do not come to be."""
+        """Wait until all clients are connected, or raise LoadFailedError."""
         if not self._ready.wait(seconds):
             raise LoadFailedError(f"the clients were not connected within {seconds:.0f} seconds")
         if self._failure is not None:
             raise LoadFailedError(self._failure)
 
     def begin(self) -> None:
-        """Let the load begin."""
+        """Start the load."""
         self._say(b"begin")
 
     def wait(self, seconds: float) -> bool:
-        """Wait for the end of the process, at most *seconds*; return whether it came."""
+        """Wait up to *seconds* for the process to finish; return whether it did."""
         self._reader.join(seconds)
         if self._reader.is_alive():
             return False
@@ -89,7 +89,7 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
 
     def _say(self, line: bytes) -> None:
         assert self._process.stdin is not None
-        # If it is gone, its output has ended: the reader tells.
+        # If the child has died, the reader thread reports it.
         with suppress(OSError):
             self._process.stdin.write(line + b"\n")
             self._process.stdin.flush()

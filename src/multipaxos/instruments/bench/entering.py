@@ -1,4 +1,4 @@
-"""Connections of a load to servers that want TLS or a password."""
+"""Benchmark connections to servers that require TLS or a password."""
 
 import socket
 from functools import cache
@@ -19,7 +19,7 @@ GREETING_SECONDS = 10.0
 
 
 def enter(access: Access, opened: socket.socket, host: str) -> socket.socket:
-    """Return the connection *opened* to *host* once the server lets it in; OSError if not."""
+    """Start TLS and authenticate on *opened* as needed; return the socket. Raises OSError."""
     opened.settimeout(GREETING_SECONDS)
     try:
         if access.uses_tls:
@@ -49,7 +49,7 @@ def _context(access: Access) -> SSLContext:
 
 
 class _Unblocked(SSLSocket):
-    """A connection with TLS that behaves like one without where nobody waits for it."""
+    """A TLS socket that behaves like a plain one in non-blocking mode."""
 
     @override
     def send(self, data: Any, flags: int = 0) -> int:
@@ -62,7 +62,7 @@ class _Unblocked(SSLSocket):
     def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
         try:
             received = super().recv(buflen, flags)
-            # What is decrypted already wakes nobody.
+            # Data that is already decrypted does not wake epoll.
             while received and self.pending():
                 received += super().recv(self.pending(), flags)
         except (SSLWantReadError, SSLWantWriteError) as error:

@@ -1,4 +1,4 @@
-"""The figures as plots: throughput against latency, and latency over time."""
+"""Plots of the results: throughput against latency, and latency over time."""
 
 from collections.abc import Sequence
 from importlib import import_module
@@ -15,17 +15,17 @@ if TYPE_CHECKING:
 FORMATS = ("svg", "png")
 COLUMNS = 3
 CURVES = {"longest": "#999999", "p99": "#d55e00", "p50": "#0072b2"}
-"""The latencies over time and their colours; what is drawn later lies above."""
+"""The latency curves and their colours, in drawing order."""
 RATE_COLOUR = "#cce5dd"
 KILL_COLOUR = "#cc0000"
 
 
 class NoPlotsError(Exception):
-    """There is nothing to plot with; the message is a sentence."""
+    """Plotting is unavailable because matplotlib is missing."""
 
 
 def check_plots() -> None:
-    """Look whether plots can be made; NoPlotsError if not."""
+    """Raise NoPlotsError unless matplotlib is installed."""
     try:
         import_module("matplotlib")
     except ImportError as error:
@@ -35,7 +35,7 @@ def check_plots() -> None:
 
 
 def write_plots(directory: Path, measurements: Sequence[Measurement]) -> list[Path]:
-    """Write all plots to *directory*, each in all formats; return the files. NoPlotsError: none."""
+    """Write each plot in each format to *directory*; return the files. Raises NoPlotsError."""
     check_plots()
     plain = [one for one in measurements if one.failover is None]
     figures = {}
@@ -49,17 +49,17 @@ def write_plots(directory: Path, measurements: Sequence[Measurement]) -> list[Pa
     for name, figure in figures.items():
         for kind in FORMATS:
             path = directory / f"{name}.{kind}"
-            # Without a date the same figures make the same file.
+            # Omitting the date makes the file reproducible.
             figure.savefig(path, metadata={"Date": None} if kind == "svg" else None, dpi=120)
             written.append(path)
-            # What was measured for the first format holds for the next one.
+            # Reuse the first format's layout for the next.
             figure.set_layout_engine(None)
     return written
 
 
 def throughput_figure(measurements: Sequence[Measurement]) -> "Figure":
-    """Plot throughput against latency: a line for each cluster and pipeline, a dot for clients."""
-    from matplotlib.figure import Figure  # noqa: PLC0415 - only who plots needs it
+    """Plot throughput against latency: a line per cluster and pipeline, a dot per client count."""
+    from matplotlib.figure import Figure  # noqa: PLC0415 - optional dependency
 
     figure = Figure(figsize=(10, 6), layout="constrained")
     axes = figure.add_subplot()
@@ -88,7 +88,7 @@ def throughput_figure(measurements: Sequence[Measurement]) -> "Figure":
 
 def over_time_figure(measurements: Sequence[Measurement], *, columns: int = COLUMNS) -> "Figure":
     """Plot latency over time, one plot for each load, with the failover if there was one."""
-    from matplotlib.figure import Figure  # noqa: PLC0415 - only who plots needs it
+    from matplotlib.figure import Figure  # noqa: PLC0415 - optional dependency
 
     columns = min(columns, len(measurements))
     rows = -(-len(measurements) // columns)
@@ -111,7 +111,7 @@ def _plot_over_time(axes: "Axes", one: Measurement) -> None:
     )
     rates.set_ylabel("requests/s", fontsize=8)
     rates.set_ylim(bottom=0)
-    # The latencies stand before the rates.
+    # Draw the latencies in front of the rates.
     axes.set_zorder(rates.get_zorder() + 1)
     axes.patch.set_visible(False)
     for name, colour in CURVES.items():
@@ -140,8 +140,8 @@ def _plot_over_time(axes: "Axes", one: Measurement) -> None:
 
 
 def _write_plain_numbers(*logarithmic: "Axis") -> None:
-    """Write 1, 2, 5, 10, 20 instead of powers of ten: figures rarely span many of these."""
-    from matplotlib.ticker import LogLocator  # noqa: PLC0415 - only who plots needs it
+    """Label the axes 1, 2, 5, 10, 20: results rarely span many powers of ten."""
+    from matplotlib.ticker import LogLocator  # noqa: PLC0415 - optional dependency
 
     for axis in logarithmic:
         axis.set_minor_locator(LogLocator(subs=(2.0, 5.0)))
@@ -151,7 +151,7 @@ def _write_plain_numbers(*logarithmic: "Axis") -> None:
 
 
 def _lines(measurements: Sequence[Measurement]) -> dict[str, list[Measurement]]:
-    """Return the measurements that make a line, by its title, with ever more clients."""
+    """Group the measurements into lines by title, each sorted by number of clients."""
     lines: dict[str, list[Measurement]] = {}
     for one in sorted(measurements, key=lambda one: one.load.clients):
         servers = "" if one.servers is None else f"{one.servers} servers, "

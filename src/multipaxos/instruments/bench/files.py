@@ -1,4 +1,4 @@
-"""The figures as files: JSON with everything, and CSV for spreadsheets."""
+"""The results as files: complete in JSON, and as CSV for spreadsheets."""
 
 import csv
 import io
@@ -21,14 +21,15 @@ LATENCY_FIELDS = ("p50_seconds", "p99_seconds", "p999_seconds", "max_seconds")
 
 
 class NotReplaceableError(Exception):
-    """A directory holds something that must not be replaced; the message is a sentence."""
+    """The directory holds a file that must not be overwritten."""
 
 
 def check_directory(directory: Path) -> None:
     """
-    Make *directory* if there is none, and look whether the figures can go there.
+    Create *directory* if necessary, and check that the results can be written there.
 
-    NotReplaceableError: they would replace what is no benchmark's; OSError: they cannot be written.
+    Raises NotReplaceableError if they would overwrite an unrelated file, and OSError if they cannot
+    be written.
     """
     directory.mkdir(parents=True, exist_ok=True)
     path = directory / RESULTS
@@ -63,7 +64,7 @@ def write_files(
 
 
 def loads_csv(measurements: Sequence[Measurement]) -> str:
-    """Return a line for each load; what is not known is empty. Uses are the master's and a sum."""
+    """Return one line per load, with empty cells for unknown values."""
     columns = ["servers", "clients", "pipeline", "reads", "failover", "requests_per_second"]
     columns += [*LATENCY_FIELDS, "errors", "unknown", "seen", "counted"]
     columns += ["cpu_of_master", "cpu_of_all", "memory_bytes_of_master", "memory_bytes_max"]

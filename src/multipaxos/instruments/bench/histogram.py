@@ -1,10 +1,10 @@
-"""How long things took: a histogram whose buckets are narrow everywhere."""
+"""A latency histogram with bounded relative error."""
 
 from collections import Counter
 from dataclasses import dataclass, field
 
 MANTISSA_BITS = 8
-"""A bucket is at most 1/128 of its values wide, below 1 percent."""
+"""A bucket's width is at most 1/128 of its values, which is below 1 percent."""
 
 
 def bucket_of(nanoseconds: int) -> int:
@@ -22,7 +22,7 @@ def longest_in(bucket: int) -> int:
 @dataclass(slots=True)
 class Histogram:
     """
-    How often each time was measured, in nanoseconds.
+    A histogram of durations in nanoseconds.
 
     State: the *counts* by bucket, and the exact *longest*.
     """
@@ -31,26 +31,26 @@ class Histogram:
     longest: int = 0
 
     def add(self, nanoseconds: int, count: int = 1) -> None:
-        """Count a time, *count* times."""
+        """Record a duration *count* times."""
         bucket = bucket_of(nanoseconds)
         self.counts[bucket] = self.counts.get(bucket, 0) + count
         self.longest = max(self.longest, nanoseconds)
 
     def merge(self, other: "Histogram") -> None:
-        """Add all that *other* counted."""
+        """Add the samples of *other*."""
         self.counts = dict(Counter(self.counts) + Counter(other.counts))
         self.longest = max(self.longest, other.longest)
 
     @property
     def total(self) -> int:
-        """How many times were counted."""
+        """The number of samples."""
         return sum(self.counts.values())
 
     def percentile(self, percent: float) -> float | None:
         """
-        Return, in seconds, what *percent* of the times do not exceed; None if there are none.
+        Return the *percent* percentile in seconds, or None if there are no samples.
 
-        It is the nearest rank, and at most a bucket's width above it.
+        The result exceeds the nearest-rank percentile by at most one bucket's width.
         """
         if not self.counts:
             return None
@@ -58,7 +58,7 @@ class Histogram:
         seen = 0
         for bucket in sorted(self.counts):
             seen += self.counts[bucket]
-            # What is left of a sum of fractions must not push the rank into the next bucket.
+            # A rounding error must not push the rank into the next bucket.
             if seen >= rank - 1e-6:
                 return min(longest_in(bucket), self.longest) / 1e9
         raise AssertionError("the last bucket holds the last rank")

@@ -1,8 +1,8 @@
 """
 A load process: ``python -m multipaxos.instruments.bench.load_process``.
 
-It reads a plan from standard input, as a line of JSON, connects, and says ``ready``. A second line
-makes it begin. Then it tells how far it is, and what came of it, an object a line.
+It reads a plan from standard input as one line of JSON, connects, and reports ``ready``. A second
+line starts the load. It then reports its progress and its result as JSON lines.
 """
 
 import json
@@ -17,7 +17,7 @@ from multipaxos.runtime.file_limit import make_room_for
 
 
 def main() -> None:
-    """Play one plan."""
+    """Run one plan."""
     plan = msgspec.json.decode(sys.stdin.buffer.readline(), type=LoadPlan)
     try:
         _make_room(plan.load.clients)
@@ -46,7 +46,7 @@ def _report(answers: int, errors: int) -> None:
 
 
 def _is_orphan() -> bool:
-    """Tell whether whoever started this process closed its standard input, or is gone."""
+    """Return whether the parent has exited or closed our standard input."""
     return bool(select.select([sys.stdin], [], [], 0)[0])
 
 

@@ -20,25 +20,25 @@ CONNECT_SECONDS_MAX = 10.0
 
 
 class NotConnectedError(Exception):
-    """The clients could not reach the servers before the load was to begin."""
+    """The clients could not connect to the servers before the load started."""
 
 
 class Loader:
     """
     The clients of one load process.
 
-    State: the connections by file descriptor, those that wait to connect again, the *tally*,
-    whether anything more is to be sent, and why the last connection failed that did.
+    State: the connections by file descriptor; those waiting to reconnect; the *tally*; whether to
+    keep sending; and the last connection error.
     """
 
     def __init__(
         self, plan: LoadPlan, *, report: Callable[[int, int], None], is_orphan: Callable[[], bool]
     ) -> None:
         """
-        Make the clients of *plan*; nothing is connected yet. OSError: no server is known there.
+        Create the clients of *plan*, unconnected. Raises OSError if a host cannot be resolved.
 
-        *report* is told now and then how many answers and errors there were; once the process
-        *is_orphan*, the load ends.
+        *report* periodically receives the numbers of answers and errors. The load ends once
+        *is_orphan* returns True.
         """
         self.plan = plan
         self.tally = Tally()
@@ -79,7 +79,7 @@ class Loader:
                 )
 
     def run(self) -> LoadResult:
-        """Send and receive until the time or the requests of the plan are over."""
+        """Run until the plan's time or request limit is reached."""
         started = monotonic_ns()
         cpu_seconds = _cpu_seconds()
         began = started + round(self.plan.warm_up_seconds * 1e9)
@@ -113,7 +113,7 @@ class Loader:
 
     @property
     def _is_idle(self) -> bool:
-        """Whether there is nothing to send any more, and no reply to come."""
+        """Whether nothing is left to send or receive."""
         if self._is_sending and (self._left is None or self._left > 0):
             return False
         return all(client.entry is None for client in self._clients)
@@ -146,7 +146,7 @@ class Loader:
         client.send_next(now)
 
     def _serve(self, client: Connection, events: int) -> None:
-        """Take what does not happen all the time: a connection comes, goes, or is full."""
+        """Handle the rare events: connect, disconnect and a partial send."""
         if not client.is_open:
             client.finish_opening()
             self._go_on(client, monotonic_ns())

@@ -1,4 +1,4 @@
-"""On what machine the figures came about: without that they say nothing."""
+"""Describes the machine that the results were measured on."""
 
 import os
 import platform
@@ -11,7 +11,7 @@ from multipaxos.instruments.bench.disk import kind_of_disk
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Machine:
-    """A machine, and the programs that everything else stands on."""
+    """A machine's hardware and software versions."""
 
     processor: str
     processors: int
@@ -23,7 +23,7 @@ class Machine:
 
     @property
     def title(self) -> str:
-        """The machine in words."""
+        """A one-line description."""
         return (
             f"{self.processors} x {self.processor}, {self.memory_bytes / 1e9:.0f} GB, "
             f"{self.file_system or 'an unknown file system'}, {self.system}, "
@@ -32,7 +32,7 @@ class Machine:
 
 
 def this_machine(directory: Path) -> Machine:
-    """Return the machine that this runs on; its state is kept in *directory*."""
+    """Describe this machine, including the file system of the state *directory*."""
     return Machine(
         processor=_processor(),
         processors=os.cpu_count() or 1,

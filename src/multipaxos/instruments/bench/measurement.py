@@ -1,4 +1,4 @@
-"""What came of one load, as figures: for the table, for files and for plots."""
+"""The results of one load, for tables, files and plots."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from multipaxos.instruments.bench.usage import Usage
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Latency:
-    """How long answers took, in seconds; None where nothing was answered."""
+    """Latency percentiles in seconds; None if nothing was answered."""
 
     p50: float | None
     p99: float | None
@@ -21,7 +21,7 @@ class Latency:
 
     @classmethod
     def of(cls, histogram: Histogram) -> "Latency":
-        """Return the figures of *histogram*."""
+        """Summarize *histogram*."""
         return cls(
             p50=histogram.percentile(50),
             p99=histogram.percentile(99),
@@ -32,7 +32,7 @@ class Latency:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Slice:
-    """A tenth of a second of a run that began at *second*."""
+    """The tenth of a second that starts at *second* of a run."""
 
     second: float
     requests_per_second: float
@@ -41,7 +41,7 @@ class Slice:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerUse:
-    """What a server took of the machine: *cpu* in processors, where 1.0 is one of them."""
+    """A server's resource usage; a *cpu* of 1.0 is one full core."""
 
     name: str
     is_master: bool
@@ -52,7 +52,7 @@ class ServerUse:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failover:
     """
-    What the death of a server did: *killed* died *killed_seconds* after the measuring began.
+    The effect of killing the server *killed*, *killed_seconds* into the measurement.
 
     *gap_seconds* is the longest time without an acknowledged request, which began at
     *gap_began_seconds*.
@@ -67,11 +67,11 @@ class Failover:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Measurement:
     """
-    What came of a *load* on so many *servers*; None stands for what is not known.
+    The results of a *load* on a number of *servers*; None means unknown.
 
-    *seen* are all replies that the clients had, *counted* those that the servers gave, from the
-    first to the last: also those outside of the *seconds* that were measured. *unknown* are
-    requests whose connection broke. *faults* say what must not be, each in a sentence.
+    *seen* counts the replies that the clients received, and *counted* those that the servers
+    reported. Both cover the whole run, not just the measured *seconds*. *unknown* counts requests
+    whose connection broke. *faults* describes any failed correctness checks.
     """
 
     load: Load
@@ -96,7 +96,7 @@ class Measurement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """What was seen of the servers while a load ran; *counts* are of the whole run."""
+    """What was observed on the servers during a load; *counts* cover the whole run."""
 
     servers: int | None = None
     before: Mapping[str, Usage] = field(default_factory=dict)
@@ -114,9 +114,9 @@ def measurement_of(
     faults: Sequence[str] = (),
 ) -> Measurement:
     """
-    Return the figures of what the load processes saw, and of what was *observed* meanwhile.
+    Combine the *results* of the load processes with what was *observed* on the servers.
 
-    *faults* that are known already come first.
+    The given *faults* are listed first.
     """
     slices = _merged([result.slices for result in results])
     whole = Histogram()
@@ -204,7 +204,7 @@ def _failover(results: Sequence[LoadResult], observed: Observation) -> Failover 
     if observed.killed is None:
         return None
     killed, killed_seconds = observed.killed
-    # While one process has answers, requests are acknowledged: a failover has one process.
+    # A gap counts only if every process sees it. Failover runs use a single process.
     result = min(results, key=lambda result: result.gap_seconds)
     return Failover(
         killed=killed,
@@ -215,7 +215,7 @@ def _failover(results: Sequence[LoadResult], observed: Observation) -> Failover 
 
 
 def _faults(seen: int, unknown: int, counts: Counts | None) -> list[str]:
-    """Hold what clients saw against what servers counted, which may be more by the *unknown*."""
+    """Check the servers' count against the clients'; it may be higher by up to *unknown*."""
     if counts is None or seen <= counts.answers <= seen + unknown:
         return []
     return [f"The clients saw {seen:,} answers, but the servers counted {counts.answers:,}."]

@@ -1,4 +1,4 @@
-"""One load, from beginning to end: load processes are started, watched and asked for results."""
+"""Runs one load: starts the load processes, monitors them and collects their results."""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -21,9 +21,9 @@ START_SECONDS_MAX = CONNECT_SECONDS_MAX + 20.0
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kill:
     """
-    Whom to kill *after_seconds* of measuring: *kill* does it, and returns the name.
+    A server kill, *after_seconds* into the measurement. *kill* returns the server's name.
 
-    *faults* says in the end what the servers that are left have wrong.
+    *faults* checks the surviving servers at the end.
     """
 
     after_seconds: float
@@ -34,7 +34,7 @@ class Kill:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
     """
-    The servers that a load is put on: their processes and metrics by name, where they are known.
+    The servers under load, with their process ids and metrics endpoints, where known.
 
     *servers* is how many there are, if that is known.
     """
@@ -45,13 +45,13 @@ class Target:
     master: str | None = None
 
     def counts(self) -> Counts | None:
-        """Return what all servers together counted; None if nobody says."""
+        """Return the sum of all servers' counters, or None without metrics."""
         if not self.metrics:
             return None
         return sum((counts_at(endpoint) for endpoint in self.metrics.values()), Counts())
 
     def usage(self) -> dict[str, Usage]:
-        """Return what each process uses that is still there."""
+        """Return the resource usage of each process that is still running."""
         found = {name: usage_of(pid) for name, pid in self.pids.items()}
         return {name: usage for name, usage in found.items() if usage is not None}
 
@@ -66,12 +66,12 @@ def measure(
     start: Callable[[LoadPlan], LoadProcess] = LoadProcess,
 ) -> Measurement:
     """
-    Put *plan* on *target* from so many *processes*, and return the figures.
+    Run *plan* against *target* from a number of *processes*, and return the results.
 
-    *on_progress* is told the answers a second, and the errors so far. LoadFailedError,
-    CountsError: there are none.
+    *on_progress* receives the answers per second and the errors so far. Raises LoadFailedError or
+    CountsError.
     """
-    # What a dead server counted is lost with it.
+    # A killed server's counters are lost.
     counts = None if kill is not None else target.counts()
     with ExitStack() as stack:
         loads = [stack.enter_context(start(part)) for part in parts_of(plan, processes)]
@@ -88,7 +88,7 @@ def measure(
 
 
 def parts_of(plan: LoadPlan, processes: int) -> list[LoadPlan]:
-    """Return *plan* in parts for so many *processes*, or as many as it has clients."""
+    """Split *plan* among *processes*, with at least one client in each part."""
     clients = plan.load.clients
     processes = min(processes, clients)
     requests = plan.requests_max
@@ -109,7 +109,7 @@ def parts_of(plan: LoadPlan, processes: int) -> list[LoadPlan]:
 
 
 class _Run:
-    """The time during which a load runs."""
+    """A load in progress."""
 
     def __init__(
         self,
@@ -125,7 +125,7 @@ class _Run:
         self._told: tuple[float, int] | None = None
 
     def play(self, kill: Kill | None) -> tuple[Observation, list[LoadResult]]:
-        """Let it begin; return what was observed, and what the load processes saw."""
+        """Run the load; return the server observations and the load processes' results."""
         for load in self.loads:
             load.begin()
         began = time.monotonic() + self.plan.warm_up_seconds
@@ -148,7 +148,7 @@ class _Run:
         return observed, self._results()
 
     def _wait_until(self, moment: float) -> None:
-        """Wait for *moment*, or for the end of the load if that comes before."""
+        """Wait until *moment*, or until the load ends if that is sooner."""
         while (left := moment - time.monotonic()) > 0:
             if all(load.wait(min(left, POLL_SECONDS)) for load in self.loads):
                 return

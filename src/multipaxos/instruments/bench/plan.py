@@ -1,4 +1,4 @@
-"""What one load asks of the servers."""
+"""The definition of a workload."""
 
 from dataclasses import dataclass
 
@@ -13,7 +13,7 @@ KEY_PREFIX = "multipaxos-bench:"
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
     """
-    What is varied: so many *clients*, each with *pipeline* requests under way at a time.
+    A workload's variables: the number of *clients*, each with *pipeline* requests in flight.
 
     *reads* is the share of the requests that read; the others write.
     """
@@ -24,7 +24,7 @@ class Load:
 
     @property
     def title(self) -> str:
-        """The load in words."""
+        """A one-line description."""
         clients = "1 client" if self.clients == 1 else f"{self.clients} clients"
         what = {0.0: "writes", 1.0: "reads"}.get(self.reads, f"{self.reads:.0%} reads")
         return f"{clients}, {what}" + (f", {self.pipeline} at a time" * (self.pipeline > 1))
@@ -33,9 +33,9 @@ class Load:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Content:
     """
-    What is written and read: values of *value_bytes* below *keys* keys, in a *state* of that kind.
+    The data set: *keys* values of *value_bytes* each, in the state machine *state*.
 
-    *counting* clients count instead: each has a key, and increments it with each request.
+    With *counting*, each client instead increments a key of its own.
     """
 
     state: str = "dictionary"
@@ -44,11 +44,11 @@ class Content:
     counting: bool = False
 
     def key(self, number: int) -> bytes:
-        """Return the key *number*; those of counting clients are apart from the others."""
+        """Return key *number*; counting clients use a separate namespace."""
         return f"{KEY_PREFIX}{'count:' * self.counting}{number}".encode()
 
     def value(self, number: int) -> bytes:
-        """Return what is written below the key *number*, always the same: so a reply is known."""
+        """Return the value for key *number*. It is fixed, so replies can be checked."""
         if self.state == "register":
             number = 0
         return (b"%d." % number * self.value_bytes)[: self.value_bytes]
@@ -57,11 +57,11 @@ class Content:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoadPlan:
     """
-    One run of a load process: its part of the *load*, and where it goes.
+    One run of a load process: its share of the *load*, and the target addresses.
 
-    The clients are spread over the *addresses* in turn; whoever loses his connection goes on at the
-    next. The first *warm_up_seconds* are not measured. The run ends *seconds* later, or once
-    *requests_max* requests are sent, if that comes first. *seed* chooses the keys.
+    Clients are assigned to *addresses* round-robin, and move to the next when a connection breaks.
+    The first *warm_up_seconds* are not measured. The run ends *seconds* later, or after
+    *requests_max* requests if that is sooner. *seed* chooses the keys.
     """
 
     addresses: tuple[Endpoint, ...]

@@ -1,4 +1,4 @@
-"""The figures as rows of text."""
+"""The results as table rows."""
 
 from collections.abc import Iterator, Sequence
 
@@ -25,7 +25,7 @@ COST_COLUMNS = (
 
 
 def client_rows(measurements: Sequence[Measurement]) -> list[tuple[str, ...]]:
-    """Return what the clients saw: a row of :data:`CLIENT_COLUMNS` each."""
+    """Return the client-side results, as rows of :data:`CLIENT_COLUMNS`."""
     return [
         (
             *_load_cells(one),
@@ -39,7 +39,7 @@ def client_rows(measurements: Sequence[Measurement]) -> list[tuple[str, ...]]:
 
 
 def server_rows(measurements: Sequence[Measurement]) -> list[tuple[str, ...]]:
-    """Return what the servers took: a row of :data:`SERVER_COLUMNS` each, the master first."""
+    """Return the servers' resource usage, master first, as rows of :data:`SERVER_COLUMNS`."""
     return [
         (
             *_load_cells(one),
@@ -56,10 +56,10 @@ def server_rows(measurements: Sequence[Measurement]) -> list[tuple[str, ...]]:
 
 def cost_rows(measurements: Sequence[Measurement]) -> list[tuple[str, ...]]:
     """
-    Return how the cost of a write grows with the servers: a row of :data:`COST_COLUMNS` each.
+    Return how the cost of a write grows with cluster size, as rows of :data:`COST_COLUMNS`.
 
-    *times* compares with the smallest cluster under the same load. Loads that were put on one size
-    only, or that read, are left out.
+    *times* is relative to the smallest cluster under the same load. Loads that include reads, or
+    ran on only one cluster size, are omitted.
     """
     return [
         (
@@ -78,7 +78,7 @@ def cost_rows(measurements: Sequence[Measurement]) -> list[tuple[str, ...]]:
 
 
 def milliseconds(seconds: float | None) -> str:
-    """Return *seconds* in milliseconds, with three digits that count."""
+    """Format *seconds* as milliseconds, with at least three digits."""
     return _number(None if seconds is None else seconds * 1e3)
 
 

@@ -1,4 +1,4 @@
-"""What a load process saw, and what it makes of that at the end."""
+"""Records a load process's replies, and summarizes them at the end."""
 
 from array import array
 from collections import Counter
@@ -9,20 +9,19 @@ from multipaxos.instruments.bench.histogram import Histogram
 
 SLICE_SECONDS = 0.1
 ERRORS_MAX = 20
-"""So many kinds of errors are told apart; the others count together."""
+"""The limit on distinct error messages; further ones are counted together."""
 
 
 @dataclass(slots=True, kw_only=True)
 class LoadResult:
     """
-    What came of a run of a load process.
+    The result of one load process.
 
-    *slices* are the latencies of each tenth of a second that was measured. The *answers* are those;
-    *reads* and *writes* count all replies that were as they must be, also those of the warm-up and
-    of the end. *errors* are replies that were not; *unknown* are requests whose connection broke.
-    *counted* are the increments of each counting client that were answered.
-    *gap_seconds* is the longest time without an answer, which began *gap_began_seconds* after the
-    measuring did.
+    *slices* holds the latencies of each measured tenth of a second, and *answers* is their total
+    count. *reads* and *writes* count all correct replies, including warm-up and drain. *errors*
+    counts incorrect replies, and *unknown* the requests whose connection broke. *counted* has each
+    counting client's acknowledged increments. *gap_seconds* is the longest time without an answer,
+    starting *gap_began_seconds* into the measurement.
     """
 
     seconds: float
@@ -40,13 +39,13 @@ class LoadResult:
 
 class Tally:
     """
-    The answers as they come, as cheaply as possible.
+    Records replies as cheaply as possible.
 
-    State: *times* of answers in nanoseconds, how long each took, and how many came together.
+    State: each batch of replies' arrival time in nanoseconds, latency and size.
     """
 
     def __init__(self) -> None:
-        """Begin with nothing."""
+        """Start empty."""
         self.times = array("q")
         self.latencies = array("q")
         self.sizes = array("q")
@@ -58,7 +57,7 @@ class Tally:
 
     @property
     def answered(self) -> int:
-        """How many replies came, errors included."""
+        """The number of replies, including errors."""
         return self.reads + self.writes + self.errors.total()
 
     def fail(self, text: str) -> None:
@@ -67,7 +66,7 @@ class Tally:
         self.errors[kind] += 1
 
     def result(self, *, began: int, ended: int, cpu_seconds: float) -> LoadResult:
-        """Return what happened from *began* to *ended*, in nanoseconds."""
+        """Summarize the interval from *began* to *ended*, both in nanoseconds."""
         slice_ns = round(SLICE_SECONDS * 1e9)
         slices = [Histogram() for _ in range(max(1, -(-(ended - began) // slice_ns)))]
         measured = [began]

@@ -1,4 +1,4 @@
-"""Requests in the protocol of Redis, encoded before the load begins, with the replies they get."""
+"""Redis requests and their expected replies, encoded before the load starts."""
 
 import random
 from collections.abc import Iterator
@@ -14,10 +14,10 @@ OK_REPLY = b"OK"
 
 class Entry(NamedTuple):
     """
-    What a client sends at once, and what must come back.
+    One batch of requests, with the expected replies.
 
-    *replies* are the same as *expected*, one by one and parsed. Whoever counts does not know them
-    before: both are None.
+    *replies* is *expected* in parsed form. Both are None for counting clients, whose replies are
+    not known in advance.
     """
 
     request: bytes
@@ -33,14 +33,14 @@ class Entry(NamedTuple):
 
 
 def encode(*arguments: bytes) -> bytes:
-    """Return a command as clients of Redis send it."""
+    """Encode a Redis command."""
     parts = [b"*%d\r\n" % len(arguments)]
     parts += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments]
     return b"".join(parts)
 
 
 def tape(load: Load, content: Content, rng: random.Random) -> list[Entry]:
-    """Return what the clients of *load* send, over and over, as drawn from *rng*."""
+    """Return the entries that the clients of *load* cycle through, drawn from *rng*."""
     bytes_max = TAPE_BYTES_MAX // max(1, content.value_bytes * load.pipeline)
     length = max(4, min(ENTRIES_MAX, bytes_max))
     return [_entry(load, content, rng) for _ in range(length)]
@@ -52,7 +52,7 @@ def counting_entry(pipeline: int, key: bytes) -> Entry:
 
 
 def filling(content: Content, bytes_max: int = 1 << 19) -> Iterator[bytes]:
-    """Yield the commands that write all keys once, some at a time: each is answered with OK."""
+    """Yield the commands that write every key once, in batches."""
     if content.state == "register":
         yield encode(b"SET", content.value(0))
         return

@@ -1,4 +1,4 @@
-"""What processes use of the machine, as Linux tells it below /proc."""
+"""The resource usage of processes, read from Linux's /proc."""
 
 import os
 from dataclasses import dataclass
@@ -10,20 +10,20 @@ PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """How much processor time a process took so far, and how much memory it holds."""
+    """A process's CPU time so far, and its resident memory."""
 
     cpu_seconds: float = 0.0
     memory_bytes: int = 0
 
 
 def usage_of(pid: int, proc: Path = Path("/proc")) -> Usage | None:
-    """Return what the process *pid* uses; None if there is none."""
+    """Return the usage of process *pid*, or None if it does not exist."""
     try:
         stat = (proc / str(pid) / "stat").read_text(encoding="utf-8", errors="replace")
         pages = (proc / str(pid) / "statm").read_text(encoding="utf-8").split()[1]
     except (OSError, IndexError):
         return None
-    # The name of the program stands in parentheses, and may hold any character.
+    # The program name is in parentheses, and may contain any character.
     fields = stat.rpartition(")")[2].split()
     user, system = int(fields[11]), int(fields[12])
     return Usage((user + system) / TICKS_PER_SECOND, int(pages) * PAGE_BYTES)

@@ -1,1 +1,1 @@
-"""The instruments' commands: each has a file here, with its name."""
+"""The instruments' commands, each in a module of the same name."""

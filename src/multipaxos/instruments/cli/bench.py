@@ -221,7 +221,7 @@ def bench(  # noqa: PLR0917 - click passes them by name
 
 
 def _access(via: Via | None, password_path: Path | None) -> "Access":
-    """Return what the servers in --via want of their clients."""
+    """Return the credentials for the servers in --via."""
     from multipaxos.instruments.bench.access import Access
 
     files = files_of_client(None)

@@ -24,7 +24,7 @@ class WholeNumbers(click.ParamType[tuple[int, ...]]):
     name = "numbers"
 
     def __init__(self, minimum: int, maximum: int) -> None:
-        """Take numbers from *minimum* to *maximum*."""
+        """Accept numbers from *minimum* to *maximum*."""
         self._one = WholeNumber(minimum, maximum)
 
     @override
@@ -53,7 +53,7 @@ class Shares(click.ParamType[tuple[float, ...]]):
 
 
 class Via(NamedTuple):
-    """The *endpoints* of running servers, and whether their addresses say that they want TLS."""
+    """The *endpoints* of running servers, and whether their scheme asks for TLS."""
 
     endpoints: tuple[Endpoint, ...]
     wants_tls: bool

@@ -43,7 +43,7 @@ from multipaxos.trace.console import stack_lines
 BUILT_IN_SERVERS = 3
 PEER_PORTS = 7100
 CLIENT_PORTS = 7000
-"""Each other number of servers has its own ports: five take 7051 to 7055, and 7151 to 7155."""
+"""Other cluster sizes have their own ports: five servers use 7051 to 7055 and 7151 to 7155."""
 
 
 @click.command(short_help="Run a whole cluster on this machine.")

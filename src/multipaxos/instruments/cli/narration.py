@@ -24,7 +24,7 @@ class Narrator:
 
     @property
     def has_colour(self) -> bool:
-        """Tell whether colours can be seen."""
+        """Whether the console shows colours."""
         return self.console.is_terminal and not self.console.no_color
 
     def title(self, text: str) -> None:
@@ -41,7 +41,7 @@ class Narrator:
         self._print_wrapped(text)
 
     def excerpt(self, lines: Sequence[Text]) -> None:
-        """Show *lines* of a server's output; of many, the first."""
+        """Show *lines* of a server's output, truncated if there are many."""
         shown = lines[:EXCERPT_LINES_MAX]
         for line in shown:
             indented = Text.assemble(" " * (INDENT + 2), line)

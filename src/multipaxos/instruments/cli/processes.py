@@ -178,7 +178,7 @@ class ServerProcess:
 
 def interrupt_at_end() -> None:
     """
-    Treat SIGTERM, and the end of the terminal, like Ctrl+C.
+    Treat SIGTERM and SIGHUP like Ctrl+C.
 
     However this program ends, it must leave neither servers nor files behind.
     """
@@ -188,9 +188,9 @@ def interrupt_at_end() -> None:
 
 def interrupt_once() -> None:
     """
-    Treat the first request to end like Ctrl+C, and ignore later ones.
+    Treat the first termination signal like Ctrl+C, and ignore later ones.
 
-    A program that first has to end many processes must not be interrupted in that.
+    A second signal must not interrupt the program while it stops its child processes.
     """
     take_ends(_interrupt_once)
     _interrupt_until_it_is_noticed()
@@ -200,9 +200,9 @@ def take_ends(
     action: Callable[[int, FrameType | None], None], signals: Iterable[signal.Signals] = _ENDS
 ) -> None:
     """
-    Handle the *signals* that ask this program to end with *action*.
+    Handle the termination *signals* with *action*.
 
-    An ignored signal stays ignored, as ``nohup`` wants it.
+    An ignored signal stays ignored, as ``nohup`` requires.
     """
     for number in signals:
         if signal.getsignal(number) is not signal.SIG_IGN:

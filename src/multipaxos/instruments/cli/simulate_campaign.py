@@ -133,7 +133,7 @@ def _play_all(
     dask: str | None,
     folder: CampaignFolder | None,
 ) -> tuple[Tally, RunReport | None, bool]:
-    """Play to the end, a failure or Ctrl+C; return totals, failure, and if interrupted."""
+    """Run to the end, a failure or Ctrl+C; return ``(totals, failure, interrupted)``."""
     tally = Tally()
     first = 0 if folder is None else folder.done
     try:

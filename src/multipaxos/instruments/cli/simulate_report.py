@@ -55,7 +55,7 @@ class Page:
             self.console.print(Text(line, style=style))
 
     def label(self, label: str, text: str, style: str = "") -> None:
-        """Print *text* with a *label* before it, and wrapped below itself."""
+        """Print *label* and *text*, with a hanging indent."""
         indent = len(INDENT) + LABEL_WIDTH
         lines = textwrap.wrap(text, max(20, self.width - indent), break_on_hyphens=False)
         for place, line in enumerate(lines or [""]):

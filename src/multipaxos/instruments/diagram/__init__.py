@@ -2,7 +2,7 @@
 Space-time diagrams of a trace: a column for each server, time downwards, messages as arrows.
 
 Read it in this order: matching, index, notes, routine, steps, staging, selection; then the
-ways to draw: canvas, layout and text; mermaid; svg. What is read from files comes through reading.
+renderers: canvas, layout and text; mermaid; svg. The module reading loads trace files.
 """
 
 from typing import TYPE_CHECKING

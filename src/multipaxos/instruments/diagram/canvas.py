@@ -10,10 +10,9 @@ from rich.text import Text
 
 def cells_of(text: str) -> list[str]:
     """
-    Return *text* by columns of a terminal.
+    Split *text* into terminal cells.
 
-    A wide character takes two, of which the second is empty; one without width of its own shares
-    the column before.
+    A wide character takes two cells, the second empty; a zero-width one joins the previous cell.
     """
     cells: list[str] = []
     for character in text:
@@ -49,14 +48,14 @@ class Row:
         self._styles = [""] * self.width
 
     def write(self, column: int, text: str, style: str = "") -> None:
-        """Put *text* at *column* and what follows; what does not fit is left out."""
+        """Write *text* starting at *column*, clipping it to the row."""
         for place, cell in enumerate(cells_of(text), start=column):
             if 0 <= place < self.width:
                 self._cells[place] = cell
                 self._styles[place] = style
 
     def line(self) -> Text:
-        """Return the row with its styles, without blanks at its end."""
+        """Return the styled row, without trailing spaces."""
         line = Text()
         cells = zip(self._cells, self._styles, strict=True)
         for style, group in groupby(cells, key=itemgetter(1)):

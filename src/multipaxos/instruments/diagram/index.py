@@ -1,4 +1,4 @@
-"""What a diagram must know of a whole trace before it draws the first row."""
+"""An index of the whole trace, built before the first row is drawn."""
 
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
@@ -12,7 +12,7 @@ from multipaxos.trace.events import TraceEvent
 TRIGGERS = frozenset(
     {"delivered", "called", "timer fired", "started", "stopped", "crashed", "paused", "resumed"}
 )
-"""What a server does follows one of these, and ends with the next."""
+"""The events that make a server act. Everything up to its next trigger is an effect of this one."""
 
 BREAKS = frozenset({"crashed", "paused", "halted", "stopped"})
 ENDINGS = frozenset({"delivered", "dropped"})
@@ -21,13 +21,13 @@ VIRTUAL_CLOCK = "virtual"
 
 class TraceIndex:
     """
-    Looks up things in *events*: columns, times, effects of an event, and where messages begin.
+    Indexes *events*: columns, times, each event's effects, and where messages start and end.
 
-    It is made once and never changed.
+    It is immutable.
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
-        """Go through *events* once."""
+        """Build the index of *events*."""
         headers = [event.fields for event in events if event.kind == "trace"]
         happenings = [event for event in events if event.kind != "trace"]
         self.sees_all = all(header.get("engine") != "server" for header in headers)
@@ -57,15 +57,15 @@ class TraceIndex:
                 self.leaving.setdefault(sent.sent, []).append(sent)
 
     def effects(self, place: int) -> frozenset[str]:
-        """Return the kinds of what the event at *place* made its server do."""
+        """Return the kinds of the events that the event at *place* caused on its server."""
         return self._effects.get(place, frozenset())
 
     def is_late(self, sent: Transmission) -> bool:
-        """Tell whether so much happened while *sent* was under way that one row would mislead."""
+        """Return whether so much happened during *sent*'s transit that one row would mislead."""
         if sent.sent is None or sent.ended is None or sent.again:
             return False
         if sent.message["type"] in CHATTER:
-            # It does no harm whenever it comes.
+            # Its timing does not matter.
             return False
         overtaking = self._endings[sent.ended] - self._endings[sent.sent] - 1
         if overtaking >= len(self.servers) * (len(self.servers) - 1):

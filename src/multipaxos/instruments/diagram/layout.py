@@ -1,4 +1,4 @@
-"""Where the columns of a diagram stand in a terminal of some width."""
+"""Positions a diagram's columns for a terminal of a given width."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -12,15 +12,15 @@ SERVER_GAP_MIN = 6
 CLIENT_GAP_MIN = 12
 CLIENT_GAP_WANTED = 16
 SHARED = "clients"
-"""The name of the column that all clients share, where there is no room for each."""
+"""The name of the column that clients share if there is no room for one each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layout:
     """
-    The *columns* by name, the times to their left in *gutter* columns, *width* in all.
+    The positions of *columns* by name, the width of the time *gutter*, and the total *width*.
 
-    Where clients share a column, each name leads to it.
+    If clients share a column, each of their names maps to it.
     """
 
     width: int
@@ -30,14 +30,14 @@ class Layout:
     shares_clients: bool
 
     def neighbours(self, column: int) -> tuple[int, int]:
-        """Return the columns next to *column*, left and right; the edges, where there is none."""
+        """Return the columns to the left and right of *column*, or the diagram's edges."""
         left = max((c for c in self.columns.values() if c < column), default=self.gutter - 2)
         right = min((c for c in self.columns.values() if c > column), default=self.width + 1)
         return left, right
 
 
 def lay_out(scene: Scene, *, width: int) -> Layout:
-    """Return the layout of *scene* in *width* columns; narrower than it can be, it stays wider."""
+    """Lay out *scene* in *width* columns, or in its minimum width if that is larger."""
     gutter = _gutter(scene)
     servers, clients = scene.servers, scene.clients
     needed = (len(servers) - 1) * SERVER_GAP_MIN + CLIENT_GAP_MIN * bool(clients)
@@ -48,7 +48,7 @@ def lay_out(scene: Scene, *, width: int) -> Layout:
     gaps = max(1, len(servers) - 1)
     client_gap = 0
     if shown:
-        # The servers talk more than the clients: these get more room only where all have enough.
+        # Servers exchange more messages, so clients get extra room only if there is plenty.
         client_gap = max(CLIENT_GAP_MIN, min(CLIENT_GAP_WANTED, spare // (gaps + len(shown))))
     first = gutter + 1 + client_gap * len(shown)
     columns = {name: gutter + 1 + client_gap * place for place, name in enumerate(shown)}

@@ -1,4 +1,4 @@
-"""Which arrival belongs to which departure: a trace's messages as arrows."""
+"""Matches each message's arrival in a trace with its departure."""
 
 import json
 from collections import deque
@@ -11,7 +11,7 @@ from multipaxos.trace.events import TraceEvent
 
 
 class Fate(StrEnum):
-    """What became of a message, as far as the trace tells."""
+    """What happened to a message, as far as the trace shows."""
 
     DELIVERED = "delivered"
     DROPPED = "dropped"
@@ -23,8 +23,8 @@ class Transmission:
     """
     One copy of a message on its way.
 
-    *sent* and *ended* are places in the trace: those of its departure, and of its arrival or loss.
-    Either is None where the trace does not tell. A copy that the network made comes *again*.
+    *sent* and *ended* are the trace positions of its departure and of its arrival or loss; None if
+    unknown. *again* marks a duplicate made by the network.
     """
 
     sender: str
@@ -50,9 +50,9 @@ def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
     """
     Return every copy of a message in *events*, in the order in which they ended.
 
-    Those without an end come last, in the order of their departures. An arrival belongs to the
-    departure with its ``id``; where there is none, to the oldest of equal content. In traces that
-    were merged by time, a departure may stand behind an arrival of the same instant.
+    Those that never ended come last, in order of departure. An arrival matches the departure with
+    the same ``id``, or without ids the oldest with equal content. In merged traces, a departure may
+    follow its arrival if their timestamps are equal.
     """
     under_way: dict[_Key, deque[_Copy]] = {}
     departures: dict[_Key, int] = {}

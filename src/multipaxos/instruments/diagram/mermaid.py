@@ -1,4 +1,4 @@
-"""The diagram as a Mermaid ``sequenceDiagram``, for documents that render such."""
+"""Renders the diagram as a Mermaid ``sequenceDiagram``."""
 
 import re
 from collections.abc import Iterable, Iterator
@@ -18,7 +18,7 @@ def mermaid(events: Iterable[TraceEvent]) -> str:
 
 
 def draw_mermaid(scene: Scene) -> str:
-    """Return *scene* as the text of a Mermaid diagram: an arrow stands where it arrives."""
+    """Return *scene* as Mermaid text, with each arrow drawn at its arrival."""
     names = _names(scene)
     lines = ["sequenceDiagram"]
     lines += [
@@ -30,7 +30,7 @@ def draw_mermaid(scene: Scene) -> str:
 
 
 def _names(scene: Scene) -> dict[str, str]:
-    # A name of ours for each: any word of theirs may be one of Mermaid's own.
+    # Generate identifiers, because a real name could be a Mermaid keyword.
     clients = {client: f"client{place}" for place, client in enumerate(scene.clients, start=1)}
     servers = {uid: f"server{place}" for place, uid in enumerate(scene.servers, start=1)}
     return {**clients, **servers}
@@ -65,7 +65,7 @@ def _arrow_words(arrow: Arrow) -> str:
 
 
 def _safe(words: str) -> str:
-    """Return *words* with all that means anything to Mermaid, or to HTML, as an entity."""
+    """Escape the characters in *words* that are special in Mermaid or HTML."""
     return "".join(
         character if SAFE.fullmatch(character) else f"#{ord(character)};" for character in words
     )

@@ -1,4 +1,4 @@
-"""What a diagram notes at a server's lifeline: the events that are neither message nor choice."""
+"""The notes on a server's lifeline: events other than messages and choices."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,9 +11,9 @@ NOTED = frozenset(kind for kind, words in EVENTS.items() if words.note is not No
 
 def note_words(kind: str, server: str, fields: Mapping[str, Any], origin: float) -> str | None:
     """
-    Return what is noted of an event of *kind* at *server*; None for what the arrows show already.
+    Return the note for an event of *kind* at *server*, or None if it needs none.
 
-    Times in it are counted from *origin*.
+    Times are relative to *origin*.
     """
     note = EVENTS[kind].note if kind in EVENTS else None
     if note is None or (kind in VOTES and not _is_own(server, fields)):
@@ -24,5 +24,5 @@ def note_words(kind: str, server: str, fields: Mapping[str, Any], origin: float)
 
 
 def _is_own(server: str, fields: Mapping[str, Any]) -> bool:
-    # Only a vote on one's own proposal travels on no arrow.
+    # Only a vote on the server's own proposal has no arrow.
     return str(fields["proposal_id"]).partition(".")[2] == server

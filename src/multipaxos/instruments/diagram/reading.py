@@ -1,4 +1,4 @@
-"""Traces in files: those of several servers become one."""
+"""Reads the trace files of several servers and merges them."""
 
 from collections.abc import Iterator, Sequence
 from heapq import merge
@@ -16,11 +16,10 @@ COMPARED = {"cluster": "they are of different clusters", "clock": "their clocks 
 
 def read_traces(paths: Sequence[Path]) -> list[TraceEvent]:
     """
-    Return the events of the traces at *paths*, one of each server, in the order of their time.
+    Return the events of the traces at *paths*, one per server, merged by time.
 
-    Where no engine saw all servers, the instants of choice are added. Raises TraceError, with a
-    sentence, for what is no trace and for traces whose times do not compare; OSError for a file
-    that cannot be read.
+    Missing ``chosen`` events are inferred. Raises TraceError for an invalid trace or for traces
+    that cannot be merged, and OSError for an unreadable file.
     """
     traces = [list(read_trace(path)) for path in paths]
     if len(traces) == 1:
@@ -46,7 +45,7 @@ def _check_that_they_compare(paths: Sequence[Path], traces: Sequence[Sequence[Tr
 
 def with_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
     """
-    Yield *events*; where nobody told the instants of choice, with those that the votes give.
+    Yield *events*; if they have no ``chosen`` events, infer those from the votes.
 
     A link is chosen when a quorum of its cluster has accepted one proposal.
     """

@@ -1,4 +1,4 @@
-"""What goes on all the time in a cluster to which nothing happens."""
+"""Recognizes the background traffic of an idle cluster."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -14,16 +14,16 @@ CHATTER = {
     "WhereAreYou": "questions of where others are",
     "IAmAt": "questions of where others are",
 }
-"""Messages that servers exchange although nobody wants anything, with what they are for."""
+"""Messages that servers exchange even when idle, and their purposes."""
 
 _TOLD_OF_LINK = frozenset({"chosen", "resolved", "learned", "accepted"})
 
 
 class Routine:
     """
-    Tells what is routine in a trace: greetings, and links that only renew the master's lease.
+    Identifies routine traffic: position reports, and links that only renew the master's lease.
 
-    It is made once, of the whole trace, and never changed.
+    It is built once from the whole trace, and is immutable.
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
@@ -43,11 +43,11 @@ class Routine:
                     master = uid
 
     def of_message(self, message: Mapping[str, Any], instance: int | None) -> str:
-        """Return what *message* about *instance* is for, if it is routine; else nothing."""
+        """Return the purpose of a routine *message* about *instance*, otherwise ""."""
         if "proposal_id" in message:
             return self.of_link(instance)
         return CHATTER.get(str(message["type"]), "")
 
     def of_link(self, instance: int | None) -> str:
-        """Return what link *instance* is for, if it is routine; else nothing."""
+        """Return the purpose of link *instance* if it is routine, otherwise ""."""
         return RENEWAL if instance in self.renewals else ""

@@ -1,4 +1,4 @@
-"""Which steps of a long run are shown: a stretch of time, one link, and repetition in one line."""
+"""Shortens a long diagram: selects a time range or a link, and collapses repetition."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -8,7 +8,7 @@ from multipaxos.instruments.diagram.steps import Arrow, Banner, BannerKind, Note
 from multipaxos.instruments.words.values import phrase
 
 REPEATED_MIN = 4
-"""Fewer rows of routine or repetition than this are drawn as they are."""
+"""Runs with fewer routine or repeated messages than this are not collapsed."""
 
 NOTHING_ELSE = ", nothing else"
 REPETITION = "repetitions"
@@ -22,10 +22,10 @@ def select(
     link: int | None = None,
 ) -> Scene:
     """
-    Return *scene* with the steps from *since* to *until* only, and those about *link* only.
+    Restrict *scene* to the steps between *since* and *until* that concern *link*.
 
-    Times are seconds of the diagram. What has no link (crashes, partitions, timers) stays if it
-    happens while the link is in progress.
+    Times are in the diagram's seconds. Steps without a link (crashes, partitions, timers) are kept
+    if they happen while the link is in progress.
     """
     first = float("-inf") if since is None else since + scene.origin
     last = float("inf") if until is None else until + scene.origin
@@ -47,10 +47,10 @@ def _about(steps: Sequence[Step], link: int) -> Iterator[Step]:
     }
     for step in steps:
         if step.instance is not None:
-            # A greeting names the link that its sender is at, and is not about it.
+            # A Sync names its sender's current link, but is not about that link.
             belongs = step.instance == link and step.routine != SYNC
         elif isinstance(step, Arrow):
-            # Of what has no link only the calls belong to it whose answers name it.
+            # Of the arrows without a link, keep only the calls whose answers name this one.
             belongs = step.by_client and (step.start, step.end) in asked and step.place <= last
         else:
             belongs = first <= step.place <= last
@@ -60,11 +60,10 @@ def _about(steps: Sequence[Step], link: int) -> Iterator[Step]:
 
 def collapse(scene: Scene) -> Scene:
     """
-    Return *scene* with one line in place of each row of steps that tell nothing new.
+    Replace each run of uninformative steps in *scene* with one line.
 
-    That is what is routine, and what is drawn above already while nothing has come of it since.
-    Where steps are counted, as in an exploration, what never arrives is left out: all that matters
-    is what did.
+    These are routine steps, and repetitions with no progress in between. In a stepwise scene, such
+    as an exploration, messages that never arrive are omitted.
     """
     shown: list[Step] = []
     skipped: list[Step] = []

@@ -24,7 +24,7 @@ from multipaxos.instruments.words.wires import wires_in_words
 from multipaxos.trace.events import TraceEvent
 
 NOTED_LATER = NOTED - {"saved", "timer set", *TRIGGERS}
-"""What is noted after a save of the same event, so that its row can carry the save's mark."""
+"""Notes that follow their event's save, so that their row can carry the save mark."""
 
 
 def stage(events: Iterable[TraceEvent]) -> Scene:
@@ -45,10 +45,10 @@ def stage(events: Iterable[TraceEvent]) -> Scene:
 
 class _Stager:
     """
-    Makes steps of events, one after the other.
+    Converts events to steps, in order.
 
-    State: how each server fares, which link was named last, the tags of late messages, which
-    servers' saves no row shows yet, whose lease each respects, and which link changed the members.
+    State: each server's condition; the link announced last; the tags of late messages; the saves
+    not yet shown; whose lease each server respects; and the link of the last membership change.
     """
 
     def __init__(self, events: list[TraceEvent]) -> None:
@@ -70,7 +70,7 @@ class _Stager:
         self._changed_in: int | None = None
 
     def steps(self, place: int, event: TraceEvent) -> Iterator[Step]:
-        """Yield the steps of the *event* at *place*, which follows all before it."""
+        """Yield the steps for the *event* at *place*; events must be passed in order."""
         self._begin(place, event)
         match event.kind:
             case "trace":
@@ -110,7 +110,7 @@ class _Stager:
         message, instance = sent.message, sent.instance
         routine = self._routine_of_message(sent)
         if routine and sent.ended is None and self.index.sees_all:
-            # A greeting that the end of the trace cut off: nothing hangs on it.
+            # A routine message cut off by the end of the trace is irrelevant.
             return
         if "proposal_id" in message and instance is not None:
             yield from self._turn_to(place, instance, routine)
@@ -203,7 +203,7 @@ class _Stager:
         voters = {member["uid"] for member in charter["members"] if member["birth"]}
         self.outside = {*self.index.servers} - voters
         self.lives = self._lives()
-        # That all servers are members goes without saying.
+        # Skip the first banner if all servers are members.
         if self.outside or not is_first:
             since = "" if is_first else f"from link {charter['since'] + 1} on "
             words = f"{since}{text(event.fields['text'])}"
@@ -249,13 +249,13 @@ class _Stager:
             case "promised" | "accepted" | "resolved" | "learned":
                 return self.routine.of_link(fields["instance"])
             case "saved" if fields["decided"]:
-                # No vote: decided links that no other save took along.
+                # This save holds no vote, only decided links that no other save included.
                 whats = {self.routine.of_link(decided["number"]) for decided in fields["decided"]}
                 return RENEWAL if whats == {RENEWAL} else ""
             case _:
                 return ""
 
-    # -- how the servers fare ----------------------------------------------------------------------
+    # -- server conditions -------------------------------------------------------------------------
 
     def _live(self, event: TraceEvent) -> None:
         server = {event.server}
@@ -306,7 +306,7 @@ class _Stager:
 
 
 def _without_value(words: str, message: Mapping[str, Any]) -> str:
-    """Return the *words* for *message* without the value, where its ``Accept`` told that."""
+    """Drop the value from the label of an ``Accepted``: its ``Accept`` already showed it."""
     if message["type"] != "Accepted" or message["value"] is None:
         return words
     return words.removesuffix(f" {brief(message['value'])}")

@@ -1,4 +1,4 @@
-"""What a diagram shows, whichever way it is drawn: arrows, notes and banners, in their order."""
+"""A diagram's content, independent of the renderer: arrows, notes and banners, in order."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -7,15 +7,15 @@ from typing import TypeAlias
 
 
 class Life(StrEnum):
-    """What a server's lifeline tells at one moment."""
+    """A server's condition, as shown by its lifeline."""
 
     UP = "up"
     DOWN = "down"
     PAUSED = "paused"
     TRUSTING = "trusting"
-    """It believes that it may answer reads alone."""
+    """It trusts its lease, so it answers reads locally."""
     OUTSIDE = "outside"
-    """It runs, and is no member: it has no vote."""
+    """It is running but is not a member, so it has no vote."""
 
 
 class Tip(StrEnum):
@@ -24,21 +24,21 @@ class Tip(StrEnum):
     ARRIVES = "arrives"
     LOST = "lost"
     LEAVES = "leaves"
-    """It goes on later, under the same tag."""
+    """It continues in a later row, under the same tag."""
     UNDER_WAY = "under way"
     """The trace ends before it arrives."""
     UNSEEN = "unseen"
-    """The trace of a server tells nothing of its arrival: it was lost, or nobody traced that."""
+    """No trace shows its arrival: it was lost, or its receiver was not traced."""
 
 
 class BannerKind(StrEnum):
-    """What a line across the whole diagram is for."""
+    """The purpose of a line across the whole diagram."""
 
     CHOSEN = "chosen"
     CHOSEN_AGAIN = "chosen again"
-    """Another value than before: the disaster that all the rules are there to prevent."""
+    """A second, different value was chosen, which Paxos must prevent."""
     BROKEN = "broken"
-    """An invariant, by a server that is wrong on purpose."""
+    """A deliberately faulty server violated an invariant."""
     WIRES = "wires"
     MEMBERS = "members"
     LINK = "link"
@@ -48,10 +48,10 @@ class BannerKind(StrEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Placed:
     """
-    Where a step stands: its time, the *place* of its event in the trace, and the link it is about.
+    A step's time, its event's *place* in the trace, and the link that it concerns.
 
-    *routine* says what it is for, if that is nothing out of the ordinary. *lives* says how each
-    server fares from here on; it stands in every step, so that a diagram may begin at any.
+    *routine* is the purpose of a routine step, otherwise empty. *lives* has each server's
+    condition; every step carries it, so that a diagram can start anywhere.
     """
 
     seconds: float
@@ -66,10 +66,9 @@ class Arrow(_Placed):
     """
     A message, or a client's call or answer, from *start* to *end*.
 
-    *left* is the place of its departure, where the trace has one. An arrow that took long has two
-    steps, where it leaves and where it ends, with the same *tag*.
-    *short* are words that will do where there is little room.
-    *saved*: it made its receiver save; *refused*: its receiver took no notice.
+    *left* is the trace position of its departure, if known. A delayed message has two steps with
+    the same *tag*: its departure and its end. *short* is a compact label. *saved* and *refused* say
+    whether the receiver saved its state, or refused the message.
     """
 
     start: str
@@ -112,8 +111,8 @@ class Scene:
     """
     A whole diagram: its columns and its *steps*.
 
-    *clients* are empty where no client was seen. Times are counted from *origin*. The
-    scene is *untimed* where all happens at one instant, *stepwise* where steps are counted instead.
+    *clients* is empty if the trace has none. Times are relative to *origin*. The scene is *untimed*
+    if everything happens at one instant, and *stepwise* if it counts steps instead of seconds.
     """
 
     servers: tuple[str, ...]
@@ -124,5 +123,5 @@ class Scene:
     stepwise: bool
 
     def time(self, seconds: float) -> str:
-        """Return the time *seconds* as diagrams tell it; an exploration counts its steps."""
+        """Format *seconds* for display; a stepwise scene shows the step number."""
         return f"{seconds:.0f}" if self.stepwise else f"{seconds - self.origin:.3f}"

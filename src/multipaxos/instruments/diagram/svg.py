@@ -29,10 +29,10 @@ MARGIN = 40
 TIME_WIDTH = 64
 FONT = 17
 CHARACTER_WIDTH, HEAD_CHARACTER_WIDTH = 10, 18
-"""How wide a character is on average, and rather more."""
+"""Generous estimates of the average character width."""
 PAUSE_ROWS_MAX = 2
 PAUSE_SECONDS = 0.5
-"""A silence of this length gets one row of space more, a longer one at most PAUSE_ROWS_MAX."""
+"""Each pause of this length adds one row of space, up to PAUSE_ROWS_MAX."""
 
 KINDS = {
     BannerKind.CHOSEN: "chosen",
@@ -77,7 +77,7 @@ def svg(events: Iterable[TraceEvent]) -> str:
 
 
 def draw_svg(scene: Scene) -> str:
-    """Return *scene* as an SVG document, each step in a row of its own, in light and dark."""
+    """Return *scene* as an SVG document with one row per step, for light and dark themes."""
     return _Sheet(scene).document()
 
 
@@ -85,8 +85,8 @@ class _Sheet:
     """
     Draws a scene.
 
-    State: the rows' heights, which are settled first, and the elements so far: lifelines below,
-    then arrows, then words.
+    State: the rows' positions, computed first, and the elements in three layers: lifelines, arrows
+    and text.
     """
 
     def __init__(self, scene: Scene) -> None:
@@ -178,7 +178,7 @@ class _Sheet:
             self._arrows.append(_cross(x_to, y_to))
 
     def _departure(self, row: int, arrow: Arrow) -> float:
-        """Return the height at which *arrow* leaves: that of what its sender did last before."""
+        """Return the y coordinate where *arrow* starts: that of its sender's preceding action."""
         if arrow.left is None:
             return self.y[row] - ROW // 3
         acts = self._acts[arrow.start]

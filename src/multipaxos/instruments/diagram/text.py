@@ -66,7 +66,7 @@ LEGEND: Sequence[tuple[Callable[[Step], bool], str]] = (
     (lambda step: Life.PAUSED in step.lives.values(), ": paused"),
     (lambda step: Life.OUTSIDE in step.lives.values(), ". no member"),
 )
-"""The marks, each with what tells whether it occurs."""
+"""The legend's entries, each with a test for whether a step uses its mark."""
 
 FILLS = {
     BannerKind.CHOSEN: "=",
@@ -99,7 +99,7 @@ def text_diagram(
 
 
 def legend(scene: Scene) -> Text:
-    """Return what the marks mean that occur in the drawing of *scene*."""
+    """Return the legend for the marks that occur in *scene*."""
     told = [words for mark, words in LEGEND if any(mark(step) for step in scene.steps)]
     return Text("; ".join(told), style="dim")
 
@@ -114,7 +114,7 @@ class _Pen:
     """
     Draws the rows of a scene.
 
-    State: the rows so far, and the time that stands in the gutter.
+    State: the rows so far, and the time last shown in the gutter.
     """
 
     def __init__(self, scene: Scene, layout: Layout) -> None:
@@ -219,7 +219,7 @@ class _Pen:
     def _labels(self, arrow: Arrow) -> Iterator[str]:
         for words in (self._words(arrow, arrow.words), self._words(arrow, arrow.short)):
             yield f"- {words} -"
-            # Next to a head that is a letter, a word would seem to end in it.
+            # Keep a dash before a tip such as "x", which would otherwise look like part of a word.
             yield f"-{words}" if arrow.tip is Tip.ARRIVES else f"-{words}-"
 
     def _words(self, arrow: Arrow, words: str) -> str:
@@ -261,7 +261,7 @@ def _shaft(arrow: Arrow, room: int, label: str, *, to_right: bool) -> str:
         head = TIPS[arrow.tip]
         if arrow.tip is Tip.LEAVES:
             head = f"~{arrow.tag}" if to_right else f"{arrow.tag}~"
-        # What does not arrive ends before the other lifeline.
+        # A message that does not arrive stops short of the receiver's lifeline.
         head = f"{head}  " if to_right else f"  {head}"
     length = max(0, room - len(tail) - len(head))
     missing = max(0, length - len(cells_of(label)))

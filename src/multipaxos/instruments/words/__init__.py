@@ -1,6 +1,6 @@
 """
-What happens in a trace, in words: the one table for scenarios, diagrams and the lab.
+Descriptions of trace events, shared by scenarios, diagrams and the lab.
 
-Read it in this order: values, messages, events. How values and messages are written wherever they
-stand, on a server's console as well, says :mod:`multipaxos.trace.text`.
+Read it in this order: values, messages, events. The basic formatting of values and messages, which
+the server's console also uses, is in :mod:`multipaxos.trace.text`.
 """

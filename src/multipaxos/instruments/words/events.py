@@ -1,8 +1,7 @@
 """
-What events say: one table, from which scenarios, diagrams and the lab take their words.
+The table of event descriptions used by scenarios, diagrams and the lab.
 
-What a server says of itself is in the trace, as the ``text`` of its event: where that is good
-enough, the table has no other words for it.
+Protocol events carry their own ``text``; the table overrides it only where necessary.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -49,12 +48,12 @@ def _text(fields: Fields) -> str:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Words:
     """
-    What an event of one kind says of its server.
+    The descriptions of one kind of event.
 
-    The *line* goes on where the server's name ends, among other lines: ``gives up 2.A: too many
-    refuse it``. By default it is what the server says of itself. The *note* is short, and stands at
-    the server in a picture; without one, the picture shows the event in another way, or not at all.
-    The *sentence* is for somebody who sees nothing else; without one, the line says enough.
+    *line* follows the server's name in a listing: ``gives up 2.A: too many refuse it``. It defaults
+    to the event's own text. *note* is a short label for diagrams; without one, a diagram shows the
+    event differently or not at all. *sentence* must make sense on its own, and defaults to the
+    line.
     """
 
     line: Callable[[Fields], str] = _text
@@ -63,7 +62,7 @@ class Words:
 
 
 def sentence(event: TraceEvent, servers: Sequence[str]) -> str:
-    """Return *event*, of a cluster of these *servers*, in one sentence."""
+    """Describe *event*, in a cluster of these *servers*, in one sentence."""
     return clipped(_sentence(event, servers), SENTENCE_LENGTH_MAX)
 
 
@@ -83,7 +82,7 @@ def _wires(fields: Fields, servers: Sequence[str]) -> str:
     pairs = fields["blocked"][:PAIRS_MAX]
     named = sorted({uid for pair in pairs for uid in pair})
     words = wires_in_words(pairs, list(dict.fromkeys([*servers[:NAMES_MAX], *named])))
-    # Else they begin with a server's name, which stays as it is.
+    # Other descriptions start with a server's name, which must keep its case.
     is_capital = words.startswith(("the partition", "partition:"))
     return _capital(words) if is_capital else f"{words}."
 
@@ -180,7 +179,7 @@ def _accepted(server: str, fields: Fields) -> str:
 
 
 def choice(fields: Fields, say: Callable[[Any], str] = decided, *, again: bool = False) -> str:
-    """Return what is chosen, and by whom; *again*: another value was chosen before."""
+    """Describe what was chosen and by whom; *again* means that another value was chosen before."""
     has = "has" if len(fields["acceptors"]) == 1 else "have"
     by = f"{joined(sorted(fields['acceptors']))} {has} accepted {number(fields['proposal_id'])}"
     what = "chosen AGAIN, as" if again else "chosen:"
@@ -265,7 +264,7 @@ def _timer_set(fields: Fields) -> str:
 
 
 def _backoff(fields: Fields) -> str | None:
-    # How long that is, chance decides; the other timers' lengths are settings.
+    # The backoff is random, so it is worth showing; the other timers' lengths are settings.
     is_random = fields["timer"] == "backoff"
     return f"waits {duration(fields['after'])} at random" if is_random else None
 
@@ -279,7 +278,7 @@ _TIMERS = {
     "retransmit": "repeats itself",
     "election": "seeks mastership",
 }
-"""Timers whose end leads somewhere; what the other ones lead to has an event of its own."""
+"""Notes for timers that fire. The other timers cause events of their own."""
 
 
 EVENTS: Mapping[str, Words] = {
@@ -363,4 +362,4 @@ EVENTS: Mapping[str, Words] = {
     ),
     "violated": Words(sentence=lambda _, fields: f"{_text(fields).removesuffix('.')}."),
 }
-"""The words of each kind; only ``wires`` has none: who is cut off depends on who there is."""
+"""The descriptions by kind. ``wires`` is handled separately, because it needs the server list."""

@@ -1,4 +1,4 @@
-"""What messages say: short, for an arrow; at length; and as a sentence: who tells whom what."""
+"""Describes messages: as a brief label, a full label or a sentence."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -28,7 +28,7 @@ def label(message: Mapping[str, Any]) -> str:
 
 
 def brief_label(message: Mapping[str, Any]) -> str:
-    """Return *message* where there is little room: ``Promise 3.C has 2.A "x"``."""
+    """Return a compact label for *message*: ``Promise 3.C has 2.A "x"``."""
     said = message_name(message)
     match message["type"]:
         case "Promise" if message["accepted_id"] == NOTHING:
@@ -51,7 +51,7 @@ def brief_label(message: Mapping[str, Any]) -> str:
 
 
 def told(fields: Mapping[str, Any]) -> str:
-    """Return in a sentence what the sender of the message in *fields* says with it."""
+    """Describe the message in *fields* in one sentence."""
     message = fields["message"]
     says = _SAYS.get(str(message["type"]))
     sender, receiver, link = name(fields["sender"]), name(fields["receiver"]), fields["instance"]
@@ -61,7 +61,7 @@ def told(fields: Mapping[str, Any]) -> str:
 
 
 def is_to_be_named(message: Mapping[str, Any]) -> bool:
-    """Tell whether the ``Forward`` *message* asks for the link that names its sender."""
+    """Return whether the ``Forward`` *message* asks to make its sender a member."""
     return any(update["command"][:2] == ["MULTIPAXOS", "NAME"] for update in message["updates"])
 
 

@@ -1,4 +1,4 @@
-"""Names, numbers, values and times in words: bounded, for a trace may hold anything."""
+"""Formats names, numbers, values and times, with length limits: a trace may hold anything."""
 
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
@@ -13,14 +13,14 @@ LINK_LENGTH_MAX = 120
 SENTENCE_LENGTH_MAX = 400
 PARAGRAPH_LENGTH_MAX = 1500
 NAMES_MAX = 9
-"""Of more servers than this, the others are counted."""
+"""The number of servers listed; the rest are only counted."""
 UPDATES_MAX = 3
-"""Of a link with more updates than this, the others are counted."""
+"""The number of a link's updates listed; the rest are only counted."""
 
 BRIEF_NAME_MAX = 16
 BRIEF_VALUE_MAX = 24
 BRIEF_CHAIN_MAX = 8
-"""Where there is little room, as in a diagram."""
+"""Length limits for compact output, such as diagrams."""
 
 
 def name(uid: object) -> str:
@@ -29,17 +29,17 @@ def name(uid: object) -> str:
 
 
 def brief_name(uid: object) -> str:
-    """Return the name of a server or client where there is little room."""
+    """Return the compact form of a server's or client's name."""
     return printable(str(uid), length_max=BRIEF_NAME_MAX)
 
 
 def request_name(request_id: object) -> str:
-    """Return the id of a request, safe to show; mostly its number at the end is, too."""
+    """Return a request id, safe to show and usually long enough to keep its sequence number."""
     return printable(str(request_id), length_max=REQUEST_LENGTH_MAX)
 
 
 def number(proposal_id: object) -> str:
-    """Return a proposal number, safe to show; the lowest one in words."""
+    """Return a proposal number, safe to show, or ``nothing`` for the lowest."""
     return "nothing" if proposal_id == NOTHING else name(proposal_id)
 
 
@@ -56,8 +56,8 @@ def joined(uids: Collection[object]) -> str:
     return phrase(shown) if shown else "nobody"
 
 
-def value(link: Any) -> str:  # noqa: PLR0911 - one case a kind
-    """Return what a link, or the value of a bare role, is: ``"x"``, ``A as master for 2 s``."""
+def value(link: Any) -> str:  # noqa: PLR0911 - one case per kind
+    """Describe a link, or a bare role's value: ``"x"``, ``A as master for 2 s``."""
     match link:
         case None:
             return "a value that it does not tell"
@@ -77,12 +77,12 @@ def value(link: Any) -> str:  # noqa: PLR0911 - one case a kind
 
 
 def decided(link: Any) -> str:
-    """Return what a link is that is decided: then ``nothing`` needs no explanation."""
+    """Describe a decided link, where ``nothing`` needs no explanation."""
     return "nothing" if link == {"type": "Nothing"} else value(link)
 
 
 def brief(link: Any) -> str:
-    """Return what a link is where there is little room: ``"x"``, ``master A``."""
+    """Describe a link compactly: ``"x"``, ``master A``."""
     match link:
         case {"type": "NewMaster", "uid": uid}:
             return f"master {brief_name(uid)}"
@@ -100,7 +100,7 @@ def state(plain_state: Any) -> str:
 
 
 def acceptance(proposal_id: object, link: Any) -> str:
-    """Return an acceptance: ``2.A with "x"``; that of nothing in words."""
+    """Describe an acceptance: ``2.A with "x"``, or ``nothing``."""
     if proposal_id == NOTHING:
         return "nothing"
     return f"{number(proposal_id)} with {value(link)}"
@@ -115,7 +115,7 @@ def votes_in_words(saved: Mapping[str, Any], *, none: str) -> str:
 
 
 def founders_in_words(fields: Mapping[str, Any]) -> str:
-    """Return who founds a chain, by the *fields* of that event: there each has its birth, too."""
+    """List the founders in the *fields* of a ``founded`` event, without their births."""
     return joined(
         [one[0] if isinstance(one, list | tuple) and one else one for one in fields["founders"]]
     )
@@ -133,22 +133,22 @@ def call(fields: Mapping[str, Any], *, length_max: int = VALUE_LENGTH_MAX) -> st
 
 
 def duration(seconds: float) -> str:
-    """Return a time span, as exact as a reader needs it: ``5.0 ms``, ``9.80 s``."""
+    """Format a duration: ``5.0 ms``, ``9.80 s``."""
     if abs(seconds) < 1:
         return f"{seconds * 1000:.1f} ms"
     return f"{seconds:.2f} s"
 
 
 def text(said: object, length_max: int = SENTENCE_LENGTH_MAX) -> str:
-    """Return words that stand in a trace, safe to show and not too many."""
+    """Return text from a trace, escaped and truncated."""
     return printable(str(said), length_max=length_max)
 
 
 def counted(count: int, noun: str) -> str:
-    """Return *count* and *noun* as people write them: ``1 link``, ``2 links``."""
+    """Return *count* with *noun* in the right number: ``1 link``, ``2 links``."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
 def clipped(said: str, length_max: int) -> str:
-    """Return *said*, cut where it is longer than *length_max*."""
+    """Truncate *said* to *length_max* characters."""
     return said if len(said) <= length_max else f"{said[: length_max - 3]}..."

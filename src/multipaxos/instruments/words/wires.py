@@ -1,16 +1,16 @@
-"""Cut wires in words: who cannot reach whom."""
+"""Describes network partitions: who cannot reach whom."""
 
 from collections.abc import Collection, Sequence
 
 from multipaxos.instruments.words.values import NAMES_MAX, brief_name
 
 PAIRS_MAX = NAMES_MAX * (NAMES_MAX - 1)
-"""Cut wires beyond these are left out: so many servers have no more."""
+"""The limit on blocked pairs shown, which is enough for NAMES_MAX servers."""
 
 
 def wires_in_words(blocked: Sequence[Sequence[str]], servers: Collection[str]) -> str:
-    """Return who cannot reach whom: groups if that is all there is to it, else the pairs."""
-    # What a server sends to itself travels on no wire.
+    """Describe the *blocked* pairs: as groups if they form a clean partition, else one by one."""
+    # A server's messages to itself do not use the network.
     pairs = {(sender, receiver) for sender, receiver in blocked if sender != receiver}
     if not pairs:
         return "the partition is healed: everybody reaches everybody"
@@ -28,7 +28,7 @@ def wires_in_words(blocked: Sequence[Sequence[str]], servers: Collection[str]) -
 
 
 def _groups(servers: Collection[str], blocked: Collection[tuple[str, str]]) -> list[list[str]]:
-    # Two servers are in one group if either reaches the other, be it by way of a third.
+    # The groups are the weakly connected components.
     left, groups = list(servers), []
     while left:
         group = [left.pop(0)]
