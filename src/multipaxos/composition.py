@@ -1,4 +1,4 @@
-"""Composition: a server's class, woven from strategies by name."""
+"""Composes a server's class from strategies, given by name."""
 
 from collections.abc import Callable, Container, Iterable, Sequence
 from difflib import get_close_matches
@@ -63,10 +63,10 @@ ORDER: tuple[type[BaseReplicatedValue], ...] = (
     GroupCommit,
     Thrifty,
 )
-"""All strategies, outermost first: the order in which they are woven. Each says the rest itself."""
+"""All strategies, outermost first. Each class declares its own name and requirements."""
 
 STRATEGIES = {mixin.strategy.name: mixin for mixin in ORDER}
-"""The same by name."""
+"""The strategies by name."""
 
 
 def _names_where(holds: Callable[[Strategy], bool]) -> tuple[str, ...]:
@@ -74,35 +74,35 @@ def _names_where(holds: Callable[[Strategy], bool]) -> tuple[str, ...]:
 
 
 ON_REQUEST = _names_where(lambda strategy: not strategy.is_usual)
-"""These are woven in only where somebody asks for them."""
+"""Strategies that are off by default."""
 MASTER_ONLY = _names_where(lambda strategy: strategy.for_masters)
 INDISPENSABLE = _names_where(lambda strategy: not strategy.is_removable)
 """Without these a server could break the promises of others; they cannot be left out."""
 NEEDLESS_IN_EXPLORATION = _names_where(lambda strategy: not strategy.is_explored)
 """
-What these do, a network does that loses nothing and keeps each message for ever.
+Strategies that are redundant if the network never loses or discards a message.
 
-The explorer's is such a one; there they would only multiply the states.
+The explorer's network is like that, so they would only multiply its states.
 """
 
 NOT_PLAIN = _names_where(lambda strategy: not strategy.is_plain)
-"""A plain server lacks these: it has the textbook, and what safety needs."""
+"""Strategies that a plain server omits: it has only textbook Paxos and what safety needs."""
 SHORTCUTS = "shortcuts"
-"""Stands for all of them where strategies are left out."""
+"""Shorthand for NOT_PLAIN in a list of strategies to leave out."""
 
 FORMER = ("early", "abstention")
-"""Strategies of earlier versions, which gained nothing: whoever leaves them out may go on to."""
+"""Removed strategies, whose names are still accepted in a list of strategies to leave out."""
 
 
 class UnknownStrategyError(MultipaxosError, ValueError):
-    """A strategy is not known, or may not be left out; the message says which are."""
+    """A strategy is unknown, invalid or cannot be left out; the message says why."""
 
 
 def find_strategy(name: str) -> type[BaseReplicatedValue]:
     """
     Return the strategy *name*: one of :data:`STRATEGIES`, or ``package.module:Class``.
 
-    Raises UnknownStrategyError; what the import of a module raises by itself is its cause.
+    Raises UnknownStrategyError; if the import failed, that exception is its cause.
     """
     if name in STRATEGIES:
         return STRATEGIES[name]
@@ -173,9 +173,8 @@ def strategy_names(
     """
     Return the strategies of a server, outermost first.
 
-    *master* adds those that seek mastership and use it; *without* leaves some out, to see what they
-    are for, or all :data:`SHORTCUTS`; *extra* adds others, and what these need. Raises
-    UnknownStrategyError.
+    *master* adds the strategies that elect and use a master. *without* removes strategies, or all
+    :data:`SHORTCUTS`. *extra* adds strategies and their dependencies. Raises UnknownStrategyError.
     """
     if SHORTCUTS in without:
         without = [n for n in (*without, *NOT_PLAIN) if n != SHORTCUTS and n not in extra]
@@ -191,7 +190,7 @@ def strategy_names(
 
 
 def left_of(strategies: Iterable[str], without: Container[str]) -> list[str]:
-    """Return *strategies* but for those *without* which they go, and for those that extend them."""
+    """Return *strategies*, minus those in *without* and their subclasses."""
     missing = tuple(mixin for name, mixin in STRATEGIES.items() if name in without)
     return [
         name
@@ -214,7 +213,7 @@ def _with_needs(extra: Sequence[str], without: Sequence[str]) -> Sequence[str]:
 
 
 def _in_order(names: Sequence[str]) -> tuple[str, ...]:
-    """Return *names*, outermost first: somebody's own before ours, or where they say."""
+    """Sort *names* outermost first; custom strategies lead, unless they specify a position."""
     order = list(STRATEGIES)
     own = [name for name in dict.fromkeys(names) if name not in (*STRATEGIES, *FORMER)]
     for name in reversed(own):
@@ -224,19 +223,19 @@ def _in_order(names: Sequence[str]) -> tuple[str, ...]:
 
 
 def needs_of(name: str) -> tuple[str, ...]:
-    """Return the strategies that the strategy *name* cannot do without."""
+    """Return the dependencies of the strategy *name*."""
     return _said_by(find_strategy(name)).needs
 
 
 def _said_by(mixin: type[BaseReplicatedValue]) -> Strategy:
-    """Return what *mixin* says of itself; what it inherits, others say of themselves."""
+    """Return the declaration of *mixin* itself, ignoring inherited ones."""
     said: Strategy = vars(mixin).get("strategy", Strategy())
     return said
 
 
 def compose(strategies: Sequence[str]) -> type[BaseReplicatedValue]:
     """
-    Weave a class from *strategies*, given by name in any order. Raises UnknownStrategyError.
+    Build a class from *strategies*, given by name in any order. Raises UnknownStrategyError.
 
     Each strategy extends the hooks of the ones after it, down to the passive base.
     """
@@ -244,12 +243,12 @@ def compose(strategies: Sequence[str]) -> type[BaseReplicatedValue]:
     try:
         return type("ReplicatedValue", layers, {})
     except TypeError as error:
-        # One that is a subclass of another goes outside of it.
+        # A subclass must come before its base class.
         raise UnknownStrategyError(f"these strategies do not go together: {error}") from error
 
 
 def try_out(strategies: Sequence[str]) -> None:
-    """Make a server of *strategies*, and start it. Raises UnknownStrategyError if it cannot be."""
+    """Build and start a trial server; raise UnknownStrategyError if that fails."""
     try:
         value = _server_of(compose(strategies), ("A",), Settings())
         value.start()
@@ -263,7 +262,7 @@ def try_out(strategies: Sequence[str]) -> None:
 
 
 def names_in(replica_class: type[BaseReplicatedValue]) -> tuple[str, ...]:
-    """Return the names of the strategies that *replica_class* is woven from, outermost first."""
+    """Return the names of the strategies in *replica_class*, outermost first."""
     names = {mixin: name for name, mixin in STRATEGIES.items()}
     return tuple(
         names.get(layer) or f"{layer.__module__}:{layer.__qualname__}"
@@ -273,7 +272,7 @@ def names_in(replica_class: type[BaseReplicatedValue]) -> tuple[str, ...]:
 
 
 def _is_own(layer: type) -> bool:
-    """Tell whether *layer* is a strategy of somebody's own; woven classes have no docstring."""
+    """Return whether *layer* is a custom strategy; composed classes have no docstring."""
     is_ours = layer.__module__.partition(".")[0] == __name__.partition(".")[0]
     return issubclass(layer, BaseReplicatedValue) and layer.__doc__ is not None and not is_ours
 
@@ -281,7 +280,7 @@ def _is_own(layer: type) -> bool:
 def with_quorums(
     replica_class: type[BaseReplicatedValue], *, promise_size: int, accept_size: int
 ) -> type[BaseReplicatedValue]:
-    """Return *replica_class* with flexible quorums; its servers refuse sizes that need not meet."""
+    """Return *replica_class* with flexible quorums; its servers check that they intersect."""
 
     def choose_quorums(
         _: BaseReplicatedValue, voters: Sequence[PeerID], _rules: Rules | None
@@ -298,12 +297,12 @@ def with_quorums(
 def choice_in(
     replica_class: type[BaseReplicatedValue], servers: Sequence[PeerID]
 ) -> Callable[[Sequence[PeerID], Rules | None], Quorums]:
-    """Return how *servers* that are of *replica_class* choose quorums: one is made, to be asked."""
+    """Return the ``choose_quorums`` method of a throwaway *replica_class* server."""
     return _server_of(replica_class, servers, Settings()).choose_quorums
 
 
 def quorums_in(replica_class: type[BaseReplicatedValue], servers: Sequence[PeerID]) -> Quorums:
-    """Return the quorums of *servers* that are of *replica_class*."""
+    """Return the quorums that *replica_class* uses among *servers*."""
     return choice_in(replica_class, servers)(servers, None)
 
 
@@ -313,7 +312,7 @@ def rules_in(
     settings: Settings,
     machine: StateMachine,
 ) -> Rules:
-    """Return the rules of a chain that *founders* of *replica_class* begin, for that *machine*."""
+    """Return the initial rules of a chain that *founders* of *replica_class* would start."""
     return _server_of(replica_class, founders, settings, machine).first_rules()
 
 
@@ -323,7 +322,7 @@ def _server_of(
     settings: Settings,
     machine: StateMachine | None = None,
 ) -> BaseReplicatedValue:
-    """Return the first of *servers*, made to be asked something."""
+    """Return a throwaway instance of the first of *servers*."""
     return replica_class(
         membership=Membership(cluster="", uid=servers[0], servers=tuple(servers)),
         settings=settings,
@@ -334,7 +333,7 @@ def _server_of(
 
 
 def describe(replica_class: type[BaseReplicatedValue]) -> str:
-    """Return the stack that *replica_class* is woven from, one strategy a line, outermost first."""
+    """Describe the strategies of *replica_class*, one per line, outermost first."""
     known = (*STRATEGIES.values(), BaseReplicatedValue)
     return "\n".join(
         f"{layer.__name__:<20} {(layer.__doc__ or '').strip().splitlines()[0]}"

@@ -1,4 +1,4 @@
-"""Modules that have moved: whoever imports one by its old name gets the very same module."""
+"""Aliases for modules that have moved: the old name imports the same module object."""
 
 import sys
 from collections.abc import Sequence
@@ -39,13 +39,13 @@ MOVED = {
     "strategies.replay": "speed.replay",
     "trace.diagram": "instruments.diagram",
 }
-"""Old names and new ones, without ``multipaxos``. What is in a package has moved with it."""
+"""Old and new names, without ``multipaxos``. A package's submodules move with it."""
 
 PACKAGE = f"{__name__.partition('.')[0]}."
 
 
 def new_name(name: str) -> str | None:
-    """Return the present name of the module that was called *name*; None if it has not moved."""
+    """Return the current name of the module that was called *name*; None if it has not moved."""
     if not name.startswith(PACKAGE):
         return None
     old, rest = name.removeprefix(PACKAGE), ""
@@ -59,8 +59,8 @@ class _MovedModules(MetaPathFinder, Loader):
     """
     Finds modules under their old names.
 
-    It is asked first: what looks for files would find those of a package that has moved, and load
-    them once more.
+    It must be the first finder: the path finder would load a moved package's submodules a second
+    time.
     """
 
     def __init__(self) -> None:
@@ -69,12 +69,12 @@ class _MovedModules(MetaPathFinder, Loader):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return how to load what was called *fullname*; None if it has not moved."""
+        """Return a spec for the old name *fullname*, or None if it has not moved."""
         del path, target
         return None if new_name(fullname) is None else ModuleSpec(fullname, self)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        """Return the module under its present name."""
+        """Return the module under its current name."""
         name = new_name(spec.name)
         assert name is not None, "only what has moved is looked for here"
         module = import_module(name)
@@ -82,12 +82,12 @@ class _MovedModules(MetaPathFinder, Loader):
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """Leave *module* as it is: only its spec was replaced by the one of its old name."""
+        """Restore the spec of *module*, which the import system replaced with the alias's."""
         assert module.__spec__ is not None, "the import system has just set it"
         module.__spec__ = self._specs.pop(module.__spec__.name)
 
 
 def find_moved_modules() -> None:
-    """Let old names be imported, from now on."""
+    """Make the old names importable."""
     if not any(isinstance(finder, _MovedModules) for finder in sys.meta_path):
         sys.meta_path.insert(0, _MovedModules())

@@ -1,4 +1,4 @@
-"""Classes of other packages by name, as people write them: ``package.module:Class``."""
+"""Imports a class by a name of the form ``package.module:Class``."""
 
 from importlib import import_module
 
@@ -10,16 +10,16 @@ class ClassNotFoundError(MultipaxosError, ValueError):
 
 
 def is_class_name(name: str) -> bool:
-    """Tell whether *name* has the form ``package.module:Class``."""
+    """Return whether *name* has the form ``package.module:Class``."""
     module_name, _, class_name = name.partition(":")
     return bool(module_name) and class_name.isidentifier()
 
 
 def import_class(name: str) -> object:
     """
-    Return what *name* names.
+    Import and return the object called *name*.
 
-    Raises ClassNotFoundError; what the import of the module raises by itself is its cause.
+    Raises ClassNotFoundError; if the import failed, that exception is its cause.
     """
     module_name, _, class_name = name.partition(":")
     if module_name.endswith(".py"):
