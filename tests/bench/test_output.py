@@ -114,7 +114,7 @@ def test_json_has_everything(tmp_path: Path) -> None:
 def test_only_earlier_results_are_replaced(tmp_path: Path) -> None:
     """What is somebody else's stays as it is."""
     path = tmp_path / "results.json"
-    for text in ('{"kind": "holiday"}', "[]", "no JSON"):
+    for text in ('{"kind": "holiday"}', '{"accuracy": 0.9}', "[]", "no JSON"):
         path.write_text(text, encoding="utf-8")
 
         with pytest.raises(NotReplaceableError, match="is left as it is"):

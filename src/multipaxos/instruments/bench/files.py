@@ -89,12 +89,14 @@ def over_time_csv(measurements: Sequence[Measurement]) -> str:
 
 
 def _is_ours(path: Path) -> bool:
+    content = path.read_bytes()
+    if not content:
+        return True  # An interrupted run leaves an empty file behind.
     try:
-        document = msgspec.json.decode(path.read_bytes() or b"{}")
+        document = msgspec.json.decode(content)
     except msgspec.DecodeError:
         return False
-    # An empty file is one that an interrupted run left behind.
-    return isinstance(document, dict) and document.get("kind", KIND) == KIND
+    return isinstance(document, dict) and document.get("kind") == KIND
 
 
 def _load_cells(one: Measurement) -> list[object]:
