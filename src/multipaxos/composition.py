@@ -217,17 +217,17 @@ def _in_order(names: Sequence[str]) -> tuple[str, ...]:
     order = list(STRATEGIES)
     own = [name for name in dict.fromkeys(names) if name not in (*STRATEGIES, *FORMER)]
     for name in reversed(own):
-        inside = _said_by(find_strategy(name)).inside
+        inside = _declaration_of(find_strategy(name)).inside
         order.insert(order.index(inside) + 1 if inside else 0, name)
     return tuple(name for name in order if name in names)
 
 
 def needs_of(name: str) -> tuple[str, ...]:
     """Return the dependencies of the strategy *name*."""
-    return _said_by(find_strategy(name)).needs
+    return _declaration_of(find_strategy(name)).needs
 
 
-def _said_by(mixin: type[BaseReplicatedValue]) -> Strategy:
+def _declaration_of(mixin: type[BaseReplicatedValue]) -> Strategy:
     """Return the declaration of *mixin* itself, ignoring inherited ones."""
     said: Strategy = vars(mixin).get("strategy", Strategy())
     return said
@@ -267,11 +267,11 @@ def names_in(replica_class: type[BaseReplicatedValue]) -> tuple[str, ...]:
     return tuple(
         names.get(layer) or f"{layer.__module__}:{layer.__qualname__}"
         for layer in replica_class.__mro__
-        if layer in names or _is_own(layer)
+        if layer in names or _is_custom(layer)
     )
 
 
-def _is_own(layer: type) -> bool:
+def _is_custom(layer: type) -> bool:
     """Return whether *layer* is a custom strategy; composed classes have no docstring."""
     is_ours = layer.__module__.partition(".")[0] == __name__.partition(".")[0]
     return issubclass(layer, BaseReplicatedValue) and layer.__doc__ is not None and not is_ours
@@ -338,5 +338,5 @@ def describe(replica_class: type[BaseReplicatedValue]) -> str:
     return "\n".join(
         f"{layer.__name__:<20} {(layer.__doc__ or '').strip().splitlines()[0]}"
         for layer in replica_class.__mro__
-        if layer in known or _is_own(layer)
+        if layer in known or _is_custom(layer)
     )

@@ -86,7 +86,7 @@ class _Copy:
             self._write(part)
         self._write(end_line(self._checksum.hexdigest()))
 
-    def can_be_undone(self) -> bool:
+    def undo(self) -> bool:
         """Remove what was written, if possible; return whether nothing is left."""
         if self.size and self._file.seekable():
             self._file.seek(-self.size, os.SEEK_CUR)
@@ -108,7 +108,7 @@ def _fetch(reach: Reach, file: BinaryIO) -> tuple[Header, int]:
                 copy.fetch(client, reach.timeout_seconds)
         except ClientError as error:
             errors[uid] = error
-            if not copy.can_be_undone():
+            if not copy.undo():
                 break
         else:
             assert copy.header is not None, "a backup has a first line"

@@ -85,7 +85,7 @@ class Commands(click.Group):
     def main(self, *arguments: Any, standalone_mode: bool = True, **extra: Any) -> Any:
         """Run a command; as a program (*standalone_mode*), end with its exit code."""
         _refuse_closed_output()
-        _write_what_the_terminal_cannot_show_as_escapes()
+        _escape_unencodable_output()
         run: Any = super().main
         if not standalone_mode:
             return run(*arguments, standalone_mode=False, **extra)
@@ -101,7 +101,7 @@ class Commands(click.Group):
             code = error.exit_code
         except (click.Abort, KeyboardInterrupt):
             code = EXIT_INTERRUPTED
-        except (_NobodyReadsError, BrokenPipeError):
+        except (_PipeClosedError, BrokenPipeError):
             code = EXIT_BROKEN_PIPE
             _discard_output()
         except OSError as error:
@@ -116,27 +116,27 @@ class Commands(click.Group):
     @override
     def make_context(self, *arguments: Any, **extra: Any) -> click.Context:
         """Parse the command line; report a closed pipe before click exits."""
-        with _closed_pipe_told():
+        with _reporting_closed_pipe():
             return super().make_context(*arguments, **extra)
 
     @override
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command; report a closed pipe before click exits."""
-        with _closed_pipe_told():
+        with _reporting_closed_pipe():
             return super().invoke(ctx)
 
 
-class _NobodyReadsError(Exception):
+class _PipeClosedError(Exception):
     """The reader closed the pipe: exit without a message."""
 
 
 @contextmanager
-def _closed_pipe_told() -> Iterator[None]:
+def _reporting_closed_pipe() -> Iterator[None]:
     # Click would exit with code 1.
     try:
         yield
     except BrokenPipeError as error:
-        raise _NobodyReadsError from error
+        raise _PipeClosedError from error
 
 
 def _refuse_closed_output() -> None:
@@ -151,7 +151,7 @@ def _refuse_closed_output() -> None:
         sys.exit(EXIT_USAGE)
 
 
-def _write_what_the_terminal_cannot_show_as_escapes() -> None:
+def _escape_unencodable_output() -> None:
     for stream in (sys.stdout, sys.stderr):
         reconfigure = getattr(stream, "reconfigure", None)
         if reconfigure is not None:

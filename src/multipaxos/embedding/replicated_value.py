@@ -119,11 +119,11 @@ class ReplicatedValue(AsyncMethods):
         self._on_halt = on_halt
         self._given_reactor = reactor
         self._surroundings: Surroundings | None = None
-        self._stopped_for = "it was not started"
+        self._stop_reason = "it was not started"
         self._free_names: list[RequestID] = []
         self._open: dict[RequestID, Callable[[Outcome], None]] = {}
-        self._untold: deque[Change] = deque()
-        self._parents: Server | None = None
+        self._undelivered: deque[Change] = deque()
+        self._parent_server: Server | None = None
         tell_after_fork(self)
 
     # -- running -----------------------------------------------------------------------------------
@@ -174,11 +174,11 @@ class ReplicatedValue(AsyncMethods):
         if self.server is not None and self._surroundings is not None:
             self._surroundings.let_go()
             # Keep a reference: a forked process must not close a database that it did not open.
-            self._parents, self.server, self._surroundings = self.server, None, None
-            self._stopped_for = "it runs in the process that this one was forked from"
+            self._parent_server, self.server, self._surroundings = self.server, None, None
+            self._stop_reason = "it runs in the process that this one was forked from"
         self._free_names.clear()
         self._open.clear()
-        self._untold.clear()
+        self._undelivered.clear()
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -281,7 +281,7 @@ class ReplicatedValue(AsyncMethods):
 
     def _running(self) -> tuple[Server, Surroundings]:
         if self.server is None or self._surroundings is None or self.server.driver.halted:
-            raise NotRunningError(f"server {self.options.uid} is not running: {self._stopped_for}")
+            raise NotRunningError(f"server {self.options.uid} is not running: {self._stop_reason}")
         self._surroundings.check_thread()
         return self.server, self._surroundings
 
@@ -313,28 +313,28 @@ class ReplicatedValue(AsyncMethods):
         # Defer the callback: an exception in it must not break the driver's current event.
         if self._on_change is None or self.server is None or self._surroundings is None:
             return
-        if not self._untold:
-            self._surroundings.later(0, self._tell)
-        self._untold.extend(told(changes, self.server))
+        if not self._undelivered:
+            self._surroundings.later(0, self._deliver_changes)
+        self._undelivered.extend(told(changes, self.server))
 
-    def _tell(self) -> None:
+    def _deliver_changes(self) -> None:
         assert self._on_change is not None, "only who listens is told"
-        while self._untold:
-            change = self._untold[0]
+        while self._undelivered:
+            change = self._undelivered[0]
             try:
                 self._on_change(change)
             except BaseException:
                 # The loop reports the exception; deliver the rest in its next turn.
-                if len(self._untold) > 1 and self._surroundings is not None:
-                    self._surroundings.later(0, self._tell)
+                if len(self._undelivered) > 1 and self._surroundings is not None:
+                    self._surroundings.later(0, self._deliver_changes)
                 raise
             finally:
-                self._untold.popleft()
+                self._undelivered.popleft()
 
     def _halted(self, reason: str) -> None:
         # Defer it: the driver is in the middle of the event that stops it.
         assert self._surroundings is not None, "only what was started stops"
-        self._stopped_for = reason
+        self._stop_reason = reason
         self._surroundings.later(0, lambda: self._end_halted(reason))
 
     def _end_halted(self, reason: str) -> None:
@@ -346,7 +346,7 @@ class ReplicatedValue(AsyncMethods):
         server, self.server = self.server, None
         if server is None:
             return
-        self._stopped_for = reason
+        self._stop_reason = reason
         server.stop()
         server.change_log.listen(self, None)
         server.change_log.close()

@@ -61,14 +61,14 @@ class _Texts(Mapping[str, str]):
         self._read_at = outcome.link if isinstance(outcome, Chosen) else 0
         self._read_keys = frozenset(keys)
 
-    def _heed(self, change: Change) -> None:
+    def _apply(self, change: Change) -> None:
         """Apply *change*, unless the last full read already covers it."""
         assert change.key is not None, "only a gap in the changes names no key"
         if change.link > self._read_at or change.key not in self._read_keys:
             changed = {**self._texts, change.key.removeprefix(self._prefix): change.value}
             self._texts = {name: text for name, text in changed.items() if text is not None}
 
-    def _tell(self, before: Mapping[str, str]) -> None:
+    def _notify(self, before: Mapping[str, str]) -> None:
         """Call *on_change* for each value that differs from *before*."""
         for name in sorted(before.keys() | self._texts.keys()):
             if before.get(name) != self._texts.get(name):
@@ -129,12 +129,12 @@ class Configuration(_Texts):
         for change in self._changes:
             before = self._texts
             if change.key is None:
-                self._read_anew()
+                self._reread()
             else:
-                self._heed(change)
-            self._tell(before)
+                self._apply(change)
+            self._notify(before)
 
-    def _read_anew(self) -> None:
+    def _reread(self) -> None:
         """Reread everything after a gap, retrying until a server answers."""
         while not self._is_closed.is_set():
             with suppress(MultipaxosError):
@@ -197,12 +197,12 @@ class AsyncConfiguration(_Texts):
         async for change in self._changes:
             before = self._texts
             if change.key is None:
-                await self._read_anew()
+                await self._reread()
             else:
-                self._heed(change)
-            self._tell(before)
+                self._apply(change)
+            self._notify(before)
 
-    async def _read_anew(self) -> None:
+    async def _reread(self) -> None:
         """Reread everything after a gap, retrying until a server answers."""
         while True:
             with suppress(MultipaxosError):

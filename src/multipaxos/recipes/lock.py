@@ -129,7 +129,7 @@ class _Holding(Generic[V]):
             raise LockLostError("the lock is not held: acquire it first")
         return self.grant
 
-    def _tell_if_lost(self, error: type[BaseException] | None, *, is_lost: bool) -> None:
+    def _raise_if_lost(self, error: type[BaseException] | None, *, is_lost: bool) -> None:
         if is_lost and error is None:
             raise LockLostError(
                 "the lock expired before the work was done: renew it in time, or use a longer lease"
@@ -195,7 +195,7 @@ class Lock(_Holding[BlockingText]):
         is_lost = self.seconds_left <= 0
         if self.grant is not None:
             self.release()
-        self._tell_if_lost(error, is_lost=is_lost)
+        self._raise_if_lost(error, is_lost=is_lost)
 
     def _fulfil(self, wish: Wish) -> object:
         match wish:
@@ -244,7 +244,7 @@ class AsyncLock(_Holding[AsyncText]):
         is_lost = self.seconds_left <= 0
         if self.grant is not None:
             await self.release()
-        self._tell_if_lost(error, is_lost=is_lost)
+        self._raise_if_lost(error, is_lost=is_lost)
 
     async def _fulfil(self, wish: Wish) -> object:
         match wish:

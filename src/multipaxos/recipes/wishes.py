@@ -89,7 +89,7 @@ def awaiting(
 
     async def method(self: S, /, *arguments: P.args, **options: P.kwargs) -> A:
         steps = rule(self, *arguments, **options)
-        return await follow_async(steps, lambda wish: _fulfil_later(self.value, wish))
+        return await follow_async(steps, lambda wish: _fulfil_async(self.value, wish))
 
     return _named(method, rule)
 
@@ -112,7 +112,7 @@ def _fulfil(value: Value, wish: Wish) -> Any:
             return None
 
 
-async def _fulfil_later(value: AsyncMethods, wish: Wish) -> Any:
+async def _fulfil_async(value: AsyncMethods, wish: Wish) -> Any:
     match wish:
         case Ask(command=command):
             return await value.call(*command)

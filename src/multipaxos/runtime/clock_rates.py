@@ -48,7 +48,7 @@ class ClockRates:
         self._seconds = seconds
         self._asked_at = seconds()
         self._marks: dict[str, deque[Mark]] = {}
-        self._shown: dict[str, float] = {}
+        self._last_reading: dict[str, float] = {}
 
     def is_time_to_ask(self, *, every_seconds: float = ASK_SECONDS) -> bool:
         """Return whether it is time to ask the peers; if so, assume that the caller does."""
@@ -62,9 +62,9 @@ class ClockRates:
         """Record the clock reading in a reply from *uid*."""
         now = self._seconds()
         marks = self._marks.setdefault(uid, deque(maxlen=WINDOWS_KEPT))
-        if shown < self._shown.get(uid, 0.0) - RESTART_SECONDS:
+        if shown < self._last_reading.get(uid, 0.0) - RESTART_SECONDS:
             marks.clear()
-        self._shown[uid] = shown
+        self._last_reading[uid] = shown
         ahead = now - shown
         if not marks or now - marks[-1].began >= WINDOW_SECONDS:
             marks.append(Mark(now, now, ahead))

@@ -21,22 +21,22 @@ def why_exposed(options: ServerOptions) -> str | None:
     is_open = {
         "pose as another server": config.cluster_key_file is None
         and len(config.servers) > 1
-        and _is_reached(options.peer_address),
+        and _is_reachable(options.peer_address),
         "read and change everything": config.client_password is None
         and not asks_for_certificates
-        and _is_reached(options.client_address),
+        and _is_reachable(options.client_address),
         "read the password on its way": config.client_password is not None
         and config.tls is None
-        and _is_reached(options.client_address),
+        and _is_reachable(options.client_address),
     }
-    found = [deed for deed, is_possible in is_open.items() if is_possible]
+    found = [attack for attack, is_possible in is_open.items() if is_possible]
     if not found:
         return None
-    remedies = " and ".join(REMEDIES[deed] for deed in found)
+    remedies = " and ".join(REMEDIES[attack] for attack in found)
     return f"anybody in its network can {' and '.join(found)}: set {remedies} in the configuration"
 
 
-def _is_reached(address: Address) -> bool:
+def _is_reachable(address: Address) -> bool:
     """Return whether other machines can reach *address*."""
     _, (numeric, _) = look_up_own(address)
     return not ip_address(numeric.partition("%")[0]).is_loopback

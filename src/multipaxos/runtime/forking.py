@@ -19,12 +19,12 @@ class Forked(Protocol):
         """Drop the parent's resources without affecting the parent."""
 
 
-_living: WeakSet[Forked] = WeakSet()
+_registered: WeakSet[Forked] = WeakSet()
 
 
 def tell_after_fork(one: Forked) -> None:
     """Call ``one.after_fork()`` in each child process, for as long as *one* exists."""
-    _living.add(one)
+    _registered.add(one)
 
 
 def let_go(descriptor: int) -> None:
@@ -41,10 +41,10 @@ def let_go(descriptor: int) -> None:
     os.close(nothing)
 
 
-def _begin_anew() -> None:
-    for one in tuple(_living):
+def _reset_all() -> None:
+    for one in tuple(_registered):
         one.after_fork()
 
 
 if hasattr(os, "register_at_fork"):  # Platforms without it have no fork.
-    os.register_at_fork(after_in_child=_begin_anew)
+    os.register_at_fork(after_in_child=_reset_all)

@@ -36,19 +36,19 @@ class KeyWatch:
         self._seals = seals
         self._scheduler = scheduler
         self._tell = tell
-        self._trouble = ""
-        self._told = ""
+        self._last_error = ""
+        self._reported_error = ""
         self._next: DelayedCall | None = None
         seals.take(self._read())
 
     @property
     def trouble(self) -> str:
         """Why the latest files were rejected; empty if they were loaded."""
-        return self._told
+        return self._reported_error
 
     def start(self) -> None:
         """Start polling."""
-        self._next = self._scheduler.callLater(LOOK_SECONDS, self._look)
+        self._next = self._scheduler.callLater(LOOK_SECONDS, self._poll)
 
     def stop(self) -> None:
         """Stop polling."""
@@ -56,7 +56,7 @@ class KeyWatch:
             self._next.cancel()
             self._next = None
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self.start()
         self._seals.turn()
         try:
@@ -64,11 +64,11 @@ class KeyWatch:
             if keys != self._seals.keys:
                 self._seals.take(keys)
                 self._tell(f"takes up the cluster's keys: {', '.join(names_of(keys))}")
-            self._trouble = self._told = ""
+            self._last_error = self._reported_error = ""
         except (ConfigError, OSError) as error:
-            before, self._trouble = self._trouble, str(error)
-            if before == self._trouble != self._told:
-                self._told = self._trouble
+            before, self._last_error = self._last_error, str(error)
+            if before == self._last_error != self._reported_error:
+                self._reported_error = self._last_error
                 self._tell(f"goes on as it was: {error}")
 
     def _read(self) -> Keys:

@@ -48,40 +48,40 @@ class Majority:
         self._last_heard = last_heard
         self._seconds = seconds
         self._ask_around = ask_around
-        self._was_there = False
+        self._was_seen = False
         self._instance = replica.instance
         self._since = seconds()
-        self._vain = 0
+        self._failed_checks = 0
         self._has_asked_around = False
         self._asked_at = -inf
 
     @property
     def is_missing(self) -> bool:
         """Whether nothing can be decided now, as far as this server knows."""
-        if self._vain >= VAIN_LOOKS_MAX and self._is_there():
-            self._begin()
-        return self._vain >= VAIN_LOOKS_MAX
+        if self._failed_checks >= VAIN_LOOKS_MAX and self._is_responding():
+            self._reset()
+        return self._failed_checks >= VAIN_LOOKS_MAX
 
     def waits_for(self) -> tuple[PeerID, ...]:
         """Return the silent peers if a majority is missing or not yet seen, otherwise none."""
-        if not self._was_there and self._is_there():
-            self._begin()
-        if self._was_there and not self.is_missing:
+        if not self._was_seen and self._is_responding():
+            self._reset()
+        if self._was_seen and not self.is_missing:
             return ()
         heard = self._heard()
         return tuple(uid for uid in self._replica.peers if uid not in heard)
 
     def look(self) -> bool:
         """Run one check; return True if this is the one that finds the majority missing."""
-        if self._is_there():
-            self._begin()
+        if self._is_responding():
+            self._reset()
             return False
-        was_asked = self._has_asked_around or self._is_asking()
+        was_asked = self._has_asked_around or self._has_pending_work()
         if self._ask_around is not None:
             self._ask_around()
             self._has_asked_around = True
-        self._vain += was_asked
-        return was_asked and self._vain == VAIN_LOOKS_MAX
+        self._failed_checks += was_asked
+        return was_asked and self._failed_checks == VAIN_LOOKS_MAX
 
     def check_gone(self) -> None:
         """Raise CannotGoOnError if enough members respond, or they have not had time to."""
@@ -105,26 +105,26 @@ class Majority:
         if now - self._asked_at < ASKING_SECONDS:
             raise CannotGoOnError(f"{STILL_ASKING}: ask again in {ASKING_SECONDS:g} seconds")
 
-    def _is_there(self) -> bool:
+    def _is_responding(self) -> bool:
         replica = self._replica
         return (
-            (self._ask_around is None and not self._is_asking())
+            (self._ask_around is None and not self._has_pending_work())
             or replica.instance != self._instance
             or replica.quorums.can_decide([replica.uid, *self._heard()])
         )
 
-    def _is_asking(self) -> bool:
+    def _has_pending_work(self) -> bool:
         replica = self._replica
         return replica.memoryless or bool(replica.queue) or replica.paxos.wish is not None
 
     def _heard(self) -> list[PeerID]:
         return [uid for uid, at in self._last_heard.items() if at > self._since]
 
-    def _begin(self) -> None:
-        self._was_there = True
+    def _reset(self) -> None:
+        self._was_seen = True
         self._instance = self._replica.instance
         self._since = self._seconds()
-        self._vain = 0
+        self._failed_checks = 0
         self._has_asked_around = False
 
 

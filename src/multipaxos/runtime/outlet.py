@@ -49,7 +49,7 @@ def free_output(line_of: Callable[[str], str] = "... {}\n".format) -> None:
     errors = Outlet(err, line_of=line_of)
     # Streams with the same destination share an outlet, which preserves their order.
     is_one = os.path.sameopenfile(out, err)
-    prints = errors if is_one else Outlet(out, on_error=_tell_of_lost_output, line_of=line_of)
+    prints = errors if is_one else Outlet(out, on_error=_report_lost_output, line_of=line_of)
     for stream in old:
         stream.flush()
     sys.stdout, sys.stderr = _text_on(prints, like=old[0]), _text_on(errors, like=old[1])
@@ -62,7 +62,7 @@ def _text_on(outlet: "Outlet", *, like: TextIO) -> TextIO:
     )
 
 
-def _tell_of_lost_output(error: OSError) -> None:
+def _report_lost_output(error: OSError) -> None:
     why = "the reader closed the pipe" if isinstance(error, BrokenPipeError) else error.strerror
     sys.stderr.write(f"Standard output cannot be written, but the server continues: {why}.\n")
 
@@ -99,12 +99,12 @@ class Outlet(io.RawIOBase):
         self._on_error = on_error
         self._line_of = line_of
         self._waiting_bytes_max = waiting_bytes_max
-        self._waits: deque[bytes] = deque()
+        self._buffer: deque[bytes] = deque()
         self._waiting_bytes = 0
         self._dropped = 0
         self._why_dropped = ""
         self._error: OSError | None = None
-        self._is_at_rest = True
+        self._is_idle = True
         self._is_ending = False
         self._thread: Thread | None = None
         # Its lock is reentrant, because a finalizer may print in the middle of a write.
@@ -127,12 +127,12 @@ class Outlet(io.RawIOBase):
         """Buffer *text* for the thread."""
         taken = bytes(text)
         with self._changed:
-            self._waits.append(taken)
+            self._buffer.append(taken)
             self._waiting_bytes += len(taken)
             if self._waiting_bytes > self._waiting_bytes_max:
                 self._make_room()
-            if self._is_at_rest:
-                self._is_at_rest = False
+            if self._is_idle:
+                self._is_idle = False
                 self._changed.notify_all()
             if self._thread is None:
                 self._thread = Thread(target=self._run, daemon=True, name="write the output")
@@ -144,8 +144,8 @@ class Outlet(io.RawIOBase):
         with self._changed:
             self._is_ending = True
             self._changed.notify_all()
-            self._changed.wait_for(lambda: self._is_at_rest, seconds)
-            return self._is_at_rest and self._error is None
+            self._changed.wait_for(lambda: self._is_idle, seconds)
+            return self._is_idle and self._error is None
 
     # -- the thread --------------------------------------------------------------------------------
 
@@ -159,13 +159,13 @@ class Outlet(io.RawIOBase):
     def _take(self) -> bytes:
         """Wait for something to write, and return it."""
         with self._changed:
-            if not self._waits:
-                self._is_at_rest = True
+            if not self._buffer:
+                self._is_idle = True
                 self._changed.notify_all()
-                self._changed.wait_for(lambda: self._waits)
+                self._changed.wait_for(lambda: self._buffer)
             block = bytearray(self._note_of_dropped())
-            while self._waits and len(block) < BLOCK_BYTES:
-                block += self._forget_oldest()
+            while self._buffer and len(block) < BLOCK_BYTES:
+                block += self._pop_oldest()
             return bytes(block)
 
     def _write_some(self, block: bytes) -> int:
@@ -177,19 +177,19 @@ class Outlet(io.RawIOBase):
             select.select([], [self._descriptor], [], PAUSE_SECONDS)
             return 0
         except OSError as error:
-            return len(block) if self._is_given_up(error) else 0
+            return len(block) if self._pause_or_give_up(error) else 0
         self._error = None
         return written
 
-    def _is_given_up(self, error: OSError) -> bool:
+    def _pause_or_give_up(self, error: OSError) -> bool:
         """Pause before a retry; if the process is exiting, drop the buffer and return True."""
         if self._error is None:
             self._on_error(error)
         with self._changed:
             self._error = error
             if self._is_ending:
-                while self._waits:
-                    self._forget_oldest()
+                while self._buffer:
+                    self._pop_oldest()
                 return True
             self._changed.wait_for(lambda: self._is_ending, PAUSE_SECONDS)
             return False
@@ -201,13 +201,13 @@ class Outlet(io.RawIOBase):
             "nobody read them in time" if self._error is None else str(self._error.strerror)
         )
         is_cut = False
-        while self._waits and (is_cut or self._waiting_bytes > self._waiting_bytes_max):
-            oldest = self._forget_oldest()
+        while self._buffer and (is_cut or self._waiting_bytes > self._waiting_bytes_max):
+            oldest = self._pop_oldest()
             self._dropped += oldest.count(b"\n")
             is_cut = not oldest.endswith(b"\n")
 
-    def _forget_oldest(self) -> bytes:
-        oldest = self._waits.popleft()
+    def _pop_oldest(self) -> bytes:
+        oldest = self._buffer.popleft()
         self._waiting_bytes -= len(oldest)
         return oldest
 

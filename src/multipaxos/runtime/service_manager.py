@@ -53,11 +53,11 @@ class ServiceManager:
         if limit.isdecimal() and environment.get("WATCHDOG_PID", str(pid)) == str(pid):
             self.beat_seconds = min(BEAT_SECONDS, int(limit) / 1e6 / BEATS_PER_WATCHDOG)
         self._server: Server | None = None
-        self._has_turned = False
+        self._loop_has_run = False
         self._is_ready = False
         self._status = ""
         self._alarms = ""
-        self._looks = 0
+        self._checks = 0
         self._has_complained = False
 
     @property
@@ -69,50 +69,52 @@ class ServiceManager:
         """Start sending heartbeats."""
         if self.is_there:
             self.say("Reads its state.")
-            Thread(target=self._beat_on, daemon=True, name="tell the service manager").start()
+            Thread(target=self._beat_forever, daemon=True, name="tell the service manager").start()
 
     def follow(self, server: "Server", reactor: Scheduler) -> None:
         """Start reporting the status of *server*."""
         if self.is_there:
             self._server = server
-            self._look(server, reactor)
+            self._check(server, reactor)
 
     def say(self, status: str) -> None:
         """Set the *status* line that the manager displays."""
-        if status != self._status and self._tell(f"STATUS={printable(status)}"):
+        if status != self._status and self._notify(f"STATUS={printable(status)}"):
             self._status = status
 
     def stop(self) -> None:
         """Report that the server is stopping."""
-        self._tell("STOPPING=1")
+        self._notify("STOPPING=1")
 
     def beat(self) -> None:
         """Send a heartbeat, unless the server is hung."""
         is_at_disk = self._server is None or self._server.driver.is_saving
-        if self._has_turned or is_at_disk:
-            self._tell("WATCHDOG=1", *(() if self._is_ready else (EXTENSION,)))
-        if self._server is not None and is_at_disk and not self._has_turned:
+        if self._loop_has_run or is_at_disk:
+            self._notify("WATCHDOG=1", *(() if self._is_ready else (EXTENSION,)))
+        if self._server is not None and is_at_disk and not self._loop_has_run:
             self.say("Waits for its disk, which is slow.")
-        self._has_turned = False
+        self._loop_has_run = False
 
-    def _beat_on(self) -> None:
+    def _beat_forever(self) -> None:
         while True:
             sleep(self.beat_seconds)
             self.beat()
 
-    def _look(self, server: "Server", reactor: Scheduler) -> None:
-        self._has_turned = True
+    def _check(self, server: "Server", reactor: Scheduler) -> None:
+        self._loop_has_run = True
         why_not = server.why_not_ready()
         if why_not is None and not self._is_ready:
-            self._is_ready = self._tell("READY=1")
-        if self._looks % LOOKS_PER_ALARM == 0:
+            self._is_ready = self._notify("READY=1")
+        if self._checks % LOOKS_PER_ALARM == 0:
             self._alarms = "".join(f" It {alarm}." for alarm in server.alarms().values())
-        self._looks += 1
-        self.say(_part(server) + self._alarms if why_not is None else f"Not ready: {why_not}.")
+        self._checks += 1
+        self.say(
+            _serving_status(server) + self._alarms if why_not is None else f"Not ready: {why_not}."
+        )
         seconds = min(LOOK_SECONDS, self.beat_seconds / 2)
-        reactor.callLater(seconds, lambda: self._look(server, reactor))
+        reactor.callLater(seconds, lambda: self._check(server, reactor))
 
-    def _tell(self, *lines: str) -> bool:
+    def _notify(self, *lines: str) -> bool:
         """Send *lines* without blocking; return whether they were sent."""
         if not self.is_there:
             return False
@@ -134,7 +136,7 @@ class ServiceManager:
         return True
 
 
-def _part(server: "Server") -> str:
+def _serving_status(server: "Server") -> str:
     match server.replica.master:
         case None:
             return "Serves."

@@ -123,7 +123,7 @@ class ConsoleSink:
         if line.plain in self._shown:
             self._count_repetition(event)
             return
-        self._tell_repetitions(event.server)
+        self._print_repetitions(event.server)
         self._reminder_pause = REMINDER_SECONDS
         if event.kind not in TRAFFIC and not _is_state_of_waiting(event):
             self._shown.clear()
@@ -136,10 +136,10 @@ class ConsoleSink:
             self._remind_at = event.seconds + self._reminder_pause
         self._repeated += 1
         if event.seconds >= self._remind_at:
-            self._tell_repetitions(event.server)
+            self._print_repetitions(event.server)
             self._reminder_pause = min(2 * self._reminder_pause, REMINDER_SECONDS_MAX)
 
-    def _tell_repetitions(self, server: str) -> None:
+    def _print_repetitions(self, server: str) -> None:
         if self._repeated == 0:
             return
         times = "one line" if self._repeated == 1 else f"{self._repeated} lines"

@@ -102,15 +102,15 @@ def read_trace(path: Path, *, leaves_out_half_line: bool = False) -> Iterator[Tr
     try:
         for number, event in numbered_events(read_lines(path)):
             if event is None:
-                _pass_half_line(number, may_be=leaves_out_half_line)
+                _skip_truncated_line(number, is_allowed=leaves_out_half_line)
             else:
                 yield event
     except (TextFileError, TraceError) as error:
         raise TraceError(with_name(path, error)) from error
 
 
-def _pass_half_line(number: int, *, may_be: bool) -> None:
-    if not may_be:
+def _skip_truncated_line(number: int, *, is_allowed: bool) -> None:
+    if not is_allowed:
         raise TraceError(
             f"line {number}: the line is cut off; without it, what stands before can be read"
         )
@@ -127,7 +127,7 @@ def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | No
     for number, line in enumerate(lines, start=1):
         if line.isspace():
             continue
-        if not is_first and not line.endswith("\n") and _is_half(line):
+        if not is_first and not line.endswith("\n") and _is_truncated(line):
             yield number, None
             return
         try:
@@ -141,7 +141,7 @@ def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | No
         raise TraceError(EMPTY)
 
 
-def _is_half(line: str | bytes) -> bool:
+def _is_truncated(line: str | bytes) -> bool:
     """Return whether *line* is truncated, rather than just missing its newline."""
     try:
         json.loads(line)
@@ -166,7 +166,7 @@ def _end_last_line(path: Path) -> None:
         if whole == end:
             return
         file.seek(whole)
-        if _is_half(file.read()):
+        if _is_truncated(file.read()):
             file.truncate(whole)
         else:
             file.write(b"\n")

@@ -184,8 +184,8 @@ def check_event(event: TraceEvent) -> None:
         if not check(event.fields[key]):
             raise TraceError(f"field {key!r} of {event.kind!r} is not {wanted}")
     if known < len(event.fields):
-        strange = [name for name in event.fields if not {name, f"{name}?"} & fields.keys()]
-        raise TraceError(f"{event.kind!r} has no field {strange[0]!r}")
+        unknown_fields = [name for name in event.fields if not {name, f"{name}?"} & fields.keys()]
+        raise TraceError(f"{event.kind!r} has no field {unknown_fields[0]!r}")
     _check_together(event)
 
 
@@ -267,7 +267,7 @@ def _is_count(value: object) -> bool:
     return isinstance(value, int) and not isinstance(value, bool) and value >= 0
 
 
-def _stands_for(hint: Any) -> _Check:
+def _parses_as(hint: Any) -> _Check:
     def check(value: object) -> bool:
         try:
             unplain(value, hint)
@@ -280,26 +280,26 @@ def _stands_for(hint: Any) -> _Check:
 
 _CHECKS: Mapping[str, tuple[_Check, str]] = {
     "boolean": (lambda value: isinstance(value, bool), "true or false"),
-    "charter": (_stands_for(Charter), "the members and rules of a chain"),
+    "charter": (_parses_as(Charter), "the members and rules of a chain"),
     "count": (_is_count, "a whole number, 0 or more"),
     "count or none": (lambda value: value is None or _is_count(value), "a whole number or null"),
-    "decided": (_stands_for(tuple[DecidedLink, ...]), "a list of decided links"),
+    "decided": (_parses_as(tuple[DecidedLink, ...]), "a list of decided links"),
     "disk fault": (lambda value: value in DISK_FAULTS, f"one of {', '.join(DISK_FAULTS)}"),
     "engine": (lambda value: value in ENGINES, f"one of {', '.join(ENGINES)}"),
     "list": (lambda value: isinstance(value, list | tuple), "a list"),
-    "message": (_stands_for(Message | ChainMessage), "a message of the protocol"),
+    "message": (_parses_as(Message | ChainMessage), "a message of the protocol"),
     "object": (lambda value: isinstance(value, dict), "an object"),
-    "outcome": (_stands_for(Outcome), "an outcome"),
-    "pairs": (_stands_for(tuple[tuple[str, str], ...]), "a list of pairs of names"),
+    "outcome": (_parses_as(Outcome), "an outcome"),
+    "pairs": (_parses_as(tuple[tuple[str, str], ...]), "a list of pairs of names"),
     "plain": (lambda _: True, "anything"),
-    "proposal": (_stands_for(ProposalID), "a proposal, as in 2.A"),
-    "request": (_stands_for(RequestID), "a request, as in client/7"),
+    "proposal": (_parses_as(ProposalID), "a proposal, as in 2.A"),
+    "request": (_parses_as(RequestID), "a request, as in client/7"),
     "seconds": (_is_number, "a number"),
     "status": (lambda value: value in STATUSES, f"one of {', '.join(STATUSES)}"),
     "text": (lambda value: isinstance(value, str), "a text"),
     "uid": (lambda value: isinstance(value, str), "a server's name"),
     "uid or none": (lambda value: value is None or isinstance(value, str), "a name or null"),
-    "uids": (_stands_for(tuple[str, ...]), "a list of names"),
-    "value": (_stands_for(TRACED_VALUE), "a link"),
+    "uids": (_parses_as(tuple[str, ...]), "a list of names"),
+    "value": (_parses_as(TRACED_VALUE), "a link"),
 }
 """The field types: each one's check, and its description in error messages."""

@@ -44,11 +44,11 @@ def _context(access: Access) -> SSLContext:
     files = (access.ca_file, access.certificate_file, access.key_file)
     ca, certificate, key = [None if file is None else Path(file) for file in files]
     context = context_of(TlsFiles(ca_file=ca, certificate_file=certificate, key_file=key))
-    context.sslsocket_class = _Unblocked
+    context.sslsocket_class = _NonBlockingSocket
     return context
 
 
-class _Unblocked(SSLSocket):
+class _NonBlockingSocket(SSLSocket):
     """A TLS socket that behaves like a plain one in non-blocking mode."""
 
     @override

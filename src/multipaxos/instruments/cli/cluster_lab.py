@@ -86,8 +86,8 @@ class _Children:
         self._console = open_console()
         self._processes: dict[str, ServerProcess] = {}
         self._has_keys = has_keys
-        self._still: set[str] = set()
-        self._told: set[int] = set()
+        self._paused: set[str] = set()
+        self._reported: set[int] = set()
         self._asking = ThreadPoolExecutor(ASKED_AT_ONCE_MAX, "ask")
 
     def start_all(self) -> None:
@@ -102,8 +102,8 @@ class _Children:
     def look(self) -> None:
         """Report each process that has ended."""
         for uid, process in list(self._processes.items()):
-            if process.exit_code is not None and process.pid not in self._told:
-                self._told.add(process.pid)
+            if process.exit_code is not None and process.pid not in self._reported:
+                self._reported.add(process.pid)
                 self._console.print(end_of(uid, process.exit_code))
 
     # -- requests of the lab -----------------------------------------------------------------------
@@ -111,20 +111,20 @@ class _Children:
     def state(self, uid: str) -> str:
         if self._processes[uid].exit_code is not None:
             return "down"
-        return "paused" if uid in self._still else "up"
+        return "paused" if uid in self._paused else "up"
 
     def strike(self, deed: str, uid: str) -> None:
         process = self._processes[uid]
         if deed == "restart":
             self._start(uid)
         elif deed == "pause":
-            self._still.add(uid)
+            self._paused.add(uid)
             process.stop()
         elif deed == "resume":
-            self._still.discard(uid)
+            self._paused.discard(uid)
             process.go_on()
         else:
-            self._still.discard(uid)
+            self._paused.discard(uid)
             process.kill()
 
     def tell(self, uid: str, line: str) -> None:

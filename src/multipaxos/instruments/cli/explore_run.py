@@ -82,7 +82,7 @@ def _explore_case(
     page.say()
     if found.violation is None:
         return _tell_safety(page, found, bug)
-    _tell_disaster(page, case, found, path)
+    _tell_counterexample(page, case, found, path)
     return EXIT_FAILED
 
 
@@ -154,7 +154,9 @@ def _tell_safety(page: Page, found: Exploration[Any, Any], bug: Bug | None) -> i
     return 0
 
 
-def _tell_disaster(page: Page, case: Case, found: Exploration[Any, Any], path: Path | None) -> None:
+def _tell_counterexample(
+    page: Page, case: Case, found: Exploration[Any, Any], path: Path | None
+) -> None:
     violation = found.violation
     assert violation is not None
     steps = "1 step" if len(found.path) == 1 else f"{len(found.path)} steps"

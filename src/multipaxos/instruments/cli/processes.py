@@ -119,7 +119,7 @@ class ServerProcess:
         If we ended before that, the kernel would not wake it, and it would stay stopped for ever.
         """
         os.kill(self.pid, signal.SIGSTOP)
-        wait_until(self._stands_or_ended, seconds=STOP_SECONDS_MAX)
+        wait_until(self._is_stopped_or_ended, seconds=STOP_SECONDS_MAX)
 
     def go_on(self) -> None:
         """Let a stopped child continue (SIGCONT)."""
@@ -141,7 +141,7 @@ class ServerProcess:
         self._reader.join()
         return self._process.wait()
 
-    def _stands_or_ended(self) -> bool:
+    def _is_stopped_or_ended(self) -> bool:
         if not hasattr(os, "waitid"):
             return True  # macOS has os.waitid since Python 3.13.
         changes = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT

@@ -275,7 +275,7 @@ def _find_bug(name: str | None) -> Bug | None:
     return bug
 
 
-def _is_said(name: str) -> bool:
+def _is_given(name: str) -> bool:
     """Tell whether the option *name* was given, even with its default value."""
     source = click.get_current_context().get_parameter_source(name)
     return source is not ParameterSource.DEFAULT
@@ -305,7 +305,7 @@ def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
             "keep_requests",
             "switch_off",
         )
-        if _is_said(name)
+        if _is_given(name)
     }
     renamed = {
         "keep_faults": "kept_faults",
@@ -360,5 +360,5 @@ def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> "Camp
         combinations=tuple(dict.fromkeys(combinations)),
         rates=RATES if options["rate"] is None else (pattern.rate,),
         pattern=pattern,
-        settled=frozenset(name for name in FREE if _is_said(name)),
+        settled=frozenset(name for name in FREE if _is_given(name)),
     )

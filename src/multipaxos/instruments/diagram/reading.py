@@ -25,12 +25,12 @@ def read_traces(paths: Sequence[Path]) -> list[TraceEvent]:
     if len(traces) == 1:
         (events,) = traces
     else:
-        _check_that_they_compare(paths, traces)
+        _check_mergeable(paths, traces)
         events = list(merge(*traces, key=attrgetter("seconds")))
     return list(with_choices(events))
 
 
-def _check_that_they_compare(paths: Sequence[Path], traces: Sequence[Sequence[TraceEvent]]) -> None:
+def _check_mergeable(paths: Sequence[Path], traces: Sequence[Sequence[TraceEvent]]) -> None:
     for field, problem in COMPARED.items():
         first: object = None
         for path, trace in zip(paths, traces, strict=True):

@@ -71,21 +71,21 @@ def collapse(scene: Scene) -> Scene:
     for step in scene.steps:
         if scene.stepwise and isinstance(step, Arrow) and step.tip is Tip.UNDER_WAY:
             continue
-        looks = _looks(step)
+        looks = _appearance(step)
         if step.routine or looks in above:
             skipped.append(step)
             continue
-        shown += _told_in_short(skipped, is_untimed=scene.untimed)
+        shown += _summarized(skipped, is_untimed=scene.untimed)
         skipped = []
         if isinstance(step, Note) or (isinstance(step, Banner) and step.kind != BannerKind.LINK):
             above.clear()
         above.add(looks)
         shown.append(step)
-    shown += _told_in_short(skipped, is_untimed=scene.untimed)
+    shown += _summarized(skipped, is_untimed=scene.untimed)
     return replace(scene, steps=tuple(shown))
 
 
-def _looks(step: Step) -> object:
+def _appearance(step: Step) -> object:
     match step:
         case Arrow():
             return (step.start, step.end, step.words, step.tip)
@@ -97,7 +97,7 @@ def _looks(step: Step) -> object:
             return step.words
 
 
-def _told_in_short(skipped: Sequence[Step], *, is_untimed: bool) -> Iterable[Step]:
+def _summarized(skipped: Sequence[Step], *, is_untimed: bool) -> Iterable[Step]:
     arrows = [step for step in skipped if isinstance(step, Arrow) and step.tip is not Tip.LEAVES]
     if len(arrows) < REPEATED_MIN:
         return skipped
