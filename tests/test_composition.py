@@ -194,18 +194,22 @@ def test_one_that_extends_a_strategy_of_ours_takes_its_place() -> None:
             "is not a strategy, because it is not a subclass of multipaxos.chain.replicated_value",
         ),
         (f"{OWN}:BaseReplicatedValue", (), "is not a strategy"),
-        (f"{OWN}:Nameless", (), "is a multipaxos.chain.strategy.Strategy, and goes inside of one"),
+        (f"{OWN}:Nameless", (), "must be a multipaxos.chain.strategy.Strategy whose 'inside'"),
         (f"{OWN}:Silent", (), "has no docstring: its first line tells what"),
         (f"{OWN}:Lost", (), "inside='luck'"),
         (
             f"{OWN}:Misspelt",
             (),
-            "has a method 'tell_accepted', which is no hook; did you mean 'tell_a",
+            "has a method 'tell_accepted', which is not a hook; did you mean 'tell_a",
         ),
-        (f"{OWN}:Strange", (), "has a method 'luck', which is no hook. A method of its own begins"),
+        (
+            f"{OWN}:Strange",
+            (),
+            "has a method 'luck', which is not a hook. Helper methods must begin",
+        ),
         ("reads", ("reads",), "'reads' cannot be both asked for and left out"),
         ("fixed-order", ("forwarding",), "'fixed-order' needs 'forwarding', which is left out"),
-        ("reads", ("thrifty",), "'thrifty' is there only where it is asked for"),
+        ("reads", ("thrifty",), "'thrifty' is already off by default"),
     ],
 )
 def test_what_cannot_be_woven_gets_a_sentence(

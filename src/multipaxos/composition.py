@@ -128,8 +128,8 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
     says: object = found.strategy
     if not isinstance(says, Strategy) or says.inside not in ("", *STRATEGIES):
         raise UnknownStrategyError(
-            f"the strategy of the class {name} is a {Strategy.__module__}.Strategy, and goes "
-            f"inside of one of ours, if of any; not {says!r}"
+            f"{name}.strategy must be a {Strategy.__module__}.Strategy whose 'inside' is empty "
+            f"or names a built-in strategy, not {says!r}"
         )
     fault = _fault_in_methods(found)
     if fault:
@@ -148,7 +148,7 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
     taken = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
     for name in filter(_is_private, vars(found)):
         if name in taken:
-            return f"has a method {name!r}, as {taken[name].__name__} has: take another name"
+            return f"has a method {name!r}, as {taken[name].__name__} has: choose another name"
     own = [name for name in vars(found) if not name.startswith(("_", "timeout_"))]
     for name in own:
         if name in hooks or not callable(vars(found)[name]):
@@ -156,9 +156,9 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
         alike = get_close_matches(name, hooks, n=1, cutoff=0.75)
         if alike or hooks.isdisjoint(own):
             return (
-                f"has a method {name!r}, which is no hook"
+                f"has a method {name!r}, which is not a hook"
                 + (f"; did you mean {alike[0]!r}?" if alike else ".")
-                + " A method of its own begins with an underscore"
+                + " Helper methods must begin with an underscore"
             )
     return ""
 
@@ -181,7 +181,7 @@ def strategy_names(
     removable = [name for name in STRATEGIES if name not in (*INDISPENSABLE, *ON_REQUEST)]
     for name in without:
         if name in ON_REQUEST:
-            raise UnknownStrategyError(f"{name!r} is there only where it is asked for")
+            raise UnknownStrategyError(f"{name!r} is already off by default")
         if name not in (*removable, *FORMER):
             msg = f"{name!r} cannot be left out; these can: {', '.join(removable)}"
             raise UnknownStrategyError(msg)

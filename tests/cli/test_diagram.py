@@ -98,7 +98,7 @@ def test_traces_that_do_not_compare_are_refused(tmp_path: Path, header: dict[str
     result = draw(tmp_path / "A.ndjson", tmp_path / "B.ndjson")
 
     assert result.exit_code == 2
-    assert "make no diagram together" in result.output
+    assert "cannot be merged" in result.output
 
 
 def test_files_are_written_instead(tmp_path: Path) -> None:
@@ -132,13 +132,13 @@ def other_version(text: str) -> str:
 
 
 SPOILT: dict[str, tuple[Callable[[str], str], str]] = {
-    "empty": (lambda _: "", "it is empty"),
+    "empty": (lambda _: "", "the trace is empty"),
     "cut off": (lambda text: text[:-10], "cut off"),
     "no trace": (lambda _: "hello\n", "not a trace event"),
     "binary": (lambda text: f"\x00{text}", "not a trace event"),
     "other version": (other_version, "version 99"),
     "no header": (lambda text: text.partition("\n")[2], "a trace begins with"),
-    "unknown kind": (lambda text: text.replace('"sent"', '"shouted"'), "no kind of event"),
+    "unknown kind": (lambda text: text.replace('"sent"', '"shouted"'), "not a kind of event"),
     "no message": (lambda text: text.replace('"Prepare"', '"Suggest"'), "not a message"),
 }
 

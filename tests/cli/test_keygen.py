@@ -40,7 +40,7 @@ def test_a_new_key_is_for_its_owner_s_eyes(tmp_path: Path, *, is_running: bool) 
     assert done.exit_code == 0, done.output
     assert path.stat().st_mode & 0o777 == 0o600
     assert f"holds key {key.name}." in done.output
-    assert ("messages without a seal count no more" in done.output) == is_running
+    assert ("messages without a seal are refused" in done.output) == is_running
     assert key.secret.hex() not in done.output
 
 
@@ -52,7 +52,7 @@ def test_a_file_that_is_there_is_never_overwritten(tmp_path: Path) -> None:
     done = keygen(path)
 
     assert done.exit_code == 2
-    assert "exists already: name a new file, or change its key with --next" in done.output
+    assert "already exists: name a new file, or change its key with --next" in done.output
     assert path.read_text() == "precious"
 
 

@@ -92,7 +92,7 @@ def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
         (b"jump\n", "mine.txt, line 1, jump: 'jump' is not a command"),
         (b"\0" * 1000, r"mine.txt, line 1, \x00\x00\x00"),
         (b"gr\xf6\n", "mine.txt is not a script: line 1: byte 0xF6 is not UTF-8: save the file as"),
-        (b"seed 1\n" * 3000, "mine.txt, a script has at most 2,000 lines, and this one 3,000."),
+        (b"seed 1\n" * 3000, "mine.txt: a script has at most 2,000 lines, and this one 3,000."),
         (b"x" * 2001, "mine.txt, line 1: a line has at most 2,000 characters."),
     ],
 )

@@ -52,7 +52,7 @@ def test_progress_is_remembered_until_the_solution_changes() -> None:
             ("check", "promise"),
             "There is no promise.py here: create it with 'multipaxos practice start promise'",
         ),
-        (("check", "paxos"), 'There is no exercise "paxos"; these are: promise, acceptance,'),
+        (("check", "paxos"), 'There is no exercise "paxos"; choose from: promise, acceptance,'),
         (("grade", "nowhere"), "nowhere is not a folder"),
         (("begin",), "not 'practice begin'"),
         (("--csv",), "--csv is only for grades"),

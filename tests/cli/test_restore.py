@@ -38,7 +38,7 @@ def test_one_server_gets_a_checked_copy(config: Path, tmp_path: Path) -> None:
     assert "Now start all servers of cluster new" in given.output
     assert (tmp_path / "state" / "B.backup").read_bytes() == backup.read_bytes()
     assert second.exit_code == 2
-    assert "Server B was given a backup already" in second.output
+    assert "Server B was already given a backup" in second.output
 
 
 @pytest.mark.parametrize("content", [b"", b"# notes\n", backup_of(SMALL)[:-5]])
@@ -66,5 +66,5 @@ def test_a_server_that_has_a_state_keeps_it(config: Path, tmp_path: Path) -> Non
     refused = restore(config, backup, "B")
 
     assert refused.exit_code == 2
-    assert "Server B has a state already" in refused.output
+    assert "Server B already has a state" in refused.output
     assert not (tmp_path / "state" / "B.backup").exists()

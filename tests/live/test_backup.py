@@ -91,7 +91,7 @@ def test_an_operator_copies_and_checks(cluster: LiveCluster, tmp_path: Path) -> 
     path.write_bytes(path.read_bytes()[:-30])
     torn = CliRunner().invoke(main, ["inspect", str(path)])
     assert torn.exit_code == 1
-    assert "not whole" in torn.output
+    assert "truncated" in torn.output
 
 
 def test_a_server_s_own_state_is_told_from_a_backup(cluster: LiveCluster) -> None:
@@ -113,7 +113,7 @@ def test_a_new_cluster_begins_with_a_backup(cluster: LiveCluster, tmp_path: Path
 
     refused = run(cluster, "restore", str(path), "B", "--state-dir", str(tmp_path / "other"))
     assert refused.exit_code == 2
-    assert "Cluster live has data already" in refused.output
+    assert "Cluster live already has data" in refused.output
 
     new = LiveCluster(tmp_path, master=True)
     given = run(new, "restore", str(path), "B", "--state-dir", str(new.state_directory))

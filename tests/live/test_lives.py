@@ -208,7 +208,7 @@ def test_a_service_manager_is_told_of_a_life(
 
         try:
             cluster.start("A")
-            wait_for("STATUS=Serves, as the master.")
+            wait_for("STATUS=Serving as the master.")
             wait_for("WATCHDOG=1")
             assert cluster.processes["A"].terminate() == 0
             wait_for("STOPPING=1")
@@ -216,7 +216,7 @@ def test_a_service_manager_is_told_of_a_life(
             cluster.end()
 
     told = [line for line in told if not line.startswith(("WATCHDOG", "EXTEND"))]
-    assert told[0] == "STATUS=Reads its state."
+    assert told[0] == "STATUS=Loading its state."
     assert told.count("READY=1") == 1
     assert told[-2:] == ["STATUS=Stopped, as it was told to.", "STOPPING=1"]
 

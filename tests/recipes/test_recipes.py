@@ -338,7 +338,7 @@ def test_what_fails_in_a_renewal_ends_nothing(caplog: pytest.LogCaptureFixture) 
     assert again.wait(60)
     renewal.stop()
 
-    assert "a program that was called here has failed" in caplog.text
+    assert "a callback raised an exception" in caplog.text
 
 
 def play(rule: Generator[Any, Any, Any], *answers: object) -> Any:

@@ -48,10 +48,10 @@ def test_a_file_may_be_saved_as_people_do(tmp_path: Path, content: bytes, mode: 
     [
         (b"", "holds no key: make one with 'multipaxos keygen'"),
         (b"unsealed\n", "holds no key"),
-        (written([OLD, NEW])[:-40].encode(), "line 4 of .* is no key: copy the whole file"),
-        (f"{NEW.secret.hex()}\nunsealed\n".encode(), "line 2 of .* is no key"),
-        (f"{NEW.secret.hex()} {OLD.secret.hex()}".encode(), "line 1 of .* is no key"),
-        (bytes(range(128, 256)), "line 1 of .* is no key"),
+        (written([OLD, NEW])[:-40].encode(), "line 4 of .* is not a key: copy the whole file"),
+        (f"{NEW.secret.hex()}\nunsealed\n".encode(), "line 2 of .* is not a key"),
+        (f"{NEW.secret.hex()} {OLD.secret.hex()}".encode(), "line 1 of .* is not a key"),
+        (bytes(range(128, 256)), "line 1 of .* is not a key"),
         (b"\xff\xfe\x00", "is damaged or cut off"),
     ],
 )

@@ -43,7 +43,7 @@ def test_a_server_without_memory_names_those_whose_word_is_missing() -> None:
     """It votes on nothing yet."""
     why = why_not_ready(server(None), ("C",), {})
 
-    assert why == "it has no memory yet, and is waiting for word of B, C"
+    assert why == "it has no memory yet, and is waiting for B, C"
 
 
 def test_a_server_without_memory_that_waits_for_nobody_says_so() -> None:

@@ -57,7 +57,7 @@ def test_a_changed_file_is_taken_up(tmp_path: Path) -> None:
     server.save(written((OLD, NEW)))
 
     assert server.look(3) == (OLD, NEW)
-    assert server.told == [f"takes up the cluster's keys: {OLD.name}, {NEW.name}"]
+    assert server.told == [f"reloaded the cluster's keys: {OLD.name}, {NEW.name}"]
 
 
 @pytest.mark.parametrize("content", ["", "unsealed", written((NEW,))[:-30]])
@@ -73,7 +73,7 @@ def test_a_file_that_cannot_be_used_changes_nothing(tmp_path: Path, content: str
     trouble = server.watch.trouble
     server.save(written((NEW,)))
 
-    assert sentence == f"goes on as it was: {trouble}"
+    assert sentence == f"keeps its current keys: {trouble}"
     assert trouble.startswith("cluster_key_file: ")
     assert server.look() == (NEW,)
     assert server.watch.trouble == ""
@@ -90,8 +90,8 @@ def test_a_running_server_gets_its_first_key(tmp_path: Path) -> None:
 
     assert server.look() == (None, NEW)
     assert [sentence.partition(":")[0] for sentence in server.told] == [
-        "goes on as it was",
-        "takes up the cluster's keys",
+        "keeps its current keys",
+        "reloaded the cluster's keys",
     ]
 
 

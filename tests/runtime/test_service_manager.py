@@ -72,8 +72,8 @@ def test_a_server_is_ready_when_it_can_decide_with_the_others(managed: Managed) 
     managed.turn()
 
     assert before == ["STATUS=Not ready: it has no memory yet."]
-    assert ready == ["READY=1", "STATUS=Serves."]
-    assert managed.told() == ["STATUS=Serves. The master is B."]
+    assert ready == ["READY=1", "STATUS=Serving."]
+    assert managed.told() == ["STATUS=Serving. The master is B."]
 
 
 def test_what_is_wrong_is_told_within_a_minute(managed: Managed) -> None:
@@ -85,7 +85,7 @@ def test_what_is_wrong_is_told_within_a_minute(managed: Managed) -> None:
 
     managed.loop.pump([1.0] * LOOKS_PER_ALARM)
 
-    assert managed.told() == ["STATUS=Serves. It is behind. It saves slowly."]
+    assert managed.told() == ["STATUS=Serving. It is behind. It saves slowly."]
 
 
 def test_a_server_whose_loop_hangs_gives_no_sign_of_life(managed: Managed) -> None:
@@ -114,8 +114,8 @@ def test_a_server_that_waits_for_its_disk_lives(managed: Managed) -> None:
     managed.server.driver.is_saving = False
     managed.turn()
 
-    assert waiting == ["WATCHDOG=1", "STATUS=Waits for its disk, which is slow.", "WATCHDOG=1"]
-    assert managed.told() == ["STATUS=Serves."]
+    assert waiting == ["WATCHDOG=1", "STATUS=Waiting for a slow disk.", "WATCHDOG=1"]
+    assert managed.told() == ["STATUS=Serving."]
 
 
 def test_a_server_that_starts_has_all_the_time_that_it_needs(managed: Managed) -> None:
@@ -163,7 +163,7 @@ def test_a_manager_that_is_not_there_is_complained_of_once(tmp_path: Path) -> No
     address = str(tmp_path / "nobody")
     manager = ServiceManager({"NOTIFY_SOCKET": address}, PID, complaints.append)
 
-    manager.say("Serves.")
+    manager.say("Serving.")
     manager.beat()
 
     (complaint,) = complaints
@@ -175,7 +175,7 @@ def test_a_server_that_nobody_manages_tells_nobody() -> None:
     manager = ServiceManager({}, PID, pytest.fail)
 
     manager.begin()
-    manager.say("Serves.")
+    manager.say("Serving.")
     manager.stop()
 
     assert not manager.is_there

@@ -97,7 +97,7 @@ def refused(reason: str, **fields: object) -> TraceEvent:
 @pytest.mark.parametrize(
     "strange, sentence",
     [
-        (event("sung"), "'sung' is no kind of event"),
+        (event("sung"), "'sung' is not a kind of event"),
         (event("crashed", cause="x"), "'crashed' has no field 'cause'"),
         (event("timer set", timer="sync"), "'timer set' without its field 'after'"),
         (event("timer set", timer="sync", after=True), "'after' of 'timer set' is not a number"),
@@ -112,10 +112,10 @@ def refused(reason: str, **fields: object) -> TraceEvent:
             refused("promised", promised_id="2.A", message={"type": "OtherChain"}),
             "'refused' for 'promised' is about a message without a proposal",
         ),
-        (replace(TIMER_SET, seconds="now"), "an event's time is a number of seconds"),  # type: ignore[arg-type]
-        (replace(TIMER_SET, seconds=True), "an event's time is a number of seconds"),
-        (replace(TIMER_SET, server=None), "an event's server and its kind are texts"),  # type: ignore[arg-type]
-        (replace(TIMER_SET, kind=["sent"]), "an event's server and its kind are texts"),  # type: ignore[arg-type]
+        (replace(TIMER_SET, seconds="now"), "an event's time must be a number of seconds"),  # type: ignore[arg-type]
+        (replace(TIMER_SET, seconds=True), "an event's time must be a number of seconds"),
+        (replace(TIMER_SET, server=None), "an event's server and kind must be strings"),  # type: ignore[arg-type]
+        (replace(TIMER_SET, kind=["sent"]), "an event's server and kind must be strings"),  # type: ignore[arg-type]
         (header(version=2), "it is a trace of version 2; this program reads version 3"),
         (header(version=True), "it is a trace of version True; this program reads version 3"),
         (header(engine="toy"), "is not one of server, simulation, scenario, exploration"),
@@ -138,14 +138,14 @@ def test_a_trace_begins_with_its_header() -> None:
 
 def test_a_trace_is_not_empty() -> None:
     """No run leaves nothing at all."""
-    with pytest.raises(TraceError, match="it is empty"):
+    with pytest.raises(TraceError, match="the trace is empty"):
         list(check_trace([]))
 
 
 @pytest.mark.parametrize(
     "text, sentence",
     [
-        ("", "it is empty"),
+        ("", "the trace is empty"),
         ("{}\n", "line 1: not a trace event"),
         (f"{format_line(header())}\n\n{{}}\n", "line 3: not a trace event: '{}'"),
         (f"{format_line(header())}\n{format_line(TIMER_SET)[:-1]}", "line 2: the line is cut off"),
@@ -167,7 +167,7 @@ def test_a_damaged_file_is_refused_with_its_name_and_the_line(
     with pytest.raises(TraceError, match=sentence) as error:
         list(read_trace(path))
 
-    assert str(error.value).startswith((f"{path}, line ", f"{path}: it is empty"))
+    assert str(error.value).startswith((f"{path}, line ", f"{path}: the trace is empty"))
     assert "\n" not in str(error.value)
 
 

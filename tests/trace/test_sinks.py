@@ -234,7 +234,7 @@ def test_a_file_that_is_no_trace_is_left_alone(tmp_path: Path) -> None:
     path = tmp_path / "letter"
     path.write_text("Dear all")
 
-    with pytest.raises(OSError, match="something else than a trace is there"):
+    with pytest.raises(OSError, match="the file exists and is not a trace"):
         FileSink(path)
 
     assert path.read_text() == "Dear all"
@@ -287,7 +287,7 @@ def test_console_shows_traffic_and_resolutions() -> None:
         'A <- B  link 5  Accept 2.A  "hello"',
         'A -> B  link 5  Accepted 2.A  "hello"',
         'A  link 5 = "hello"  (accepted by A, B)',
-        "A  refused what came from 127.0.0.1:9: malformed datagram: no JSON",
+        "A  dropped traffic with 127.0.0.1:9: malformed datagram: no JSON",
     ]
 
 

@@ -98,13 +98,13 @@ def test_nobodys_proposal_comes_back_too() -> None:
 )
 def test_what_is_no_message_is_refused_with_a_sentence(message: object) -> None:
     """A reader of a trace that somebody edited is told what is wrong, not shown a stack."""
-    with pytest.raises(ValueError, match=r" is no "):
+    with pytest.raises(ValueError, match=r" is not a "):
         parse_message(message)
 
 
 def test_a_long_value_is_shown_in_part() -> None:
     """The sentence stays one that can be read."""
-    with pytest.raises(ValueError, match=r"x\.\.\. is no proposal") as error:
+    with pytest.raises(ValueError, match=r"x\.\.\. is not a proposal") as error:
         parse_proposal("x" * 10_000)
 
     assert len(str(error.value)) < 200

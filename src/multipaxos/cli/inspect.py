@@ -21,7 +21,7 @@ SQLITE = b"SQLite format 3\0"
 JSON_STATE = b'{"checksum":'
 
 
-@click.command(short_help="Say what is in a backup, and whether it is whole.")
+@click.command(short_help="Describe and verify a backup.")
 @click.argument("path", metavar="FILE", type=FilePath(what="file", dir_okay=False))
 @json_option
 def inspect(path: Path, as_json: bool) -> None:
@@ -30,7 +30,7 @@ def inspect(path: Path, as_json: bool) -> None:
 
     The file may be compressed with gzip. If FILE is a server's own state, this says whose.
 
-    Exit code 0: the backup is whole. Exit code 1: it is damaged, or no backup.
+    Exit code 0: the backup is intact. Exit code 1: it is damaged, or not a backup.
     """
     with errors_told(as_json=as_json), reading(path) as reader:
         is_built_in = reader.header.machine in MACHINES
@@ -49,7 +49,7 @@ def inspect(path: Path, as_json: bool) -> None:
 
 
 def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    ending = f", {facts['ending']:,} of them with an end" if facts.get("ending") else ""
+    ending = f", {facts['ending']:,} of them expiring" if facts.get("ending") else ""
     yield "whole", f"{facts['bytes']:,} bytes"
     yield "taken", facts["taken_at"]
     yield "from", f"cluster {facts['cluster']}, chain {facts['chain']}, link {facts['link']}"
@@ -88,8 +88,8 @@ def _refuse_state_file(path: Path, name: object) -> None:
     if whose is not None:
         uid, cluster = whose
         raise FailedError(
-            f"{name} is no backup but the state of server {uid} of cluster {cluster}. Do not put "
-            f"an old copy of it back: {uid} would forget how it has voted since. If its state is "
+            f"{name} is not a backup but the state of server {uid} of cluster {cluster}. Do not "
+            f"put an old copy of it back: {uid} would forget its later votes. If its state is "
             f"lost, start {uid} without: it learns from the others. To copy the data of the "
             "cluster, use 'multipaxos backup'."
         )

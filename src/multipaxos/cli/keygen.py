@@ -20,14 +20,14 @@ from multipaxos.runtime.cluster_key import Keys, make_key, names_of, read_keys, 
 COPY = "Copy the file to each server's host, in any order"
 
 
-@click.command(short_help="Make or change the key that a cluster's servers know each other by.")
+@click.command(short_help="Create or rotate the key that authenticates a cluster's servers.")
 @click.argument("path", metavar="FILE", type=FilePath(what="file", dir_okay=False))
 @click.option(
     "--running",
     "is_running",
     is_flag=True,
     help="For a cluster that runs without a key: until the next step, messages without a seal "
-    "count, too.",
+    "are still accepted.",
 )
 @click.option(
     "--next",
@@ -86,9 +86,9 @@ def _what_follows(keys: Keys) -> str:
     if len(keys) == 1:
         return ""
     ends = (
-        "messages without a seal count no more"
+        "messages without a seal are refused"
         if keys[0] is None
-        else f"key {names_of(keys)[0]} counts no more"
+        else f"key {names_of(keys)[0]} is no longer accepted"
     )
     return f" Then run this command with --next, after which {ends}."
 
@@ -120,7 +120,7 @@ def _check_servers(
     if behind:
         raise FailedError(
             f"Nothing was done: {', '.join(behind)} would be locked out, without key {newest} yet. "
-            f"Copy {path} there first, and look that the configuration there names it."
+            f"Copy {path} there first, and check that the configuration there names it."
         )
     if silent:
         raise FailedError(
@@ -135,7 +135,7 @@ def _write_new(path: Path, keys: Keys) -> None:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:
         raise BadInputError(
-            f"{path} exists already: name a new file, or change its key with --next."
+            f"{path} already exists: name a new file, or change its key with --next."
         ) from None
     except OSError as error:
         raise _cannot_write(path, error) from error

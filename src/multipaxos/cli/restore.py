@@ -33,7 +33,7 @@ from multipaxos.runtime.storage.file_system import REAL_FILES
 ASKING_SECONDS = 2.0
 
 
-@click.command(short_help="Let a new cluster begin with a backup.")
+@click.command(short_help="Start a new cluster from a backup.")
 @click.argument("path", metavar="FILE", type=FilePath(what="file", dir_okay=False))
 @click.argument("uid", metavar="SERVER")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
@@ -57,7 +57,7 @@ def restore(
     changed.
 
     Exit code 0: start the servers now. Exit code 1: the backup is damaged. Exit code 2: the servers
-    have a state already, or the command makes no sense.
+    already have a state, or the command is invalid.
     """
     config = read_config(config_path, password_path)
     server_of(config, uid)
@@ -100,7 +100,7 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
         state = directory / f"{uid}{suffix}"
         if state.exists():
             raise BadInputError(
-                f"Server {uid} has a state already, in {state}. A backup only begins a new "
+                f"Server {uid} already has a state, in {state}. A backup only begins a new "
                 "cluster: use another directory, with --state-dir, or move the state of all its "
                 f"servers away. If only {uid} has lost data, it needs no backup: start it without "
                 "state, and it learns from the others."
@@ -109,14 +109,14 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
         given = beginning_path(directory, other)
         if other != uid and given.exists():
             raise BadInputError(
-                f"Server {other} was given a backup already: {given}. Only one server may have "
+                f"Server {other} was already given a backup: {given}. Only one server may have "
                 "one: remove that file first."
             )
     reach = Reach(config=config, servers=find_servers(config, None), timeout_seconds=ASKING_SECONDS)
     for other, status in ask_all(reach).items():
         if not isinstance(status, ClientError) and status["chain"]:
             raise BadInputError(
-                f"Cluster {config.cluster} has data already, says server {other}. To go back to "
+                f"Cluster {config.cluster} already has data, says server {other}. To go back to "
                 f"the backup, stop all servers and move their state away. To bring back {uid} "
                 "alone, start it without state: it learns from the others."
             )

@@ -52,8 +52,8 @@ def status(
     """
     Show each server's newest link, value, master, lease and proposal numbers, or only SERVER's.
 
-    "promised" and "accepted" refer to the link in progress, the one after "link". What is wrong
-    stands below.
+    "promised" and "accepted" refer to the link in progress, the one after "link". Any alarms
+    are listed below.
 
     Exit code 0: at least one of these servers answered. Exit code 1: none did.
     """

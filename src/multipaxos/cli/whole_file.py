@@ -40,7 +40,7 @@ def whole_file(path: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
 
 def _refuse(path: Path, *, may_replace: bool) -> None:
     if path.exists() and not path.is_file():
-        raise BadInputError(f"{path} is no regular file, so it is not replaced.")
+        raise BadInputError(f"{path} is not a regular file, so it is not replaced.")
     if path.exists() and not may_replace:
         raise BadInputError(f"{path} exists: name another file, or replace it with --force.")
 

@@ -377,8 +377,8 @@ def _fault(command: Command, server: Server) -> str | None:
     request_bytes_max = limits_for(server.value_bytes_max).request_bytes_max
     if max(sizes) > server.value_bytes_max or sum(sizes) > request_bytes_max:
         return (
-            f"the value is too large: it takes {max(sizes)} bytes in a message, with all beside it "
-            f"{sum(sizes)}; {server.value_bytes_max} and {request_bytes_max} are the most that fit"
+            f"the value is too large: it takes {max(sizes)} bytes in a message, the whole command "
+            f"{sum(sizes)}; the limits are {server.value_bytes_max} and {request_bytes_max}"
         )
     if command[0] == MULTIPAXOS:
         return fault_of(command, server.machine)

@@ -21,7 +21,7 @@ def going_on() -> Iterator[None]:
     except MultipaxosError:
         pass  # Holders track their own deadlines.
     except Exception:  # noqa: BLE001 - a callback may raise anything
-        _log.exception("a program that was called here has failed")
+        _log.exception("a callback raised an exception")
 
 
 class Renewal:

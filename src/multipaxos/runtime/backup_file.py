@@ -105,7 +105,7 @@ def open_backup(path: Path | None) -> Iterator["BackupReader"]:
                 file = stack.enter_context(gzip.open(file))
             yield BackupReader(file)
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
-            raise BackupError(f"it is not whole, or damaged: {error}") from error
+            raise BackupError(f"it is truncated or damaged: {error}") from error
 
 
 class BackupReader:
@@ -147,12 +147,12 @@ class BackupReader:
             end = msgspec.json.decode(last, type=_End)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             raise BackupError(
-                "it is not whole: its last line, with the checksum, is missing"
+                "it is truncated: its last line, with the checksum, is missing"
             ) from None
         if end.sha256 != self._hash.hexdigest() or not last.endswith(b"\n"):
             raise BackupError("it is damaged: its checksum is wrong")
         if count != self.header.entries:
-            raise BackupError(f"it has {count} entries, and should have {self.header.entries}")
+            raise BackupError(f"it has {count} entries, but should have {self.header.entries}")
         self.bytes_read += len(last)
 
 
@@ -161,7 +161,7 @@ def read_header(line: bytes) -> Header:
     try:
         found = msgspec.json.decode(line, type=_Format).multipaxos_backup
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise BackupError("it is no backup of multipaxos") from None
+        raise BackupError("it is not a multipaxos backup") from None
     if found > FORMAT:
         raise BackupError(
             f"it has format {found}, from a newer version of this program; this one reads format "

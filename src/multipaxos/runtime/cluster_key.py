@@ -73,7 +73,7 @@ def read_keys(path: Path, key: str = "cluster_key_file") -> Keys:
             keys[None] = None
         elif word:
             raise ConfigError(
-                f"{key}: line {number} of {path} is no key: copy the whole file as 'multipaxos "
+                f"{key}: line {number} of {path} is not a key: copy the whole file as 'multipaxos "
                 "keygen' wrote it"
             )
     if not keys.keys() - {None}:

@@ -63,13 +63,13 @@ class KeyWatch:
             keys = self._read()
             if keys != self._seals.keys:
                 self._seals.take(keys)
-                self._tell(f"takes up the cluster's keys: {', '.join(names_of(keys))}")
+                self._tell(f"reloaded the cluster's keys: {', '.join(names_of(keys))}")
             self._last_error = self._reported_error = ""
         except (ConfigError, OSError) as error:
             before, self._last_error = self._last_error, str(error)
             if before == self._last_error != self._reported_error:
                 self._reported_error = self._last_error
-                self._tell(f"goes on as it was: {error}")
+                self._tell(f"keeps its current keys: {error}")
 
     def _read(self) -> Keys:
         path = self._path or self._find_path()

@@ -40,10 +40,7 @@ def why_not_ready(
 def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
     if replica.memoryless:
         whom = ", ".join(replica.waits_for())
-        return (
-            "it has no memory yet, and is waiting for "
-            f"{f'word of {whom}' if whom else 'the others'}"
-        )
+        return f"it has no memory yet, and is waiting for {whom or 'the others'}"
     if not replica.chain_id:
         return "it does not know the chain yet, and is waiting for link 0"
     if not replica.is_member:

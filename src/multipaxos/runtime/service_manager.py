@@ -68,7 +68,7 @@ class ServiceManager:
     def begin(self) -> None:
         """Start sending heartbeats."""
         if self.is_there:
-            self.say("Reads its state.")
+            self.say("Loading its state.")
             Thread(target=self._beat_forever, daemon=True, name="tell the service manager").start()
 
     def follow(self, server: "Server", reactor: Scheduler) -> None:
@@ -92,7 +92,7 @@ class ServiceManager:
         if self._loop_has_run or is_at_disk:
             self._notify("WATCHDOG=1", *(() if self._is_ready else (EXTENSION,)))
         if self._server is not None and is_at_disk and not self._loop_has_run:
-            self.say("Waits for its disk, which is slow.")
+            self.say("Waiting for a slow disk.")
         self._loop_has_run = False
 
     def _beat_forever(self) -> None:
@@ -129,7 +129,7 @@ class ServiceManager:
             if not self._has_complained:
                 self._has_complained = True
                 self._complain(
-                    "the service manager cannot be told how this server is: "
+                    "cannot notify the service manager: "
                     f"NOTIFY_SOCKET is {self._address}, {error.strerror or error}"
                 )
             return False
@@ -139,8 +139,8 @@ class ServiceManager:
 def _serving_status(server: "Server") -> str:
     match server.replica.master:
         case None:
-            return "Serves."
+            return "Serving."
         case uid if uid == server.uid:
-            return "Serves, as the master."
+            return "Serving as the master."
         case uid:
-            return f"Serves. The master is {uid}."
+            return f"Serving. The master is {uid}."

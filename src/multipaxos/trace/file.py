@@ -111,9 +111,7 @@ def read_trace(path: Path, *, leaves_out_half_line: bool = False) -> Iterator[Tr
 
 def _skip_truncated_line(number: int, *, is_allowed: bool) -> None:
     if not is_allowed:
-        raise TraceError(
-            f"line {number}: the line is cut off; without it, what stands before can be read"
-        )
+        raise TraceError(f"line {number}: the line is cut off; remove it to read the rest")
 
 
 def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | None]]:
@@ -153,7 +151,7 @@ def _is_truncated(line: str | bytes) -> bool:
 def _end_last_line(path: Path) -> None:
     with path.open("r+b") as file:
         if not _LINE_BEGINS.startswith(file.read(len(_LINE_BEGINS))):
-            raise FileExistsError(errno.EEXIST, "something else than a trace is there", str(path))
+            raise FileExistsError(errno.EEXIST, "the file exists and is not a trace", str(path))
         end = whole = file.seek(0, os.SEEK_END)
         while whole > 0:
             start = max(0, whole - _BLOCK_BYTES)

@@ -28,7 +28,7 @@ def quorums_of(header: Mapping[str, Any]) -> Quorums:
                 acceptors=frozenset(servers), promise_size=promise_size, accept_size=accept_size
             )
         case _:
-            raise ValueError("quorums are two sizes, of those that promise and that accept")
+            raise ValueError("quorums must be two sizes: for promises and for acceptances")
 
 
 def largest_quorums(headers: Iterable[Mapping[str, Any]]) -> Quorums:

@@ -142,7 +142,7 @@ KINDS: Mapping[str, Mapping[str, str]] = {
 """The fields of each kind and the type of each field; a field with a ``?`` may be missing."""
 
 
-EMPTY = "it is empty: a trace begins with an event of kind 'trace'"
+EMPTY = "the trace is empty"
 
 
 class TraceError(MultipaxosError, ValueError):
@@ -166,11 +166,11 @@ REFUSAL_DATA: Mapping[str, str] = {
 def check_event(event: TraceEvent) -> None:
     """Raise TraceError unless *event* matches the schema."""
     if not _is_number(event.seconds):
-        raise TraceError("an event's time is a number of seconds")
+        raise TraceError("an event's time must be a number of seconds")
     if not _are_texts(event.server, event.kind):
-        raise TraceError("an event's server and its kind are texts")
+        raise TraceError("an event's server and kind must be strings")
     if event.kind not in KINDS:
-        raise TraceError(f"{event.kind!r} is no kind of event")
+        raise TraceError(f"{event.kind!r} is not a kind of event")
     fields = KINDS[event.kind]
     known = 0
     for name, holds in fields.items():
@@ -200,11 +200,11 @@ def _check_together(event: TraceEvent) -> None:
 
 def _check_quorums(fields: Mapping[str, Any]) -> None:
     if not fields["servers"]:
-        raise TraceError("a trace names the servers of its cluster, and here are none")
+        raise TraceError("the header lists no servers")
     try:
         quorums_of(fields)
     except ValueError as error:
-        raise TraceError(f"the servers of a trace have quorums: {error}") from error
+        raise TraceError(f"the header's quorums are invalid: {error}") from error
 
 
 def _check_refusal(fields: Mapping[str, Any]) -> None:

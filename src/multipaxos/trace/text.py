@@ -235,7 +235,7 @@ def describe_refusal(
 def describe_strange_datagram(fields: Mapping[str, Any]) -> str:
     """Describe the ``datagram refused`` event with these *fields*."""
     reason = printable(str(fields["reason"]), length_max=REASON_LENGTH_MAX)
-    return f"refused what came from {printable(str(fields['address']))}: {reason}"
+    return f"dropped traffic with {printable(str(fields['address']))}: {reason}"
 
 
 def how_resolved(fields: Mapping[str, Any]) -> str:

@@ -28,7 +28,7 @@ def unplain(value: object, hint: Any) -> Any:
     try:
         return _reader(hint)(value)
     except (TypeError, KeyError, AttributeError) as error:
-        raise ValueError(f"{_shown(value)} is no {_named(hint)}") from error
+        raise ValueError(f"{_shown(value)} is not a valid {_named(hint)}") from error
 
 
 def parse_message(message: object) -> Message | ChainMessage:
@@ -52,7 +52,7 @@ def parse_proposal(text: object) -> ProposalID:
         number, dot, uid = text.partition(".")
         if dot and number.isascii() and number.isdigit():
             return ProposalID(int(number), uid)
-    raise ValueError(f"{_shown(text)} is no proposal: it is written as in 2.A")
+    raise ValueError(f"{_shown(text)} is not a proposal id such as 2.A")
 
 
 def parse_request(text: object) -> RequestID:
@@ -61,7 +61,7 @@ def parse_request(text: object) -> RequestID:
         client, slash, sequence = text.rpartition("/")
         if slash and sequence.isascii() and sequence.isdigit():
             return RequestID(client, int(sequence))
-    raise ValueError(f"{_shown(text)} is no request: it is written as in client/7")
+    raise ValueError(f"{_shown(text)} is not a request id such as client/7")
 
 
 # ------------------------------------------------------------------------------------------ readers

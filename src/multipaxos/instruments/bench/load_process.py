@@ -37,7 +37,7 @@ def _make_room(clients: int) -> None:
     if granted < clients:
         raise NotConnectedError(
             f"the system lets a process have {granted} connections, not {clients}: see ulimit -n, "
-            "or take more processes"
+            "or use more processes"
         )
 
 

@@ -169,5 +169,5 @@ class _Run:
                 pass
         results = [load.result for load in self.loads if load.result is not None]
         if len(results) < len(self.loads):
-            raise LoadFailedError("a load process does not come to its end")
+            raise LoadFailedError("a load process did not finish in time")
         return results

@@ -172,7 +172,9 @@ def _case(model: str | None, given: dict[str, int], bug: Bug | None, stack: Stac
     wrong = given.keys() & (ROLES_ONLY if model == "chain" else CHAIN_ONLY)
     if wrong:
         other = "leave it out" if model == "chain" else "add --model chain"
-        raise BadInputError(f"--{min(wrong)} is no bound of the {model or 'roles'} model: {other}.")
+        raise BadInputError(
+            f"--{min(wrong)} does not apply to the {model or 'roles'} model: {other}."
+        )
     try:
         return _case_of(model or "roles")(given, bug, **stack)
     except ValueError as error:

@@ -11,7 +11,7 @@ from multipaxos.cli.parameters import FilePath, WholeNumber, refuse_overwriting,
 from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.cli.lab_page import open_lab
-from multipaxos.text_file import TextFileError, read_text
+from multipaxos.text_file import TextFileError, read_text, with_name
 
 if TYPE_CHECKING:
     from multipaxos.instruments.lab.run import Run
@@ -129,7 +129,7 @@ def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> "Run":
     except TextFileError as error:
         raise BadInputError(f"{path} is not a script: {error}.") from error
     except ScriptError as error:
-        raise BadInputError(_sentence(f"{path}, {error}")) from error
+        raise BadInputError(_sentence(with_name(path, error))) from error
 
 
 def _run_of_traces(paths: Sequence[Path]) -> "Run":

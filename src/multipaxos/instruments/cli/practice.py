@@ -75,7 +75,7 @@ def _known(exercises: "Exercises", typed: str) -> str:
     name = typed.removesuffix(".py")
     if name not in exercises:
         raise BadInputError(
-            f'There is no exercise "{printable(name)}"; these are: {", ".join(exercises)}.'
+            f'There is no exercise "{printable(name)}"; choose from: {", ".join(exercises)}.'
         )
     return name
 

@@ -11,7 +11,10 @@ from multipaxos.trace.file import read_trace
 from multipaxos.trace.quorums import QuorumsByLink, largest_quorums
 from multipaxos.trace.schema import TraceError
 
-COMPARED = {"cluster": "they are of different clusters", "clock": "their clocks do not compare"}
+COMPARED = {
+    "cluster": "they are from different clusters",
+    "clock": "their clocks are not comparable",
+}
 
 
 def read_traces(paths: Sequence[Path]) -> list[TraceEvent]:
@@ -38,7 +41,7 @@ def _check_mergeable(paths: Sequence[Path], traces: Sequence[Sequence[TraceEvent
                 first = header[field] if first is None else first
                 if header[field] != first:
                     raise TraceError(
-                        f"{paths[0]} and {path} make no diagram together: {problem} "
+                        f"{paths[0]} and {path} cannot be merged: {problem} "
                         f"({first!r} and {header[field]!r}); draw them one by one"
                     )
 

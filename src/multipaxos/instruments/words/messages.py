@@ -121,15 +121,15 @@ def _decided(sender: str, receiver: str, _link: int, message: Mapping[str, Any])
 
 def _part(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
     return (
-        f"{sender} sends {receiver} part {message['number']} of what the links below "
-        f"{message['at']} amount to."
+        f"{sender} sends {receiver} part {message['number']} of the state before link "
+        f"{message['at']}."
     )
 
 
 def _fetch(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
     return (
-        f"{sender} asks {receiver} for part {message['number']} of what the links below "
-        f"{message['at']} amount to."
+        f"{sender} asks {receiver} for part {message['number']} of the state before link "
+        f"{message['at']}."
     )
 
 
