@@ -56,10 +56,11 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "after <runtime.monitoring.http_port.IDLE_SECONDS_MAX> s."
         ),
         (
-            "A request: <runtime.client_port.request_reader.ARGUMENTS_MAX> arguments. Unless the "
-            "value limit needs more, <runtime.client_port.request_reader.ARGUMENT_BYTES_MAX> bytes "
-            "each and <runtime.client_port.request_reader.REQUEST_BYTES_MAX> bytes in all. Beyond "
-            "<runtime.client_port.request_reader.PASSED_ARGUMENTS_MAX> arguments or "
+            "A request: <runtime.client_port.request_reader.ARGUMENTS_MAX> arguments. Each may "
+            "reach the value limit (at least "
+            "<runtime.client_port.request_reader.ARGUMENT_BYTES_MAX> bytes), and all together 1 "
+            "MiB more (at least <runtime.client_port.request_reader.REQUEST_BYTES_MAX> bytes). "
+            "Beyond <runtime.client_port.request_reader.PASSED_ARGUMENTS_MAX> arguments or "
             "<runtime.client_port.request_reader.PASSED_BYTES_MAX> bytes, the server also "
             "disconnects."
         ),
