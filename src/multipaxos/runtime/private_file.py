@@ -1,4 +1,4 @@
-"""Files with a secret in them: read only if the machine's other users cannot read them, too."""
+"""Files that hold a secret. They are refused if every user of the machine has access."""
 
 import os
 import stat
@@ -8,20 +8,27 @@ from multipaxos.runtime.address import ConfigError
 
 
 def read_private(path: Path, key: str, *, bytes_max: int) -> bytes:
-    """
-    Return the first *bytes_max* bytes of the file *path*; ConfigError, naming *key*, if it cannot.
+    """Return the first *bytes_max* bytes of a private file. A ConfigError names setting *key*."""
+    try:
+        content, mode = read_with_mode(path, bytes_max=bytes_max)
+        check_private(path, mode)
+    except ConfigError as error:
+        raise ConfigError(f"{key}: {error}") from error
+    return content
 
-    Only its owner, and perhaps its group, may read it: a secret that all users of the machine know
-    protects nothing.
-    """
+
+def read_with_mode(path: Path, *, bytes_max: int) -> tuple[bytes, int]:
+    """Return the first *bytes_max* bytes of a file and its permissions, or raise ConfigError."""
     try:
         with path.open("rb") as file:
-            mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-            content = file.read(bytes_max)
+            return file.read(bytes_max), stat.S_IMODE(os.fstat(file.fileno()).st_mode)
     except OSError as error:
-        raise ConfigError(f"{key}: cannot read {path}: {error.strerror}") from error
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+
+
+def check_private(path: Path, mode: int) -> None:
+    """Raise ConfigError if *mode* gives access to others than the file's owner and group."""
     if mode & stat.S_IRWXO:
         raise ConfigError(
-            f"{key}: every user of this machine can access {path}: restrict it with chmod o= {path}"
+            f"every user of this machine can access {path}: restrict it with chmod o= {path}"
         )
-    return content

@@ -1,7 +1,5 @@
-"""Certificates and keys in files: read whole, and refused with a sentence that says why."""
+"""Reads certificates and keys from PEM files, and explains what is wrong with them."""
 
-import os
-import stat
 from pathlib import Path
 
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -10,13 +8,14 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509 import Certificate, load_pem_x509_certificates
 
 from multipaxos.runtime.address import ConfigError
+from multipaxos.runtime.private_file import check_private, read_with_mode
 
 FILE_BYTES_MAX = 2**20
 
 
 def read_certificates(path: Path) -> list[Certificate]:
     """Return the certificates in the file *path*, at least one; ConfigError if there is none."""
-    content, _ = _read(path)
+    content, _ = read_with_mode(path, bytes_max=FILE_BYTES_MAX)
     try:
         return load_pem_x509_certificates(content)
     except ValueError as error:
@@ -24,7 +23,7 @@ def read_certificates(path: Path) -> list[Certificate]:
 
 
 def read_pair(certificate_file: Path, key_file: Path) -> tuple[list[Certificate], PrivateKeyTypes]:
-    """Return a certificate with those behind it, and its key; ConfigError if they do not fit."""
+    """Return a certificate chain and its key; ConfigError if they do not match."""
     certificates = read_certificates(certificate_file)
     key = _read_key(key_file)
     try:
@@ -41,7 +40,7 @@ def read_pair(certificate_file: Path, key_file: Path) -> tuple[list[Certificate]
 
 
 def _read_key(path: Path) -> PrivateKeyTypes:
-    content, mode = _read(path)
+    content, mode = read_with_mode(path, bytes_max=FILE_BYTES_MAX)
     try:
         key = load_pem_private_key(content, password=None)
     except TypeError as error:
@@ -51,18 +50,6 @@ def _read_key(path: Path) -> PrivateKeyTypes:
         ) from error
     except (ValueError, UnsupportedAlgorithm) as error:
         raise ConfigError(f"the file {path} holds no private key in PEM") from error
-    if mode & stat.S_IRWXO:
-        raise ConfigError(
-            f"every user of this machine can access the key in {path}: restrict it with chmod o= "
-            f"{path}"
-        )
+    # Checked last: a certificate that was given as the key is rightly public.
+    check_private(path, mode)
     return key
-
-
-def _read(path: Path) -> tuple[bytes, int]:
-    """Return what is in the file *path*, and who may do what with it."""
-    try:
-        with path.open("rb") as file:
-            return file.read(FILE_BYTES_MAX), stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
