@@ -101,7 +101,7 @@ spec:
             - server
             - $(POD_NAME)
             - --config=/etc/multipaxos/cluster.toml
-            # Some volumes may be written by everybody. What the server makes there is its own.
+            # Some volumes are world-writable, so the server makes a private directory there.
             - --state-dir=/var/lib/multipaxos/state
             - --listen=0.0.0.0  # "::" where pods have IPv6 addresses only
             - --elect-master

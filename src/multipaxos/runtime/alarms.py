@@ -1,5 +1,5 @@
 """
-What is wrong with a server, in sentences that its status tells.
+The alarms that a server reports in its status.
 
 The names and the thresholds are those of the rules for Prometheus, packaging/monitoring/alarms.yml,
 which also say what to do.
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 BEHIND_SECONDS = 60.0
 SLOW_SAVES = 0.01
-"""So large a part of the saves may be slow ..."""
+"""The fraction of saves that may be slow."""
 SLOW_SAVES_FEW = 3
-"""... and so many: one long save, such as a checkpoint's, is no fault."""
+"""How many slow saves are always tolerated: a checkpoint may take long."""
 CLOCKS = 2
-"""Two clocks may differ by twice the error of one ..."""
+"""Two clocks may differ by twice the error of one."""
 CLOCK_NOISE = 0.001
-"""... and by so much more, for what they show travels through a network."""
+"""An extra margin for clock rates, because the readings travel through a network."""
 MISFITS = (
     Refusal.UNSEALED,
     Refusal.UNKNOWN_KEY,
@@ -35,26 +35,26 @@ MISFITS = (
     Refusal.WRONG_ADDRESS,
     Refusal.WRONG_SPEAKER,
 )
-"""Reasons to refuse a message that are somebody's configuration."""
+"""Reasons for refusing a message that point to a wrong configuration."""
 MISFITS_FEW = 20
-"""A stranger may knock so often within some minutes."""
+"""How many such messages are tolerated within a few minutes."""
 CERTIFICATE_DAYS = 14
-"""A certificate should be renewed so many days before it ends."""
+"""How many days before its expiry a certificate should be renewed."""
 FREE_PART = 0.05
 FREE_BYTES = 5e9
-"""A disk is nearly full if it has less than both."""
+"""A disk is nearly full if its free space is below both limits."""
 STATES_FREE = 2
-"""It must have room for the state so many times."""
+"""How many more copies of the state must fit on the disk."""
 
 
 def alarms_of(server: "Server") -> dict[str, str]:
-    """Return what is wrong with *server* by the names of its alarms; nothing: none."""
+    """Return the active alarms of *server*, by name."""
     return dict(_alarms_of(server))
 
 
 def _alarms_of(server: "Server") -> Iterator[tuple[str, str]]:
     why_not_ready = server.why_not_ready()
-    # Where it does not serve yet, its phase says the same.
+    # If it is not serving yet, its phase already says so.
     if why_not_ready is not None and phase(server.replica) == "serving":
         yield "MultipaxosServerMissing", f"does not take part: {why_not_ready}"
     behind_seconds = server.vitals.lag.behind_seconds

@@ -15,47 +15,45 @@ from multipaxos.runtime.reactor import DelayedCall, Scheduler
 from multipaxos.runtime.slices import Slices
 
 _Read: TypeAlias = tuple[RequestID, Command, int, Callable[[Outcome], None]]
-"""What is asked for under which name, behind which link, and whom to tell."""
+"""A read's id, its command, the link that it must see, and its callback."""
 
 LOOK_SECONDS = 0.005
-"""So often a server looks whether it has come to the link that it was told."""
+"""How often a server checks whether it has reached the link that a read must see."""
 ORDER_SECONDS = 60.0
-"""If nobody goes on with a scan for so long, the order of the keys is let go."""
+"""How long the order of the keys is kept after the last step of a scan."""
 
 
 class Asking(Protocol):
-    """What hands a request to the protocol, and takes it back."""
+    """Submits requests to the protocol, and withdraws them."""
 
     def submit(
         self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None], /
     ) -> None:
-        """Tell *on_outcome* what comes of *command*."""
+        """Submit *command*, and call *on_outcome* with its outcome."""
 
     def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None], /) -> None:
-        """Tell it nothing any more."""
+        """Remove the callback."""
 
     def withdraw(self, request_id: RequestID, /) -> None:
-        """Propose the request no more."""
+        """Stop proposing the request."""
 
 
 class LongReads:
     """
-    Answers them from this server's own state, in slices, whoever is master.
+    Answers long reads from this server's own state, in slices, even on a follower.
 
-    First a short read goes the usual way, and confirms the moment: its link was the newest at an
-    instant after the long one was asked for. The state after that link, or after any later one that
-    this server knows, is then as new as the read must find it (Linearizable, I11; Ongaro,
-    Consensus, 2014, 6.4: a follower asks for the read index). States are never changed in place:
-    this one is held while it is read, and links go on.
+    First a short read takes the usual path. Its link was the newest at some instant after the long
+    read arrived, so the state after that link, or any later one, is new enough (Linearizable, I11;
+    Ongaro, Consensus, 2014, 6.4: a follower asks for the read index). States are immutable, so the
+    read holds its state while further links are applied.
 
-    State: what *ends* each read that is under way; and the *order* of the keys, while somebody
-    scans them.
+    State: the function that *ends* each pending read; and the *order* of the keys during a scan.
     """
 
     def __init__(
         self, replica: BaseReplicatedValue, asking: Asking, slices: Slices, clock: Scheduler
     ) -> None:
-        """Read in the state of *replica*."""
+        """Read from the state of *replica*."""
         self._replica = replica
         self._asking = asking
         self._slices = slices
@@ -67,19 +65,19 @@ class LongReads:
         self._letting_go: DelayedCall | None = None
 
     def takes(self, command: Command) -> bool:
-        """Tell whether *command* is such a read."""
+        """Tell whether *command* is a long read."""
         return is_walk(self._replica.newest_machine, command)
 
     def begin(
         self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None]
     ) -> None:
-        """Read what *command* asks for, and tell *on_outcome*; once, if it is asked again."""
+        """Run *command* and call *on_outcome*. A retry does not start a second read."""
         if request_id in self._ends:
             return
 
         def confirmed(outcome: Outcome) -> None:
             if isinstance(outcome, Chosen):
-                # Not at once: the driver is in the midst of the event that gave this answer.
+                # Deferred: the driver is still inside the event that gave this answer.
                 self._wait(0, (request_id, command, outcome.link, on_outcome))
             else:
                 del self._ends[request_id]
@@ -99,7 +97,7 @@ class LongReads:
     def _look(self, read: _Read) -> None:
         request_id, command, link, on_outcome = read
         if self._replica.instance <= link:
-            # Somebody else told of a link that is on its way to this server.
+            # A peer answered with a link that has not arrived here yet.
             self._wait(LOOK_SECONDS, read)
             return
 
@@ -110,13 +108,13 @@ class LongReads:
         self._ends[request_id] = self._slices.begin(self.steps(command), tell)
 
     def end(self, request_id: RequestID) -> None:
-        """Read no more: nobody waits for it."""
+        """Cancel a read that no client waits for."""
         end = self._ends.pop(request_id, None)
         if end is not None:
             end()
 
     def steps(self, command: Command) -> Steps[Chosen]:
-        """Read in the state that there is at the first step, however old that is."""
+        """Read from the local state as of the first step, however stale it is."""
         replica = self._replica
         state, link, time = replica.snapshot.value, replica.instance - 1, replica.time_to_read_at()
         order = self._keep_order(state) if scans(command) else None
@@ -124,7 +122,7 @@ class LongReads:
         return Chosen(link=link, result=result)
 
     def take(self, news: Changes | Applied) -> None:
-        """Take note of the keys that a link names, while their order is kept."""
+        """Track the keys that a link names, while their order is kept."""
         if self._order is None:
             return
         keys = None
@@ -136,7 +134,7 @@ class LongReads:
             self._order = None
 
     def close(self) -> None:
-        """Let all go."""
+        """Cancel all reads, and drop the order of the keys."""
         for request_id in tuple(self._ends):
             self.end(request_id)
         self._let_go()

@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 SLICE_SECONDS = 0.003
 WORKS_MAX = 4
-"""So many works are done by turns. The others have not begun, and hold no memory."""
+"""How many jobs run interleaved. The others have not started, and hold no memory."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -23,13 +23,13 @@ class _Work(Generic[T]):
 
 class Slices:
     """
-    Does works by turns, each for a few milliseconds in a turn of the reactor.
+    Runs jobs in turns, each for a few milliseconds per reactor iteration.
 
-    State: the works *in hand*, and those that are *waiting*; whether the next turn is planned.
+    State: the jobs *in hand* and those *waiting*; whether the next turn is scheduled.
     """
 
     def __init__(self, clock: Scheduler) -> None:
-        """Begin without work. *clock* tells the time, and when to go on."""
+        """Begin without jobs. *clock* measures and schedules the slices."""
         self._clock = clock
         self._in_hand: deque[_Work[Any]] = deque()
         self._waiting: deque[_Work[Any]] = deque()
@@ -37,9 +37,9 @@ class Slices:
 
     def begin(self, steps: Steps[T], on_done: Callable[[T], None]) -> Callable[[], None]:
         """
-        Do *steps*, from the next turn on, and tell *on_done* what they led to.
+        Run *steps*, starting with the next turn, and call *on_done* with their result.
 
-        Return what ends them before that.
+        Return a function that cancels them.
         """
         work = _Work(steps, on_done)
         self._waiting.append(work)

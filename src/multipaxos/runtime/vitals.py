@@ -1,7 +1,7 @@
 """
-What a server notices of its own health, whether anybody watches it or not.
+A server's own health checks, which run even if it is not monitored.
 
-It costs next to nothing: two looks at the clock a save, and a question to the others now and then.
+They cost almost nothing: two clock readings per save, and an occasional message to the peers.
 """
 
 import os
@@ -24,7 +24,7 @@ T = TypeVar("T")
 SLOW_SAVE_SECONDS = 0.5
 """A save that takes longer is slow: a master with the built-in settings may lose its lease."""
 WINDOW_SECONDS = 300.0
-"""What happened in a window of this length is told for as long again."""
+"""Events are counted in windows of this length, and reported for one more window."""
 
 
 class Lag:
@@ -33,12 +33,12 @@ class Lag:
 
     The number of links between them says little: a busy chain makes thousands in a second.
 
-    State: the *newest* link that anybody was heard to work on, of the chain with this name; the
-    *mark*, which is what that was a while ago, and when. Once it is reached, the next one is set.
+    State: the *newest* link that any peer reported, and its chain; the *mark*, an earlier value of
+    that, with its time. When this server reaches the mark, the next one is set.
     """
 
     def __init__(self, replica: BaseReplicatedValue, seconds: Callable[[], float]) -> None:
-        """Begin level with the others."""
+        """Begin without lag."""
         self._replica = replica
         self._seconds = seconds
         self._chain_id = replica.chain_id
@@ -47,7 +47,7 @@ class Lag:
         self._marked_at = seconds()
 
     def heard(self, envelope: Envelope) -> None:
-        """Note where the sender of *envelope* is; one every half minute will do."""
+        """Record the position of *envelope*'s sender; twice a minute is enough."""
         if envelope.instance > self._newest and envelope.chain_id == self._chain_id:
             self._newest = envelope.instance
 
@@ -61,7 +61,7 @@ class Lag:
 
     @property
     def behind_seconds(self) -> float:
-        """How old the mark is that this server has not reached; 0 if it has."""
+        """The age of the mark; 0 if this server has reached it."""
         return self._seconds() - self._marked_at if self._replica.instance < self._mark else 0.0
 
 
@@ -121,7 +121,7 @@ class TimedStorage:
 
 class Vitals:
     """
-    What one server has noticed: its *lag*, how its *clock* runs, and what happened lately.
+    One server's health: its *lag*, the rate of its *clock*, and recent events.
 
     State: how many saves were slow (True), and how many were not.
     """
@@ -145,13 +145,13 @@ class Vitals:
         return TimedStorage(storage, self._seconds, self._count_save)
 
     def heard(self, envelope: Envelope, answer: IAmAt) -> None:
-        """Take what another server answers to the question where it is, in this *envelope*."""
+        """Handle a peer's position report in *envelope*."""
         self.lag.heard(envelope)
         if answer.clock is not None:
             self.clocks.heard(envelope.sender, answer.clock)
 
     def look(self) -> None:
-        """Look what has changed; to be called every second or so."""
+        """Update the readings; to be called every second or so."""
         self.lag.look()
         self.saves.look()
         self.refused.look()
@@ -162,7 +162,7 @@ class Vitals:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Room:
-    """The *size* of the disk that a server's state is on, what is *free*, and what it takes."""
+    """The *size* of the state's disk, its *free* space, and the size of the state."""
 
     free_bytes: int
     size_bytes: int
@@ -170,10 +170,10 @@ class Room:
 
 
 def room_for(state_path: Path) -> Room | None:
-    """Return how much room there is where the state at *state_path* is; None if nobody can tell."""
+    """Return the disk space at *state_path*; None if it is unknown."""
     try:
         disk = os.statvfs(state_path.parent)
-        # SQLite keeps the newest of the state in files beside it.
+        # SQLite keeps the latest changes in companion files.
         state_bytes = sum(
             each.stat().st_size for each in state_path.parent.glob(f"{state_path.name}*")
         )

@@ -1,4 +1,4 @@
-"""Comparison: servers whose states differ, though they applied the same links, find it out."""
+"""Comparison: servers detect that their states differ after the same links."""
 
 from collections import deque
 from typing import Any, ClassVar
@@ -14,20 +14,20 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 
 DIGESTS_MAX = 4096
-"""Of so many links the digest is kept: some seconds' worth at full speed."""
+"""How many links' digests are kept: a few seconds' worth at full speed."""
 
 
 class Comparison(BaseReplicatedValue):
     """
     Tells the others a digest of this server's state, and compares theirs.
 
-    Equal chains give equal states, as long as all servers apply the links alike. One with another
-    version of a state machine, or with a fault in its memory, does not, and tells its clients what
-    is not so. Whoever finds a digest that differs from its own tells all others its own for that
-    very link; so do they. A server stops when a quorum has one digest there, and it has another.
+    Equal chains give equal states if all servers apply the links alike. A server with a different
+    state machine, or with faulty memory, does not, and gives its clients wrong answers. A server
+    that receives a differing digest sends its own for that link to all peers, and they do the same.
+    It halts if a quorum agrees on a digest other than its own.
 
-    State: the newest *digests*, by link; of the others those that *differ*, each with its link; and
-    up to which link this server told its own.
+    State: the newest *digests*, by link; the peers' digests that *differ*, each with its link; and
+    the last link for which this server sent its own.
     """
 
     strategy = Strategy("comparison", is_plain=False, is_explored=False)
@@ -47,7 +47,7 @@ class Comparison(BaseReplicatedValue):
         self.set_timer(Timer.COMPARE, self.settings.compare_seconds)
 
     def timeout_compare(self) -> None:
-        """Tell a digest if links were decided since the last one."""
+        """Send a digest if links were decided since the last one."""
         if self._told < self.instance:
             self._tell_digest(self.instance)
         self.set_timer(Timer.COMPARE, self.settings.compare_seconds)
@@ -91,7 +91,7 @@ class Comparison(BaseReplicatedValue):
             self._tell_digest(instance)
 
     def _digest_before(self, instance: int) -> int | None:
-        """Return the digest of what the links below *instance* amount to; None if not kept."""
+        """Return the digest of the state before link *instance*; None if it is not kept."""
         place = len(self.digests) - 1 - (self.instance - instance)
         return self.digests[place] if 0 <= place < len(self.digests) else None
 

@@ -1,4 +1,4 @@
-"""Detours: updates reach the leader through others if the direct way is cut, were it one way."""
+"""Detours: updates reach the leader through other servers when the direct route is cut."""
 
 from typing import Any
 
@@ -14,10 +14,10 @@ class Detouring(BaseReplicatedValue):
     """
     Forwards updates to all other servers while the leader does not seem to get them.
 
-    They hand them on, and tell this server what became of them. The leader is asked for an answer
-    each time, and the first one ends the detour; to hear of the leader is not enough, for that does
-    not tell that it hears this server. However many ways an update takes, its request id keeps it
-    from being applied twice (AppliedOnce), and a read may be answered as often as one likes.
+    The peers relay the updates and report their outcome. Each time, the leader is also asked for a
+    reply, and the first one ends the detour. Other messages from the leader do not, because the
+    route may be cut in one direction only. However many routes an update takes, its request id
+    keeps it from being applied twice (AppliedOnce); repeating a read is harmless.
 
     State: whether updates *take a detour*.
     """
@@ -25,7 +25,7 @@ class Detouring(BaseReplicatedValue):
     strategy = Strategy("detours", needs=("forwarding",), is_plain=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin on the direct way."""
+        """Begin with the direct route."""
         super().__init__(**arguments)
         self.takes_detour = False
 

@@ -1,4 +1,4 @@
-"""Expiry: links tell how much time has passed, so that a key ends at one link on all servers."""
+"""Expiry: links record elapsed time, so that a key expires at the same link on all servers."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -17,36 +17,36 @@ from multipaxos.machines.state_machine import EXPIRED
 
 SECOND = 1_000_000
 REMOVED_TOGETHER = 500
-"""One link removes at most so many keys, so that it does not hold up the others."""
+"""The most keys that one link removes, so that it does not delay other updates."""
 FORMER_ENDS_MAX = 1000
 SILENCE_SECONDS = 10.0
 """
-While keys are to end, a link tells the time about so often, if nobody writes.
+How often an idle chain records the time while it has expiring keys.
 
-What has passed since the last link is in the servers' memory only: if all are started anew, one
-after the other, it is lost, and keys stay that much longer.
+The time since the last link is in memory only. A rolling restart loses it, and keys then live that
+much longer.
 """
 MOMENT_SECONDS = 0.005
-"""So much later than a key ends it is removed, together with those that end at the same time."""
+"""How long a removal waits, so that keys that expire together share a link."""
 
 
 class Expiring(BaseReplicatedValue):
     """
-    Keeps the chain's time, and removes keys whose time is over.
+    Keeps the chain's time, and removes expired keys.
 
-    A proposer adds to the time of the last updates what has passed since it first saw them
-    proposed: by its own clock, shortened by as much as that may run fast. So the chain's time never
-    grows by more than true time between two links, whoever proposes them, and no key ends early
-    (NeverEarly). Time is lost where somebody proposes who saw the last link late; it stands still
-    while no server runs.
+    A proposer advances the time by what has elapsed since it first saw the previous updates
+    proposed. It uses its own clock, and subtracts that clock's possible error. So between two links
+    the chain's time never outruns true time, whoever proposes, and no key expires early
+    (NeverEarly). The chain loses time when a proposer saw the previous link late, and while no
+    server runs.
 
-    The leader has a link remove what is over; if it is late, any server does. Nothing is over
-    before a link says so, for another server could still find it: a master that is asked to read
-    removes first what is due.
+    The leader proposes the removal of expired keys; if it is late, any server does. A key exists
+    until a link says otherwise, because another server could still find it. So a master removes the
+    keys that are due before it answers a read.
 
-    State: when this server first saw the last updates, the value that its acceptor holds, and its
-    own wish; the *ends* of all keys that have one, and the same in a heap, in which former ends may
-    be left; the end that the timer waits for, and the newest request to remove keys.
+    State: when this server first saw the last updates, its accepted value, and its own proposal;
+    the *ends* (expiry times) by key, and in a heap that may hold stale ones; the end that the timer
+    waits for; and the newest removal request.
     """
 
     strategy = Strategy("expiry", is_explored=False)
@@ -69,7 +69,7 @@ class Expiring(BaseReplicatedValue):
     # -- the chain's time --------------------------------------------------------------------------
 
     def _passed(self) -> int:
-        """Return how many microseconds have passed since the last updates, at least."""
+        """Return a lower bound for the microseconds since the last updates."""
         seconds = (self.now - self._last_at) / (1 + self.settings.clock_rate_error)
         return max(0, int(seconds * SECOND))
 
@@ -93,7 +93,7 @@ class Expiring(BaseReplicatedValue):
     @override
     def learn_link(self, link: Link) -> None:
         if isinstance(link, Updates):
-            # To count from a later instant is safe: it only loses time.
+            # Counting from a later instant is safe: it only loses time.
             if link == self.paxos.wish:
                 self._last_at = self._wished_at
             elif link == self.paxos.state.accepted_value:
@@ -104,7 +104,7 @@ class Expiring(BaseReplicatedValue):
 
     @override
     def time_to_read_at(self) -> int:
-        """Return the time now; but nothing is over then that no link has removed."""
+        """Return the current time, but stop short of any expiry that no link has applied."""
         first, last = self._first_end(), super().time_to_read_at()
         now = last + self._passed()
         return now if first is None or now < first else max(last, first - 1)
@@ -127,7 +127,7 @@ class Expiring(BaseReplicatedValue):
         super().take_update(update, origin=origin)
 
     def timeout_expiry(self) -> None:
-        """Have what is over removed, and wait for that or for the next end."""
+        """Propose the removal of expired keys, and set the timer again."""
         self._remove()
         self._await_end()
 
@@ -141,7 +141,7 @@ class Expiring(BaseReplicatedValue):
         for item in over:
             heappush(self._heap, item)  # They are removed when a link says so, and not before.
         if not over and self._leads() and self._passed() >= SILENCE_SECONDS * SECOND:
-            # It removes nothing, but tells the time, which would be lost with this server.
+            # This removes nothing, but records the time, which a restart would lose.
             over = self._heap[:1]
         if over:
             self._removal = RequestID(f"{self.birth}.expiry", self.instance)
@@ -156,7 +156,7 @@ class Expiring(BaseReplicatedValue):
             self._note_ends((), self.machine.ends(self.snapshot.value))
 
     def _follow_ends(self, learned: Updates) -> None:
-        """Take note of what *learned* made of the ends of its keys. A lone text has no end."""
+        """Track the expiry of the keys in *learned*. A value without a key never expires."""
         if self.machine.keeps_time and (self._ends or isinstance(self.snapshot.value, Map)):
             keys = self.machine.keys_of_all(update.command for update in learned.updates)
             ends = self.machine.ends(self.snapshot.value, keys)
@@ -164,7 +164,7 @@ class Expiring(BaseReplicatedValue):
                 self._note_ends(tuple(self._ends) if keys is None else keys, ends)
 
     def _note_ends(self, keys: Iterable[str], ends: Iterable[tuple[int, str]]) -> None:
-        """Note that of *keys* those in *ends* end, and the others do not; wait for the next."""
+        """Record that of *keys* only those in *ends* expire, and adjust the timer."""
         now = {key: end for end, key in ends}
         for key in keys:
             if key not in now:
@@ -180,7 +180,7 @@ class Expiring(BaseReplicatedValue):
             self._await_end()
 
     def _await_end(self) -> None:
-        """Set the timer for the next end."""
+        """Set the timer for the next expiry."""
         self._awaited = first = self._first_end()
         if first is None:
             self.cancel_timer(Timer.EXPIRY)
@@ -193,11 +193,11 @@ class Expiring(BaseReplicatedValue):
         self.set_timer(Timer.EXPIRY, min(delay_seconds, silence_seconds) + MOMENT_SECONDS)
 
     def _leads(self) -> bool:
-        """Tell whether the others leave it to this server to remove keys."""
+        """Tell whether this server is responsible for removing keys."""
         return (self.leader() or self.voters[0]) == self.uid
 
     def _first_end(self) -> int | None:
-        """Return the first end that is to come, or was not heeded yet; forget former ones."""
+        """Return the earliest pending expiry, and drop stale ones from the heap."""
         while self._heap and self._ends.get(self._heap[0][1]) != self._heap[0][0]:
             heappop(self._heap)
         return self._heap[0][0] if self._heap else None

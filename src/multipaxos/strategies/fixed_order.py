@@ -14,24 +14,24 @@ class FixedOrder(BaseReplicatedValue):
     """
     Lets the first live server in the order of the members propose; the others forward to it.
 
-    So proposers meet only while servers disagree on who is alive, and then they do no harm: Paxos
-    needs one leader to get on, not to be safe. (Paxos Made Simple, 2.4: a distinguished proposer)
-    Where the chain names a master, that one leads.
+    Proposers compete only while servers disagree on who is alive, and that does no harm: Paxos
+    needs a single leader for progress, not for safety. (Paxos Made Simple, 2.4: a distinguished
+    proposer) If the chain names a master, the master leads.
 
-    State: the servers that were *passed over*, for they led and did nothing. Each has its turn
-    again once it votes; merely to be alive is not enough.
+    State: the servers that were *passed over* because they did nothing as leader. Each gets its
+    turn again once it votes; being alive is not enough.
     """
 
     strategy = Strategy("fixed-order", is_usual=False, needs=("forwarding",))
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with trust in everybody."""
+        """Begin with no server passed over."""
         super().__init__(**arguments)
         self.passed_over: set[PeerID] = set()
 
     @override
     def whose_turn(self) -> PeerID | None:
-        """Return the first that is there, without super(), which leaves it open."""
+        """Return the first live server, without super(), which names none."""
         there = (uid for uid in self.voters if uid not in self.passed_over and self.takes_part(uid))
         return next(there, None)
 

@@ -9,18 +9,18 @@ from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import Rules
 
 COPIES_MIN = 2
-"""So many servers have each decided link on their disks: one may be lost."""
+"""How many servers have each decided link on disk: one disk may be lost."""
 
 
 class FlexibleQuorums(BaseReplicatedValue):
     """
     Founds chains in which two acceptances decide a link, and all servers but one must promise.
 
-    A quorum that promises must meet each quorum that accepts; two that accept need not meet. So
-    links cost less, and a new proposer waits for more. (Howard, Malkhi and Spiegelman, "Flexible
-    Paxos", 2016) The sizes are rules of the chain: its first link sets them for all servers, with
-    this strategy or without, and ``multipaxos rules`` changes them. Of up to three servers,
-    majorities decide.
+    Every promise quorum must intersect every accept quorum; two accept quorums need not intersect.
+    So links cost less, and a new proposer waits for more servers. (Howard, Malkhi and Spiegelman,
+    "Flexible Paxos", 2016) The sizes are rules of the chain: its first link sets them for all
+    servers, with or without this strategy, and ``multipaxos rules`` changes them. Clusters of up to
+    three servers use majorities.
     """
 
     strategy = Strategy("flexible-quorums", is_usual=False)

@@ -1,4 +1,4 @@
-"""Forwarding: a server that must not propose hands its clients' updates to the one that leads."""
+"""Forwarding: a server that must not propose hands its clients' updates to the leader."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, ClassVar
@@ -14,21 +14,21 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 
 FORWARDS_AT_ONCE_MAX = 64
-"""One message holds at most so many updates ..."""
+"""The most updates in one message."""
 FORWARD_CHARACTERS_MAX = 48 * 1024
-"""... and, beyond its first, about so many characters: it then mostly fits a datagram."""
+"""Roughly the most characters after a message's first update, so it usually fits a datagram."""
 
 
 class Forwarding(BaseReplicatedValue):
     """
-    Sends queued updates to the leader, mostly the master, while this server must wait.
+    Sends queued updates to the leader, usually the master, while this server must wait.
 
     An update stays queued here until it is in the chain, and is sent again every
     *retransmit_seconds*; its request id keeps it from being applied twice (AppliedOnce). A server
     that does not lead passes updates on once, but not back to where they came from.
 
-    State: the updates to *be forwarded* at the end of this event; the oldest update that waited
-    when the next repetition was planned; and whose updates this server *relays*.
+    State: the updates to *be forwarded* at the end of this event; the oldest waiting update when
+    the retransmission timer was set; and whose updates this server *relays*.
     """
 
     strategy = Strategy("forwarding")
@@ -77,8 +77,7 @@ class Forwarding(BaseReplicatedValue):
             new, self._to_be_forwarded = self._to_be_forwarded, []
             self._forward([update for update in new if update.request_id in self.queue])
         elif (
-            # A master's links tell everybody that it leads. Without one, the leader may change at
-            # any time.
+            # A master's links announce that it leads. Without one, the leader may change any time.
             self.queue
             and self.master is None
             and self._oldest_waiting is None
@@ -97,7 +96,7 @@ class Forwarding(BaseReplicatedValue):
             self._forward_oldest()
 
     def timeout_forward(self) -> None:
-        """Forward again what still waits."""
+        """Forward the waiting updates again."""
         leader, is_late = self.leader(), self._oldest_waiting in self.queue
         self._oldest_waiting = None
         if is_late and leader not in (None, self.uid):
@@ -109,7 +108,7 @@ class Forwarding(BaseReplicatedValue):
 
     def _forward_oldest(self) -> None:
         oldest = tuple(self.queue.values())[: self.forwards_at_once_max]
-        # The master need not be asked what is known here already.
+        # There is no need to ask the master for an outcome that is known here.
         self._forward([update for update in oldest if not self.settle(update, self.snapshot)])
 
     def _forward(self, updates: Sequence[Update]) -> None:

@@ -14,7 +14,7 @@ from multipaxos.chain.strategy import Strategy
 
 class LeaseRespect(BaseReplicatedValue):
     """
-    Refuses proposals of anybody but the named master, and makes none, for a full lease.
+    Refuses all proposals but the master's, and makes none, for a full lease.
 
     Without a master this does nothing. :mod:`multipaxos.strategies.master` is the other side of it.
 
@@ -23,11 +23,11 @@ class LeaseRespect(BaseReplicatedValue):
     master, which counts from there. The length is in the link, so every server respects it whatever
     its own settings.
 
-    A dead master's renewal may be found chosen late. If its time was counted already, it is not
-    counted again: so what counts is the *bid*, not its owner.
+    A dead master's renewal may turn out to be chosen much later. If its lease has been waited out
+    already, it is not waited out again: the timer belongs to the *bid*, not to the server.
 
-    All servers learn of a lease at about the same time, and so one of them may ask for votes a few
-    milliseconds before another may answer. Its question is kept until then.
+    A lease ends at slightly different times on different servers, so a Prepare may arrive a few
+    milliseconds before this server may answer. It is kept until then.
 
     State: whether another's lease is *respected*; the bid that the time *counts for*; and the
     newest Prepare of each of the master's *rivals* in this instance.
@@ -71,7 +71,7 @@ class LeaseRespect(BaseReplicatedValue):
             self._respect()
         super().instance_began(learned=learned)
         if may_name_master and self.master not in (None, self.uid) and not self.respected:
-            # A dead master's last renewal: its time was over before it was found to be chosen.
+            # A dead master's last renewal, which expired before it was known to be chosen.
             self.foreign_lease_ended()
 
     @override
@@ -91,7 +91,7 @@ class LeaseRespect(BaseReplicatedValue):
             self._count_for(bid)
 
     def timeout_foreign_lease(self) -> None:
-        """Respect the master's lease no longer."""
+        """Stop respecting the master's lease."""
         self.respected = False
         self.foreign_lease_ended()
 

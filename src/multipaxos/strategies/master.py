@@ -22,24 +22,24 @@ class MasterLease(BaseReplicatedValue):
 
     The log is safe without any clock: number 1 of each instance has one owner, the master that the
     links before it name (MastersNumber). The lease decides only who proposes, and who may answer
-    reads alone. It is measured with two hourglasses: one runs for the lease that is believed in
-    (*lease*), the other is turned when a bid for the next one leaves.
+    reads alone. Two timers, the hourglasses, measure it: one runs for the current *lease*, the
+    other starts when a bid for the next lease is sent.
 
     An Accept under number 1 may leave before its own acceptance is saved (see
-    :mod:`multipaxos.speed.group_commit`). So the number is used only behind a link that holds
-    a bid of this life: a server sends an Accept for link k when all links below k are decided, and
-    none of them holds a bid that it draws in a later life; that life uses number 1 above k only
-    (OneValuePerNumber).
+    :mod:`multipaxos.speed.group_commit`). So a server uses that number only after a link that holds
+    a bid it made since its last start. When it sends an Accept for link k, all links below k are
+    decided, so none can hold a bid made after a later restart. After that restart it therefore uses
+    number 1 only above k (OneValuePerNumber).
 
-    State: the *bid* that was proposed last, its hourglass while that runs, whether mastership is
-    *wanted* at the next link, whether it is the clients' turn before that, and whether the server
-    is *in office*: the newest bid in the chain is one of its present life.
+    State: the last *bid*, and its hourglass while that runs; whether mastership is *wanted* at the
+    next link; whether clients go first; and whether the server is *in office*, which means that it
+    made the chain's newest bid since its last start.
     """
 
     strategy = Strategy("master", for_masters=True)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin as nobody's master."""
+        """Begin as a follower."""
         super().__init__(**arguments)
         self.wanted = False
         self.in_office = False
@@ -60,8 +60,8 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def next_link(self) -> Link | None:
-        # Where a link takes longer than a renewal's head start, the next is due before the last is
-        # done. With nothing but renewals, a master would keep its lease and answer nobody.
+        # If a link takes longer than a renewal's head start, the next renewal is always due. A
+        # master that only renewed would keep its lease and answer no client.
         updates = super().next_link() if self._is_clients_turn or not self.wanted else None
         if updates is not None or not self.wanted:
             return updates
@@ -74,7 +74,7 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def start_round(self) -> None:
-        # In this life, number 1 was used in this instance only where it is not untouched any more.
+        # If the instance is untouched, this life has not used number 1 in it.
         if self.in_office and self.is_untouched:
             number_one = ProposalID(MASTERS_NUMBER, self.uid)
             self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))
@@ -90,17 +90,17 @@ class MasterLease(BaseReplicatedValue):
             for timer in (Timer.ELECTION, Timer.RENEWAL):
                 self.cancel_timer(timer)
         elif self.master is None and self.instance > 1 and self.uid == self.voters[0]:
-            # The master has left. Its successor need not wait until chance picks one.
+            # The master has left, so its successor skips the random wait.
             self.wanted = True
 
     @override
     def send_accept(self, accept: Accept) -> None:
         if self.lease is not None and self._removes_us(accept.value):
-            # Whoever learns that link knows that this lease is over, and elects another master.
+            # Servers that learn this link know that the lease is over, and elect a new master.
             self._end_lease()
         if accept.value == self.bid and self._bid_hourglass is None:
-            # The others learn of the bid's success after this instant, and respect the lease from
-            # then on: counting from here can only end earlier. A repeated Accept counts no anew.
+            # The others learn of the bid's success later, and respect the lease from then on, so
+            # ours ends first. Retransmission does not restart the timer.
             left, right = HOURGLASSES
             self._bid_hourglass = right if self.lease is left else left
             held_seconds = self.settings.held_lease_seconds
@@ -120,11 +120,11 @@ class MasterLease(BaseReplicatedValue):
         super().instance_began(learned=learned)
 
     def timeout_election(self) -> None:
-        """Want to be master."""
+        """Bid for mastership."""
         self._want()
 
     def timeout_renewal(self) -> None:
-        """Want the next lease."""
+        """Bid for the next lease."""
         self._want()
 
     def timeout_left_hourglass(self) -> None:
@@ -141,7 +141,7 @@ class MasterLease(BaseReplicatedValue):
             if self.bid is None:
                 self._want()
         elif hourglass is self._bid_hourglass:
-            # What this bid may still win is a lease that is over already.
+            # If this bid still wins, its lease has already expired.
             self._drop_bid()
 
     def _removes_us(self, link: Link) -> bool:
@@ -154,7 +154,7 @@ class MasterLease(BaseReplicatedValue):
         return charter.member(self.uid) is None
 
     def _wait_for_election(self) -> None:
-        # All learn of a lease's end at about the same time; chance lets one of them go first.
+        # The lease ends everywhere at about the same time; a random wait lets one go first.
         self.set_timer(Timer.ELECTION, self.rng.uniform(0, self.settings.election_seconds_max))
 
     def _want(self) -> None:
@@ -172,8 +172,8 @@ class MasterLease(BaseReplicatedValue):
         self.cancel_timer(Timer.ELECTION)
 
     def _named(self) -> None:
-        # Nobody's lease begins with a name that the chain gives: only a bid of this life, whose
-        # hourglass runs, makes a master. Who is named without one bids anew.
+        # Being named by the chain is not enough: a master needs a bid of this life whose hourglass
+        # still runs. A server named without a live bid bids again.
         self.in_office = False
         if self.master == self.uid:
             self.wanted = True

@@ -34,11 +34,11 @@ class LocalReads(BaseReplicatedValue):
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
-        """Keep a read for a local answer; super() is called for all that must go elsewhere."""
+        """Keep a read for a local answer; everything else goes to super()."""
         if self.lease is None or not self.machine.is_read(update.command):
             super().take_update(update, origin=origin)
         elif (update.request_id, origin) in self.reads:
-            return  # Asked again: a Forward was repeated, or doubled on its way.
+            return  # A Forward was retransmitted or duplicated.
         elif len(self.reads) >= self.settings.queue_max:
             reason = f"busy: {len(self.reads)} reads wait already"
             self.answer(update.request_id, Refused(reason=reason))

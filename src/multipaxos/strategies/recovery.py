@@ -18,8 +18,8 @@ class Recovering(BaseReplicatedValue):
     """
     Goes on alone if an operator says so, and notices when the others keep another chain.
 
-    State: the other chain that each server last named, to stop when a quorum agrees on one; and
-    whether this server *doubts* that its own chain goes on, and asks.
+    State: the foreign chain that each peer last named, so as to halt when a quorum agrees on one;
+    and whether this server *doubts* that its own chain continues, and is asking its peers.
     """
 
     strategy = Strategy("recovery", is_plain=False, is_explored=False)
@@ -35,9 +35,9 @@ class Recovering(BaseReplicatedValue):
         """
         Begin another chain with this server's state, and with itself as the only member.
 
-        What the others decided without this server is lost. What it has accepted stays, for that
-        may have been decided. The new name keeps the old chain's servers out. Links are numbered
-        on, so that clients and fencing tokens never go back.
+        Links decided without this server are lost. Its accepted value stays, because it may have
+        been chosen. The new name keeps the old chain's servers out. Link numbers continue, so that
+        clients and fencing tokens never go back.
         """
         super().go_on_alone()
         assert self.founding is not None, "there must be a chain to go on with"
@@ -63,12 +63,12 @@ class Recovering(BaseReplicatedValue):
         self.charter_changed()
         self.instance_began(learned=None)
         for uid in others:
-            # One that is there all the same stops, or has company enough to go on.
+            # A peer that is alive after all halts, unless it still has a quorum.
             self.send(uid, OtherChain())
         self.propose_next()
 
     def timeout_doubt(self) -> None:
-        """Judge what the others have answered meanwhile."""
+        """Evaluate the peers' replies."""
         self._doubts = False
         self._consider_succession()
 
@@ -81,7 +81,7 @@ class Recovering(BaseReplicatedValue):
     def receive_other_chain(self, envelope: Envelope) -> None:
         super().receive_other_chain(envelope)
         if envelope.chain_id == self.chain_id:
-            return  # Late news for an earlier life, before this server joined that chain.
+            return  # A stale message from before this server joined that chain.
         self._other_chains[envelope.sender] = envelope.chain_id
         others = [uid for uid, c in self._other_chains.items() if c == envelope.chain_id]
         if self.quorums.can_decide(others):
@@ -93,14 +93,14 @@ class Recovering(BaseReplicatedValue):
                 f"{_how_to_join(self.uid)}"
             )
         elif not self._doubts:
-            # Somebody may have taken the others for lost, and this server with them. Are they?
+            # An operator may have declared the other members lost, including us. Ask who is left.
             self._doubts = True
             self.whereabouts.clear()
             self.ask_around()
             self.set_timer(Timer.DOUBT, self.settings.rejoin_seconds)
 
     def _consider_succession(self) -> None:
-        """Stop if another server goes on alone with this chain, and too few are left of it."""
+        """Halt if another server has recovered this chain and no quorum is left in it."""
         known = {uid: at.founding for uid, at in self.whereabouts.items() if at.founding}
         heirs = [uid for uid, founding in known.items() if founding.succeeds == self.chain_id]
         company = [uid for uid, founding in known.items() if founding == self.founding]

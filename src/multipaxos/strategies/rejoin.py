@@ -29,9 +29,9 @@ from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import Rules, is_name_command, name_command
 
 NEAR_LINKS = 64
-"""A server that is further behind learns more of the chain before it becomes a member."""
+"""A server that is further behind must catch up before it becomes a member."""
 FOUNDING_NUMBERS = 2**16
-"""Each round for link 0 skips up to so many numbers, at random."""
+"""Each round for link 0 skips a random count of proposal numbers below this."""
 
 
 class Rejoining(BaseReplicatedValue):
@@ -39,19 +39,19 @@ class Rejoining(BaseReplicatedValue):
     Makes a server a member of a new chain, or of one that exists.
 
     A server without a state may have voted and forgotten it. So the members of a chain are not
-    servers but their lives; each has a name, its *birth*. Whoever votes on a link knows all links
-    below it. So if a link names a new life, the earlier one voted on no later link, and the new one
-    may vote from there on (VotesNotForgotten).
+    servers but their lives; each has a name, its *birth*. A server that votes on a link knows all
+    links below it. So if a link names a new life, the earlier life voted on no later link, and the
+    new one may vote from there on (VotesNotForgotten).
 
-    A server that is no member asks all others where they are. If one of them knows a chain, it
-    catches up and asks to be named. If none does, and every configured server has answered, they
-    found a chain. Link 0 takes all their votes: with a smaller quorum one of its members could
-    forget its vote and found a second chain.
+    A non-member asks all peers where they are. If one of them knows a chain, it catches up and asks
+    to be named. If none does, and every configured server has answered, they found a chain. Link 0
+    needs all their votes: with a smaller quorum, one of its members could forget its vote and found
+    a second chain.
 
-    A server that has a backup founds the chain itself: it tells so, and votes for no other founder.
-    If two have backups, nobody founds anything. Link 0 then names the chain that the backup is of,
-    and whoever learns that link without having the backup stays there, and takes the state from its
-    founder as any newcomer does.
+    A server with a backup founds the chain itself: it announces that, and votes for no other
+    founder. If two have backups, no chain is founded. Link 0 then names the backup's chain. A
+    server that learns that link without having the backup stays at link 0, and fetches the state
+    from the founder like any newcomer.
 
     State: whether this server *may found*, that is propose link 0. The first one does so at once,
     the others if that takes too long.
@@ -60,7 +60,7 @@ class Rejoining(BaseReplicatedValue):
     strategy = Strategy("rejoin", is_removable=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without a place."""
+        """Begin without the right to found a chain."""
         super().__init__(**arguments)
         self.may_found = False
         self._could_found = False
@@ -93,7 +93,7 @@ class Rejoining(BaseReplicatedValue):
         self._find_place()
 
     def _find_place(self) -> None:
-        """Do what brings this server nearer to being a member, and repeat it; or stop."""
+        """Take the next step towards membership and schedule a retry; halt if replaced."""
         charter = self.snapshot.charter
         if self.founding is None:
             self.ask_around()
@@ -147,14 +147,14 @@ class Rejoining(BaseReplicatedValue):
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
         super().receive_where_are_you(envelope, message)
         if self.is_outsider and not envelope.chain_id:
-            return  # What it knows may be old: only members tell newcomers of their chain.
+            return  # Its state may be stale: only members tell newcomers about their chain.
         self.send(
             envelope.sender,
             IAmAt(
                 asked_in=message.birth,
                 birth=self.birth,
                 newborn=self.founding is None,
-                # One that may have forgotten votes counts as having voted there.
+                # A server that may have forgotten votes counts as having cast them.
                 may_have_voted_on=max(self.instance, self.votes_from - 1),
                 founders=(),
                 founding=self.founding,
@@ -182,7 +182,7 @@ class Rejoining(BaseReplicatedValue):
     # -- link 0 ------------------------------------------------------------------------------------
 
     def _consider_founding(self) -> None:
-        """Decide, with each answer anew, whether there is a chain to join, or one to found."""
+        """Decide, after each reply, whether there is a chain to join or one to found."""
         if self.founding is not None:
             return
         known = self._with_chain()
@@ -220,7 +220,7 @@ class Rejoining(BaseReplicatedValue):
         return [uid for uid, at in self.whereabouts.items() if at.release < needed]
 
     def _with_chain(self) -> Mapping[PeerID, Founding]:
-        """Return link 0 of each server that knows it, but for chains that another one succeeds."""
+        """Return link 0 of each peer that knows it, except for superseded chains."""
         known = {uid: at.founding for uid, at in self.whereabouts.items() if at.founding}
         succeeded = {founding.succeeds for founding in known.values()}
         return {uid: found for uid, found in known.items() if found.chain_id not in succeeded}
@@ -229,7 +229,7 @@ class Rejoining(BaseReplicatedValue):
         founders = self.newborn()
         if not self._could_found:
             self._could_found = True
-            # All have the same wish. If all proposed at once, they would duel for link 0.
+            # If all founders proposed at once, they would duel for link 0.
             self.may_found = self.backup is not None or founders[0][0] == self.uid
             names = ", ".join(uid for uid, _ in founders)
             text = literally(f"founds a chain with {names}")
@@ -262,7 +262,7 @@ class Rejoining(BaseReplicatedValue):
 
     @override
     def learn_link(self, link: Link) -> None:
-        """Begin with the backup if link 0 says so; without it, stay there and be helped."""
+        """Install the backup if link 0 says so; without the backup, wait for a catch-up."""
         if not isinstance(link, Founding) or not link.succeeds:
             super().learn_link(link)
         elif self.backup is None:
@@ -294,7 +294,7 @@ class Rejoining(BaseReplicatedValue):
         super().receive_catch_up(envelope, message)
 
     def _is_of_another_kind(self, founding: Founding) -> bool:
-        """Tell whether the chain that *founding* began keeps another kind of state; then stop."""
+        """Halt and return True if the chain of *founding* uses another state machine."""
         kind = founding.machine_kind
         if kind != self.machine.kind:
             self.halt(
@@ -307,7 +307,7 @@ class Rejoining(BaseReplicatedValue):
 
     @override
     def receive_forward(self, envelope: Envelope, message: Forward) -> None:
-        """Take updates, but no newcomer's wish to be a member before it has caught up."""
+        """Accept updates, but no request for membership from a server that is far behind."""
         is_far_behind = envelope.instance < self.instance - NEAR_LINKS
         if is_far_behind and any(is_name_command(update.command) for update in message.updates):
             self.help_peer(envelope.sender, envelope.instance)
@@ -317,9 +317,9 @@ class Rejoining(BaseReplicatedValue):
     @override
     def next_link(self) -> Link | None:
         """
-        Close the first link of new members, were it with nothing.
+        Decide one link after a change of members, a no-op if necessary.
 
-        Until then some of them may not know that they are members: whoever left must stay and help.
+        Until then new members may not know of the change, so a removed server must stay and help.
         """
         link, charter = super().next_link(), self.snapshot.charter
         if link is None and charter is not None and 0 < charter.since == self.instance - 1:

@@ -1,4 +1,4 @@
-"""Resolution: drives a link to its end."""
+"""Resolution: drives a link to a decision."""
 
 from typing import Any
 
@@ -65,7 +65,7 @@ class Resolving(BaseReplicatedValue):
 
     @override
     def go_on_alone(self) -> None:
-        # What it asked for in vain, it asked others.
+        # Its unanswered requests went to the previous members.
         self.driving = False
         self.cancel_timer(Timer.BACKOFF)
         super().go_on_alone()
@@ -83,27 +83,27 @@ class Resolving(BaseReplicatedValue):
         self._begin_round()
 
     def timeout_retransmit(self) -> None:
-        """Repeat the request; begin another round if somebody refused this one."""
+        """Repeat the request, or begin another round if a server refused this one."""
         if not self.may_propose():
             self.driving = False
             return
         request = self.paxos.request_in_flight()
         if self.paxos.refused_by:
-            # Who refused this number will never grant it, and those who could are silent: they may
-            # be down. A higher number can have the votes of those who answer.
+            # Servers that refused this number will never grant it, and the silent ones may be down.
+            # A higher number can win the votes of those that answer.
             self._begin_round()
         elif request is not None:
             self.broadcast(request)
             self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
 
     def _watch_for_silence(self) -> None:
-        # A value that was accepted here may be chosen, and its proposer dead. Whoever accepted
-        # finds out; without an acceptance there is nothing to save.
+        # A value accepted here may be chosen and its proposer dead, so the acceptor finds out.
+        # Without an acceptance there is nothing to rescue.
         if not self.driving and self.paxos.state.accepted_id > LOWEST:
             self.set_timer(Timer.TAKEOVER, self.settings.takeover_seconds)
 
     def timeout_takeover(self) -> None:
-        """Drive the link to its end: its proposer is silent."""
+        """Take over the link from its silent proposer."""
         if not self.may_propose():
             self._watch_for_silence()
             return

@@ -1,4 +1,4 @@
-"""Synchronization: whoever missed links catches up, and nobody stays behind for long."""
+"""Synchronization: a server that missed links catches up."""
 
 from typing import Any
 
@@ -19,8 +19,8 @@ class Synchronization(BaseReplicatedValue):
 
     Every *sync_seconds* it tells one random server its link; a server that joins tells all.
 
-    Help is the state so far, or the links that were missed. Whoever sends links knows that they are
-    decided, so the receiver applies them as if it had counted the votes itself.
+    A helper sends its state, or the missed links. It sends only decided links, so the receiver
+    applies them as if it had counted the votes itself.
 
     State: whether help was *asked* for. This server asks again after *catch_up_seconds*, or after
     the next link.
@@ -29,7 +29,7 @@ class Synchronization(BaseReplicatedValue):
     strategy = Strategy("sync")
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without a question."""
+        """Begin with no request pending."""
         super().__init__(**arguments)
         self.asked = False
 
@@ -43,13 +43,13 @@ class Synchronization(BaseReplicatedValue):
         self._wait()
 
     def timeout_sync(self) -> None:
-        """Tell any other server where this one is."""
+        """Send this server's position to a random peer."""
         if self.peers:
             self._tell(self.rng.choice(self.peers))
         self._wait()
 
     def timeout_catch_up(self) -> None:
-        """Allow the next question: there was no answer to the last."""
+        """Allow another request for help: the last one got no answer."""
         self.asked = False
 
     @override
@@ -108,7 +108,7 @@ class Synchronization(BaseReplicatedValue):
     def receive_decided(self, envelope: Envelope, message: Decided) -> None:
         super().receive_decided(envelope, message)
         if self.founding is None or self.instance == 0:
-            return  # Late news for an earlier life: this server takes part in no chain yet.
+            return  # A stale message for an earlier life: this server is in no chain yet.
         if any(isinstance(decided.link, Founding) for decided in message.links):
             self._refuse_other_chain(envelope, message, envelope.chain_id)
             return

@@ -1,4 +1,4 @@
-"""Thrift: a proposer asks no more servers to accept than it takes."""
+"""Thrift: a proposer sends its Accept to no more servers than necessary."""
 
 from typing_extensions import override
 
@@ -9,12 +9,12 @@ from multipaxos.chain.strategy import Strategy
 
 class Thrifty(BaseReplicatedValue):
     """
-    Asks a quorum of those that promised to accept; all of them only if that was in vain.
+    Sends an Accept to a quorum of the servers that promised, and to all only if that fails.
 
-    Any quorum will do, and those that have just promised are there. If one of them fails now, the
-    link waits until the request is repeated, to all. Whoever was not asked learns the link from
-    those who accepted it. A master asks for no promises, and so it asks all to accept. (Moraru,
-    Andersen and Kaminsky, "There Is More Consensus in Egalitarian Parliaments", 2013)
+    Any quorum will do, and servers that have just promised are alive. If one fails now, the link
+    waits until the request is repeated to all. The other servers learn the link from those that
+    accepted it. A master collects no promises, so it sends its Accept to all. (Moraru, Andersen and
+    Kaminsky, "There Is More Consensus in Egalitarian Parliaments", 2013)
     """
 
     strategy = Strategy("thrifty", is_usual=False)

@@ -12,11 +12,11 @@ from multipaxos.machines.charter import begin_command
 
 class Upgrading(BaseReplicatedValue):
     """
-    Has the chain name its members and rules, once all servers are of this version.
+    Records the members and rules in the chain, once all servers run this version.
 
-    A chain that the first release founded does not know them; each server takes them from its own
-    configuration. Older servers would not understand the link that tells, so it waits for the last
-    of them to be started anew.
+    A chain founded by the first release does not record them; each server takes them from its own
+    configuration. Older servers would not understand the new link, so it waits until the last of
+    them is upgraded.
     """
 
     strategy = Strategy("upgrade", is_plain=False, is_explored=False)
@@ -32,7 +32,7 @@ class Upgrading(BaseReplicatedValue):
         self._ask()
 
     def timeout_upgrade(self) -> None:
-        """Ask again."""
+        """Ask the peers for their versions again."""
         self._ask()
 
     @override

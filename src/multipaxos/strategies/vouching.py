@@ -1,4 +1,4 @@
-"""Vouching: a server that starts again asks the others whether it remembers all its votes."""
+"""Vouching: a restarted server asks its peers whether it remembers all its votes."""
 
 from typing import Any
 
@@ -14,40 +14,39 @@ from multipaxos.chain.voting import MASTERS_NUMBER
 
 UNSAVED_LINKS = 64
 """
-Fewer decided links than these are unsaved at a server that says where it is.
+An upper bound for the unsaved decided links of a server that reports its position.
 
-One that saves them together leaves 16 at most. So whoever was heard of at a link, crashed, and is
-further behind than this has got an older copy of its state.
+Group commit leaves 16 at most. So a server that restarts further than this behind its last reported
+position has an older copy of its state.
 """
 
 
 class Vouching(BaseReplicatedValue):
     """
-    Finds out that a server's state is an older copy: then it is as good as lost.
+    Detects that a server's state is an older copy, and treats it as lost.
 
-    Somebody may put back a backup of the whole disk. The server has voted since, does not know it,
-    and would vote again. Those who heard its votes do: so it waits after its start until all others
-    have answered, or, after a while, enough of them to be a quorum with itself. If one of them
-    knows of a later vote, or was told of a link that the server does not remember, it begins a new
-    life. A vote that was heard only by somebody who is away now, or by nobody, is not found out,
-    nor is anything that was before all others were started: no server can do more, and a backup of
-    one server's state must not be put back.
+    An operator may restore a whole disk. The server has voted since, does not know it, and would
+    vote again. Its peers remember those votes. So after a start it waits for replies from all of
+    them or, after a while, from a quorum. If one knows of a later vote, or of a position that the
+    server does not remember, the server begins a new life. A vote goes undetected if nobody heard
+    it, or if all who did are down or were restarted since. No protocol can do better, so never
+    restore the state of a single server.
 
-    State: the newest vote that was *heard* of each of the others, and for what each asked last, and
-    so votes itself; who has *vouched* for this server; whether it still *waits* for them; whether
-    it has waited long enough for all; and the newest vote that it remembered when it started.
+    State: the newest vote *heard* from each peer, and each peer's last Accept, which implies its
+    own vote; who has *vouched* for this server; whether it still *waits*; whether a quorum is
+    enough by now; and the newest vote that it remembered at its start.
     """
 
     strategy = Strategy("vouching", is_plain=False, is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin unsure, where there is a state to be unsure of."""
+        """Begin by waiting for the peers, if there is a state to check."""
         super().__init__(**arguments)
         self.heard: dict[PeerID, tuple[int, ProposalID]] = {}
         self._asked: dict[PeerID, tuple[int, ProposalID]] = {}
         self.vouched: set[PeerID] = set()
         is_old_chain = self.founding is not None and self.snapshot.charter is None
-        # Who is no member here may be one in a later link, and have voted there.
+        # A non-member may have become a member in a later link, and voted there.
         self.waits = not self.memoryless and not is_old_chain
         self._has_waited = False
         self._remembered = (self.instance, self.paxos.state.promised_id)
@@ -59,7 +58,7 @@ class Vouching(BaseReplicatedValue):
         self._ask_while_unsure()
 
     def timeout_vouch(self) -> None:
-        """Take a quorum for enough from now on; ask again if there is none."""
+        """Settle for a quorum from now on; ask again if there is none."""
         self._has_waited = True
         self._consider_state()
         self._ask_while_unsure()
@@ -72,7 +71,7 @@ class Vouching(BaseReplicatedValue):
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        # Whom this server waited for may be no member any more.
+        # A peer that this server waited for may have been removed.
         self._consider_state()
 
     # -- for others --------------------------------------------------------------------------------
@@ -84,8 +83,8 @@ class Vouching(BaseReplicatedValue):
 
     def _hear_by_the_way(self, envelope: Envelope) -> None:
         """Note which votes the sender must have saved to be where it is."""
-        # A master asks for votes while its own is still being saved; whatever it says of a later
-        # link, it says after that.
+        # A master asks for votes while its own is still being saved. Any message about a later link
+        # comes after that save.
         asked = self._asked.get(envelope.sender)
         if asked is not None and envelope.instance > asked[0]:
             self._hear(envelope.sender, *asked)
@@ -95,21 +94,21 @@ class Vouching(BaseReplicatedValue):
 
     def _hear_of_link(self, envelope: Envelope, passed: int) -> None:
         """Note that the sender has saved all below *passed*, as if it had voted there."""
-        # An Accept may leave before all that its sender has learned is saved; and where somebody is
-        # in another chain says nothing.
+        # An Accept may leave before its sender has saved what it learned, and a position in another
+        # chain means nothing here.
         if not isinstance(envelope.message, Accept) and envelope.chain_id == self.chain_id:
             self._hear(envelope.sender, passed, ProposalID(MASTERS_NUMBER, envelope.sender))
 
     @override
     def go_on_alone(self) -> None:
-        # The others are to come back without memory, and may be behind where they were.
+        # The others will return without their state, perhaps behind where they were.
         self.heard.clear()
         self._asked.clear()
         super().go_on_alone()
 
     @override
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
-        # It starts again, perhaps without a vote that it was saving.
+        # The sender has restarted, perhaps without a vote that it was saving.
         self._asked.pop(envelope.sender, None)
         super().receive_where_are_you(envelope, message)
 
@@ -120,7 +119,7 @@ class Vouching(BaseReplicatedValue):
 
     @override
     def receive_prepare(self, message: Prepare) -> None:
-        # Who proposes has promised the number to itself.
+        # A proposer has promised the number to itself.
         self._hear(message.proposal_id.uid, self.instance, message.proposal_id)
         super().receive_prepare(message)
 
@@ -184,7 +183,7 @@ class Vouching(BaseReplicatedValue):
         self.become_stranger()
 
     def _consider_state(self) -> None:
-        # A promise is heard by its proposer alone: whoever is there should have a say.
+        # Only its proposer hears a promise, so every live peer should get to answer.
         are_all = self._has_waited or self.vouched.issuperset(self.peers)
         if self.waits and are_all and self.quorums.can_decide([self.uid, *self.vouched]):
             self.waits = False

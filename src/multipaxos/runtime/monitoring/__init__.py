@@ -1,5 +1,5 @@
 """
-What a server tells over HTTP, if it is asked to: its metrics, its health, whether it is ready.
+A server's optional HTTP endpoints: metrics, health and readiness.
 
 Read it in this order: choice, metrics, readings, http_port; monitor puts them together.
 """

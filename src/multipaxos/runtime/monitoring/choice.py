@@ -1,7 +1,7 @@
 """
-Whether and how a server is watched from outside.
+Whether and how a server is monitored.
 
-Most servers are not. They have neither the cost of measuring nor that of importing what it needs.
+Most servers are not, and pay neither for measuring nor for the imports.
 """
 
 from typing import TYPE_CHECKING, ClassVar
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
 
 
 class Unmonitored:
-    """The monitor of a server that nobody watches: nothing listens, nothing is measured."""
+    """The monitor of an unmonitored server: it opens no port and measures nothing."""
 
     is_watching: ClassVar = False
-    """Whether what the protocol says of itself is measured."""
+    """Whether protocol events are counted."""
 
     def watching(self, trace: TraceObserver) -> TraceObserver | Observers | None:
-        """Return what observes the driver and the client port, *trace* among it; None: nobody."""
+        """Return the observer of the driver and the client port, including *trace*, or None."""
         return trace if trace.sinks else None
 
     def timed(self, storage: Storage) -> Storage:
@@ -29,7 +29,7 @@ class Unmonitored:
         return storage
 
     def listen(self, server: "Server") -> None:
-        """Tell whoever asks how *server* is, from now on; NotStartedError if that cannot be."""
+        """Start serving the metrics of *server*; NotStartedError if that fails."""
 
     def close(self) -> None:
-        """Listen no more."""
+        """Stop listening."""

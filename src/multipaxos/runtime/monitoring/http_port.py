@@ -14,7 +14,7 @@ from multipaxos.runtime.bounded_http import BoundedConnections, Bounds
 
 CONNECTIONS_MAX = 50
 IDLE_SECONDS_MAX = 120
-"""A connection that asks nothing for so long is closed. Prometheus asks about once a minute."""
+"""When an idle connection is closed. Prometheus scrapes about once a minute."""
 
 TEXT = "text/plain; charset=utf-8"
 HEADERS = {
@@ -41,18 +41,18 @@ WITHOUT_TLS = (
     b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n"
     b"Content-Length: 27\r\n\r\nOnly https is served here.\n"
 )
-"""For whoever asks without TLS where it is wanted."""
+"""The reply to a plain HTTP request where TLS is required."""
 
 
 class Subject(Interface):
-    """What the port tells of."""
+    """The server that the port reports on."""
 
     @property
     def title(self) -> str:
         """Which server this is."""
 
     def render(self, accept: str) -> tuple[bytes, str]:
-        """Return the metrics and their content type, by what the header *accept* asks for."""
+        """Return the metrics and their content type, chosen by the *accept* header."""
 
     def why_not_healthy(self) -> str | None:
         """Return a reason; None if it serves."""
@@ -63,7 +63,7 @@ class Subject(Interface):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page:
-    """A reply: its *body* and the type of that, its *status*, and what *headers* it needs."""
+    """A reply: its *body*, content type, *status* and extra *headers*."""
 
     body: bytes
     content_type: str = TEXT
@@ -77,7 +77,7 @@ class HttpPort(BoundedConnections):
     def __init__(
         self, subject: Subject, *, reactor: Any, connections_max: int = CONNECTIONS_MAX
     ) -> None:
-        """Tell of *subject*."""
+        """Report on *subject*."""
         bounds = replace(BOUNDS, connections=connections_max)
         super().__init__(_Pages(subject), reactor=reactor, bounds=bounds)
 
@@ -87,7 +87,7 @@ class _Pages(Resource):
 
     def __init__(self, subject: Subject) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
-        self.isLeaf = True  # Whatever the path is, it is asked for here.
+        self.isLeaf = True  # This resource handles every path.
         self._subject = subject
         self._pages: Mapping[bytes, Callable[[Request], Page]] = {
             b"/": self._index,
@@ -127,7 +127,7 @@ class _Pages(Resource):
         return Page(body=INDEX.format(title=self._subject.title).encode())
 
     def _metrics(self, request: Request) -> Page:
-        # A header may stand in a request more than once: as one, its values are joined by commas.
+        # A header may be repeated; its values are then joined by commas.
         accept = b",".join(request.requestHeaders.getRawHeaders(b"Accept", []))
         body, content_type = self._subject.render(accept.decode("latin-1"))
         return Page(body=body, content_type=content_type)

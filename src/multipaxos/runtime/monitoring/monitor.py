@@ -1,4 +1,4 @@
-"""The monitor of a server: its metrics and its health, told over HTTP."""
+"""The monitor of a server: serves its metrics and its health over HTTP."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 class Monitor(Unmonitored):
     """
-    Measures one server, and tells how it is at an *address*.
+    Measures one server, and serves the results at an *address*.
 
     State: the *metrics*; the server, once it listens; and why it halted, if it did.
     """
@@ -58,7 +58,7 @@ class Monitor(Unmonitored):
         self._http = HttpPort(self, reactor=server.reactor)
         port: Any = self._http
         if server.options.is_https:
-            # What checks a server's health can rarely show a certificate.
+            # Health checkers can rarely present a certificate.
             port = server.encrypted(port, WITHOUT_TLS, is_for_anybody=True)
         self._tcp = server.listen_tcp(self.address, port)
 
@@ -88,7 +88,7 @@ class Monitor(Unmonitored):
         return self.metrics.render(accept)
 
     def why_not_healthy(self) -> str | None:
-        """Return in words why the server serves nobody any more; None if it does."""
+        """Return why the server has stopped serving; None if it still serves."""
         return self._halted_because if self._asked().driver.halted else None
 
     def why_not_ready(self) -> str | None:

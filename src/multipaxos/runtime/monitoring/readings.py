@@ -1,4 +1,4 @@
-"""What is read off a server at the moment somebody asks for its metrics: nobody keeps a copy."""
+"""Gauges, which are read from the server at each scrape."""
 
 from collections.abc import Callable, Iterator, Mapping
 from importlib.metadata import version
@@ -19,20 +19,20 @@ if TYPE_CHECKING:
     from multipaxos.runtime.server import Server
 
 SILENCE_SECONDS_MAX = 15.0
-"""A member that was silent for longer, though it was asked, counts as gone."""
+"""A member that has not answered for longer than this counts as down."""
 
 
 class Readings(Collector):
     """The gauges of one *server*."""
 
     def __init__(self, server: "Server", *, is_ready: Callable[[], bool]) -> None:
-        """Ask *server* and *is_ready*, each time anew."""
+        """Query *server* and *is_ready* at each scrape."""
         self._server = server
         self._is_ready = is_ready
 
     @override
     def collect(self) -> Iterator[Metric]:
-        """Yield all metrics that are no counts of events."""
+        """Yield all metrics except the event counters."""
         server, replica = self._server, self._server.replica
         held_seconds = 0.0 if replica.lease is None else self._seconds_left(replica.lease)
         yield self._identity()
@@ -139,7 +139,7 @@ class Readings(Collector):
 def failures_tolerated(
     replica: BaseReplicatedValue, silence_seconds: Mapping[str, float | None]
 ) -> int:
-    """Return how many of the members that *replica* hears may fail, and the rest still decides."""
+    """Return how many more reachable members may fail before *replica* loses its quorum."""
     silent = {
         uid for uid, ago in silence_seconds.items() if ago is None or ago > SILENCE_SECONDS_MAX
     }

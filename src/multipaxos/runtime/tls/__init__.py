@@ -1,7 +1,6 @@
 """
-TLS on the ports that others than servers use.
+TLS for the client port and the metrics port.
 
-Read it in this order: files says what a configuration names; pem reads that, certificate keeps it
-and notices what is new, and connections puts it around a port. Only who has a certificate imports
-these three.
+Read it in this order: files holds the configured paths, pem reads them, certificate reloads them
+when they change, and connections wraps a port. The last three are imported only if TLS is used.
 """

@@ -1,4 +1,4 @@
-"""A server's certificate: loaded, checked, and replaced when its files are."""
+"""A server's certificate: loaded, checked, and reloaded when its files change."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -29,13 +29,13 @@ from multipaxos.runtime.tls.files import TlsFiles
 from multipaxos.runtime.tls.pem import read_certificates, read_pair
 
 CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
-"""For TLS 1.2: what is recorded today cannot be read with a key that is stolen later."""
+"""The ciphers for TLS 1.2: only those with forward secrecy."""
 LOOK_SECONDS = 10
 ENDS_SOON = timedelta(days=30)
-"""People are told of a certificate that ends within this time."""
+"""The server warns of a certificate that expires within this time."""
 
 Stamp: TypeAlias = tuple[tuple[int, ...] | None, ...]
-"""What tells files from those that were there before, without reading them."""
+"""File metadata that reveals a change without reading the files."""
 
 
 @implementer(IOpenSSLServerConnectionCreator)
@@ -43,9 +43,8 @@ class ServerCertificate:
     """
     The certificate that new connections get.
 
-    State: what makes connections with the newest one that could be used, and when that one *ends*;
-    the stamp of the files when they were read last, and what was wrong with them, if anything; how
-    many days were left when people were told of the end.
+    State: the connection factory for the newest usable certificate, and when that *ends*; the stamp
+    of the files at the last read, and any error in them; the days left at the last expiry warning.
     """
 
     def __init__(
@@ -55,7 +54,7 @@ class ServerCertificate:
         tell: Callable[[str], None],
         now: Callable[[], datetime] = lambda: datetime.now(UTC),
     ) -> None:
-        """Load *files*; ConfigError says what is wrong. Later, people are told by *tell*."""
+        """Load *files*, or raise ConfigError. Later problems are reported through *tell*."""
         self._files = files
         self._tell = tell
         self._now = now
@@ -67,22 +66,22 @@ class ServerCertificate:
 
     @property
     def trouble(self) -> str:
-        """What is wrong with the newest files, which are not used; nothing if they are."""
+        """Why the newest files are not in use; empty if they are."""
         return self._trouble
 
     def start(self, clock: Scheduler) -> None:
-        """Look now, and every now and then: people are told even if no client comes."""
+        """Check the files now and periodically, so that warnings appear without clients."""
         self.look()
         self._next_look = clock.callLater(LOOK_SECONDS, lambda: self.start(clock))
 
     def stop(self) -> None:
-        """Look no more by itself."""
+        """Stop the periodic checks."""
         if self._next_look is not None:
             self._next_look.cancel()
             self._next_look = None
 
     def serverConnectionForTLS(self, protocol: Any) -> Connection:  # noqa: N802 - Twisted's name
-        """Return the server's end of a new connection, for whose port *protocol* speaks."""
+        """Return the server side of a new TLS connection for *protocol*."""
         self.look()
         connection = Connection(self._context)
         if protocol.factory.is_for_anybody:
@@ -91,9 +90,9 @@ class ServerCertificate:
 
     def look(self) -> None:
         """
-        Take up what is new in the files; if it cannot be used, keep what there is.
+        Reload the files if they changed; keep the current certificate if they are unusable.
 
-        Tell people of either, and once a day that the certificate ends soon.
+        Report either outcome, and warn once a day if the certificate expires soon.
         """
         stamp = _stamp_of(self._files)
         if stamp != self._stamp:
@@ -148,7 +147,7 @@ def _stamp(path: Path) -> tuple[int, ...] | None:
 
 
 def _load(files: TlsFiles) -> tuple[Context, datetime]:
-    """Return what makes connections with the certificate in *files*, and when that ends."""
+    """Return a connection factory for the certificate in *files*, and its expiry."""
     if files.certificate_file is None:
         raise ConfigError(
             "tls.certificate_file is missing: a server needs a certificate, as in "
@@ -161,8 +160,8 @@ def _load(files: TlsFiles) -> tuple[Context, datetime]:
     context = Context(TLS_SERVER_METHOD)
     context.set_min_proto_version(TLS1_2_VERSION)
     context.set_cipher_list(CIPHERS)
-    # Every client introduces itself anew: an earlier session would let in one that has no
-    # certificate, or has none any more that is believed.
+    # No session resumption: it would admit a client that has no certificate, or whose certificate
+    # is no longer trusted.
     context.set_session_cache_mode(SESS_CACHE_OFF)
     context.set_options(OP_NO_COMPRESSION | OP_NO_RENEGOTIATION | OP_NO_TICKET)
     context.set_mode(MODE_RELEASE_BUFFERS)

@@ -1,4 +1,4 @@
-"""TLS around a port: the port's own connections see nothing of it."""
+"""Wraps a port in TLS, invisibly to the port's own connections."""
 
 from typing import Any, cast
 
@@ -12,18 +12,18 @@ from multipaxos.runtime.reactor import DelayedCall, Scheduler, TcpTransport
 from multipaxos.runtime.tls.certificate import ServerCertificate
 
 HANDSHAKE = b"\x16"
-"""The first byte that a client of TLS sends; no other client begins so."""
+"""The first byte of a TLS handshake; no other client starts with it."""
 HANDSHAKE_SECONDS_MAX = 30
-"""A client that has not introduced itself by then is sent away."""
+"""A client that has not completed its handshake by then is disconnected."""
 
 
 class TlsConnections(TLSMemoryBIOFactory):
     """
-    Makes connections that are encrypted, and inside each what the *port* makes of it.
+    Wraps each connection of *port* in TLS.
 
-    Whoever speaks without TLS reads *to_others*, in the port's own protocol. Where it *is for
-    anybody*, no client is asked for a certificate. It needs nothing of the server beside the port,
-    so both can be in any process.
+    A client without TLS is sent *to_others*, in the port's own protocol. If the port *is for
+    anybody*, no client certificate is requested. This class depends on the port alone, so the two
+    can run in any process.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class TlsConnections(TLSMemoryBIOFactory):
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Any:
-        """Return a connection, or None, which closes it, if the port wants no more."""
+        """Return a connection; None, which closes it, if the port refuses it."""
         port: Any = self.wrappedFactory
         inner = port.buildProtocol(addr)
         return None if inner is None else _Connection(self, inner)
@@ -55,7 +55,7 @@ class TlsConnections(TLSMemoryBIOFactory):
 
 class _Connection(BufferingTLSTransport):
     """
-    A connection that tells whoever speaks without TLS what is wrong, and waits for nobody for long.
+    A connection that explains the error to clients without TLS, and limits the handshake's time.
 
     State: whether the client *speaks TLS*, None before its first byte.
     """

@@ -1,4 +1,4 @@
-"""What a configuration says of TLS: the names of files."""
+"""The TLS settings of a configuration: the paths of its files."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
@@ -12,13 +12,12 @@ from multipaxos.runtime.toml_values import read_table, refuse_unknown
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsFiles:
     """
-    Who one end of a connection is, and whom it believes; each file is in PEM.
+    The identity of one end of a connection, and whom it trusts. All files are PEM.
 
-    *certificate_file* is for this machine, followed by those between it and its CA; *key_file* has
-    its key, unless that is in the same file. Clients believe servers whose certificate is from the
-    CA in *ca_file*, or from one that the system knows. Servers ask clients for a certificate if
-    there is a *client_ca_file*, and believe what is from there. With *https*, the metrics port
-    takes TLS, too, from anybody.
+    *certificate_file* holds this machine's certificate, then any intermediates; *key_file* holds
+    its key, unless that is in the same file. Clients trust the CA in *ca_file*, or the system's
+    CAs. With a *client_ca_file*, servers require a client certificate from that CA. With *https*,
+    the metrics port also uses TLS, without client certificates.
     """
 
     certificate_file: Path | None = None
@@ -33,7 +32,7 @@ HTTPS = "https"
 
 
 def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None:
-    """Return what the table ``[tls]`` names, from *directory* on; None if there is no table."""
+    """Return the files in the table ``[tls]``, relative to *directory*; None without the table."""
     if "tls" not in document:
         return None
     table = read_table(document["tls"], "[tls]")
