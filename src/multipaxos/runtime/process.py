@@ -62,6 +62,8 @@ def run_server(options: ServerOptions) -> int:
     process = _Process(options)
     process.end_at_signals()
     process.manager.begin()
+    gc.collect()
+    gc.disable()  # Until the state is loaded and frozen: scanning a million keys takes a second.
     try:
         server = process.start()
     except (NotStartedError, ConfigError, StorageError) as error:
@@ -85,8 +87,8 @@ def _tune_collector(uid: str) -> None:
     A full collection runs only after tens of millions of allocations. With a million keys it takes
     half a second, so each server uses a different threshold.
     """
-    gc.collect()
     gc.freeze()
+    gc.enable()
     gc.set_threshold(50_000, 4, 250 + crc32(uid.encode()) % 125)
 
 
