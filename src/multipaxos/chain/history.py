@@ -1,7 +1,7 @@
 """
-The history of links on disk: replayed, and in shorthand.
+Replays and compacts the history of links on disk.
 
-Further back, a lease and its renewals in a row are one link.
+In older history, one link stands for a lease and its consecutive renewals.
 """
 
 from collections.abc import Iterable, Sequence
@@ -12,7 +12,7 @@ from multipaxos.chain.links import DecidedLink, Link, NewMaster, Snapshot, Updat
 from multipaxos.machines.state_machine import StateMachine
 
 SHORTHAND = "renewals:"
-"""Begins the bid of a link that stands for those before it, too. No server draws such a name."""
+"""The prefix of the bid in such a merged link. No server generates a name like it."""
 
 
 def listed_max(history_max: int) -> int:
@@ -21,7 +21,7 @@ def listed_max(history_max: int) -> int:
 
 
 def renewals_in(bid: object) -> int:
-    """Return how many renewals the link with this *bid* stands for; 0: for nothing but itself."""
+    """Return how many renewals were merged into the link with this *bid*."""
     if not isinstance(bid, str) or not bid.startswith(SHORTHAND):
         return 0
     count = bid.removeprefix(SHORTHAND)
@@ -41,7 +41,7 @@ def join(before: DecidedLink, after: DecidedLink) -> DecidedLink | None:
 
 
 def join_all(links: Iterable[DecidedLink]) -> list[DecidedLink]:
-    """Return *links*, the oldest first, with one for each lease and its renewals in a row."""
+    """Return *links*, oldest first, with each lease and its consecutive renewals merged."""
     joined: list[DecidedLink] = []
     for link in links:
         both = join(joined[-1], link) if joined else None
@@ -55,7 +55,7 @@ def join_all(links: Iterable[DecidedLink]) -> list[DecidedLink]:
 def replay(
     snapshot: Snapshot, links: Sequence[DecidedLink], *, machine: StateMachine, sessions_max: int
 ) -> Snapshot:
-    """Return what *links*, one after the other, make of *snapshot*."""
+    """Apply *links* to *snapshot* in order, and return the result."""
     for decided in links:
         snapshot = apply_link(
             snapshot,

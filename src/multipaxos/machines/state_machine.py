@@ -26,12 +26,12 @@ booleans, numbers, texts, tuples of such, and :class:`immutables.Map` from texts
 """
 
 Change: TypeAlias = tuple[str | None, State]
-"""A key, None where the machine has none, and what is there now: None if nothing is."""
+"""A key (None if the machine has no keys) and its new value (None if it was deleted)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The result of a command that could not be done: *text* begins with Redis' word for why."""
+    """The result of a command that failed: *text* begins with a Redis error code."""
 
     text: str
 
@@ -40,12 +40,12 @@ Result: TypeAlias = bool | int | str | Failure | tuple["Result", ...] | None
 """
 What a command's client is told.
 
-True: it was done; False: it was not, for its condition did not hold; None: there is nothing.
+True: it was done. False: its condition did not hold. None: there is no value.
 """
 
 
 EXPIRED = "EXPIRED"
-"""The command that removes those of the keys that it names whose time is over."""
+"""The command that removes the named keys if they have expired."""
 
 NOTHING = "\1"
 """Marks a missing entry in a digest."""
@@ -57,16 +57,15 @@ RESULT_DEPTH_MAX = 16
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommandForm:
     """
-    How a command is written.
+    The syntax of a command.
 
-    *usage* shows it to people, name and arguments: ``CAS key [expected] new``; *returns* and *does*
-    are what the documents say of it. It takes *arguments_min* to *arguments_max* arguments, None:
-    any number from there on. One that *reads*
-    leaves every state as it is. Of the arguments, those from *first_key* on are keys, each
-    *key_step*-th up to *last_key*, which counts from the end if it is negative; with a *first_key*
-    of None none is. The first argument is 0, where Redis' own table of commands counts it as 1. A
-    command that names keys has to do with these only. What one returns that *tells time* depends on
-    when it is asked, and not only on the state.
+    *usage* shows its name and arguments: ``CAS key [expected] new``; *returns* and *does* describe
+    it in the manual. It takes *arguments_min* to *arguments_max* arguments (None: no limit). A
+    command that *reads* never changes the state. Every *key_step*-th argument from *first_key* to
+    *last_key* is a key; a negative *last_key* counts from the end, and a *first_key* of None means
+    no keys. Arguments count from 0, not from 1 as in Redis' command table. A command that names
+    keys touches only those. If it *tells time*, its result depends on the time as well as on the
+    state.
     """
 
     usage: str
@@ -98,7 +97,7 @@ class CommandForm:
 
 
 class UnknownVersionError(ValueError):
-    """A state machine is not there in the version that the chain needs."""
+    """The program lacks the version of the state machine that the chain needs."""
 
     def __init__(self, machine: "StateMachine", version: int) -> None:
         """Say which *version* of *machine* is missing."""
@@ -148,10 +147,10 @@ class StateMachine(ABC):
 
     version: ClassVar[int] = 1
     """
-    Counts up with each change after which a command has another effect, or another result.
+    Increase it whenever a command's effect or result changes.
 
-    The chain's rules say which version its links are applied with. So all servers change over at
-    the same link, and those that are started with new code first go on as before.
+    The chain's rules say which version applies. So all servers switch at the same link, and those
+    that get the new code early behave as before until then.
     """
 
     earlier: "ClassVar[type[StateMachine] | None]" = None
@@ -166,7 +165,7 @@ class StateMachine(ABC):
 
     @override
     def __init_subclass__(cls) -> None:
-        """Let what somebody makes of a built-in machine begin with a first version of its own."""
+        """Start a subclass of a built-in machine at its own version 1."""
         super().__init_subclass__()
         if cls.is_built_in and "version" not in vars(cls):
             cls.version, cls.earlier, cls.is_built_in = 1, None, False
@@ -195,8 +194,8 @@ class StateMachine(ABC):
         """
         Return the machine as it is at *time*, in microseconds of the chain.
 
-        That is the same on all servers and never goes back: each link says how much has passed. It
-        stands still while the cluster does. Here: the machine itself, which knows no time.
+        That time is the same on all servers and never goes back: each link says how much has
+        passed. It stops while the cluster is down. Returns the machine itself by default.
         """
         return self
 
@@ -205,14 +204,14 @@ class StateMachine(ABC):
         state: State,  # noqa: ARG002 - for others
         keys: Iterable[str] | None = None,  # noqa: ARG002 - the same
     ) -> Sequence[tuple[int, str]]:
-        """Return the times at which entries are over, at *keys* or all, each with its key."""
+        """Return (expiry time, key) for the expiring entries among *keys*, or among all."""
         return ()
 
     def dated(self, command: Command, wall_milliseconds: int) -> Command:  # noqa: ARG002 - for others
         """
-        Return *command* with the time of day, as the server that is asked has it, if it needs that.
+        Return *command* with the receiving server's time of day filled in, if it needs that.
 
-        Asked before a command is proposed: no other server looks at its clock for it.
+        Called before a command is proposed, so that no other server consults its clock.
         """
         return command
 
@@ -221,8 +220,8 @@ class StateMachine(ABC):
         """
         Return the state after *command*, and the command's result. *state* is not changed.
 
-        It must depend on nothing but these two: no clock, chance or file, nor the order of a set.
-        A *command* that :meth:`refusal` finds no fault with always has a result, were it a Failure.
+        The outcome must depend on these two alone: no clock, randomness, file or set order. Every
+        *command* that passes :meth:`refusal` has a result, which may be a Failure.
         """
 
     def apply_all(
@@ -231,7 +230,7 @@ class StateMachine(ABC):
         """
         Return the state after *commands*, one after the other, and their results.
 
-        It is what :func:`apply_safely` does with each. A machine may know a quicker way.
+        Equivalent to :func:`apply_safely` on each. A machine may override it for speed.
         """
         results = []
         for command in commands:
@@ -243,7 +242,7 @@ class StateMachine(ABC):
         """
         Return what is wrong with the form of *command*, as an error in Redis' words, or None.
 
-        Asked before a command is proposed, so that the chain holds none without meaning.
+        Called before a command is proposed, so that the chain holds no invalid command.
         """
         name, *arguments = command
         form = self.forms.get(name)
@@ -255,11 +254,11 @@ class StateMachine(ABC):
 
     def bounded(self, command: Command, bytes_max: int) -> Command:  # noqa: ARG002 - for others
         """
-        Return *command* such that what it makes takes at most *bytes_max* in a message.
+        Return *command*, limited so that the value it produces takes at most *bytes_max*.
 
-        Asked before a command is proposed, and not again: the bound stands in the chain, so that
-        all servers agree on it, however each is configured. Here *command* itself: what it is given
-        was measured already. A machine that makes more of that adds an argument.
+        Called once, before a command is proposed: the bound is in the chain, so all servers agree
+        on it however they are configured. Returns *command* by default, because its arguments were
+        measured already. A machine that builds longer values adds the bound as an argument.
         """
         return command
 
@@ -275,21 +274,21 @@ class StateMachine(ABC):
 
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """
-        Return the keys that *commands* name, each once. A machine may know a quicker way.
+        Return the keys that *commands* name, each once. A machine may override it for speed.
 
         None if they may change any key, without naming it.
         """
         return tuple(dict.fromkeys(chain.from_iterable(map(self.keys, commands))))
 
     def steps(self, command: Command) -> tuple[Command, ...]:
-        """Return what *command* does one after the other, each with changes of its own."""
+        """Return the steps of *command* in order; each has its own changes."""
         return (command,)
 
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """
         Return what *command* changed from *before* to *after*.
 
-        Here: the state as a whole, for which there is no key.
+        By default that is the whole state, without a key.
         """
         del command
         return () if before == after else ((None, after),)
@@ -303,8 +302,8 @@ def apply_safely(machine: StateMachine, state: State, command: Command) -> tuple
     """
     Apply a *command* from the chain, whatever it is.
 
-    What has no meaning here, though a server of another version proposed it, changes nothing: a
-    link is chosen for good, so a server that stopped at it would stop there for ever.
+    An invalid command, which a server of another version may have proposed, changes nothing: a link
+    is chosen for good, so a server that stopped at it would stop there for ever.
     """
     fault = machine.refusal(command)
     if fault is not None:
@@ -328,11 +327,10 @@ def digest_after(
     digest: int, state: State, commands: Sequence[Command], machine: StateMachine
 ) -> int:
     """
-    Return the digest after a link, whose *commands* led to *state*, where it was *digest* before.
+    Return the *digest* updated for a link whose *commands* led to *state*.
 
-    It goes over what is at the keys that they name now, and over the digest before: states that
-    differed once have different digests from then on. A state that is not kept by key counts as a
-    whole.
+    It covers the new values of the named keys and the previous digest, so states that differed once
+    have different digests from then on. A state without keys is digested whole.
     """
     if not commands:
         return digest
@@ -350,7 +348,7 @@ def digest_after(
 
 
 def _text(state: State) -> str:
-    """Write *state* down, the same in each process, whatever the order of a Map."""
+    """Return *state* as text that is the same in every process, whatever the order of a Map."""
     match state:
         case tuple():
             return f"({','.join(map(_text, state))})"
