@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Any, TypeVar, assert_never
 
 import msgspec
+from immutables import Map
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID, Value
 from multipaxos.chain import links
@@ -241,7 +242,7 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
     )
     master = None if snapshot.master is None else _new_master_to_wire(snapshot.master)
     return wire.Snapshot(
-        value=thaw(snapshot.value),
+        value=_state_to_wire(snapshot.value),
         sessions=sessions,
         forgotten_before=snapshot.forgotten_before,
         master=master,
@@ -312,8 +313,21 @@ def result_from_wire(result: wire.Result) -> Result:
         raise MalformedDatagramError(str(error)) from None
 
 
+def _state_to_wire(state: State) -> Any:
+    if isinstance(state, Map) and _are_texts(entries := dict(state.items())):
+        return entries
+    return thaw(state)
+
+
+def _are_texts(entries: dict[str, Any]) -> bool:
+    """Tell whether all values are strings, which need no conversion one by one."""
+    return {*map(type, entries.values())} == {str}
+
+
 def state_machine_state_from_wire(value: Any) -> State:
     """Convert *value* to a state; raise MalformedDatagramError if it is nested too deeply."""
+    if isinstance(value, dict) and _are_texts(value):
+        return Map(value)
     try:
         return freeze(value)
     except RecursionError as error:

@@ -198,17 +198,18 @@ def _differing(
                 grown += (before is ABSENT) - (after is ABSENT)
         if len(then) + grown == len(now):
             return iter(changed)
-    return _all_differing(then, now)
+    return _all_differing(then, now) if then else iter(now.items())
 
 
 def _all_differing(then: Map[str, State], now: Map[str, State]) -> Iterator[_Item]:
+    added = 0
     for key, after in now.items():
         before = then.get(key, ABSENT)
         if before is not after and not is_same(before, after):
+            added += before is ABSENT
             yield key, after
-    for key in then:
-        if key not in now:
-            yield key, ABSENT
+    if len(then) + added > len(now):
+        yield from ((key, ABSENT) for key in then if key not in now)
 
 
 def _read(database: sqlite3.Connection, since: int, until: int) -> Iterator[tuple[_Block, int]]:
@@ -236,7 +237,7 @@ def _encode(value: object) -> bytes:
 
 
 def _frozen(entries: dict[str, Any]) -> dict[str, State]:
-    if all(type(value) is str for value in entries.values()):
+    if {*map(type, entries.values())} == {str}:
         return entries
     return {key: freeze(value) for key, value in entries.items()}
 
