@@ -1,13 +1,15 @@
 """
 What ten times the usual size costs: ``python benchmarks/million.py``.
 
-Three servers on this machine keep a million keys. While somebody reads them all, changes many, or
-comes back after a while, two others ask for a single key again and again: how long they wait at
-most is what everybody else would notice.
+Three servers on this machine keep a million keys. While a client reads them all or changes many, or
+a server catches up, three probes read or write a single key in a loop. Their longest wait is what
+other clients would notice.
 """
 
 import argparse
 import multiprocessing
+import resource
+import selectors
 import shutil
 import socket
 import sys
@@ -29,9 +31,12 @@ from multipaxos.runtime.config import Config, ServerConfig
 
 UIDS = "ABC"
 TOGETHER = 100
-"""So many keys are set by one command ..."""
+"""Keys per command."""
 PIPELINE = 8
-"""... and so many commands are under way."""
+"""Commands in flight."""
+WATCHERS = 980
+WRITES_PER_SECOND = 200
+CONNECTIONS = 9_900
 PAUSE_SECONDS = 0.01
 SECONDS_MAX = 300.0
 
@@ -41,7 +46,7 @@ Endpoint = tuple[str, int]
 
 
 class Connected:
-    """A connection that speaks to one server, without any help of ours."""
+    """A raw connection to one server, without the client library."""
 
     def __init__(self, endpoint: Endpoint) -> None:
         self._socket = socket.create_connection(endpoint, timeout=SECONDS_MAX)
@@ -52,6 +57,20 @@ class Connected:
         """Send *command*."""
         words: tuple[Any, ...] = command
         self._socket.sendall(hiredis.pack_command(words))
+
+    def fileno(self) -> int:
+        """Return the socket's descriptor, for a selector."""
+        return self._socket.fileno()
+
+    def discard(self) -> None:
+        """Read from the socket once, without parsing."""
+        self._socket.recv(2**16)
+
+    def replies(self) -> Iterator[Any]:
+        """Read from the socket once, and yield the complete replies."""
+        self._reader.feed(self._socket.recv(2**18))
+        while (found := self._reader.gets()) is not False:
+            yield found
 
     def reply(self) -> Any:
         """Return the next reply; an error is raised."""
@@ -71,7 +90,7 @@ class Connected:
 
 
 def probe(endpoint: Endpoint, command: Sequence[str], told: Connection) -> None:
-    """Ask for *command* until *told* to end; then tell the longest wait, and the median."""
+    """Repeat *command* until *told* to stop; then report the longest and the median wait."""
     connected, waits = Connected(endpoint), []
     told.send(None)
     while not told.poll(PAUSE_SECONDS):
@@ -82,12 +101,40 @@ def probe(endpoint: Endpoint, command: Sequence[str], told: Connection) -> None:
     told.send((waits[-1], waits[len(waits) // 2]) if waits else (0.0, 0.0))
 
 
+def write_steadily(endpoint: Endpoint, key: str, count: int) -> None:
+    """Set *key* to the current time, *count* times at a fixed rate."""
+    connected, began = Connected(endpoint), time.monotonic()
+    for number in range(count):
+        time.sleep(max(0.0, began + number / WRITES_PER_SECOND - time.monotonic()))
+        connected.ask("SET", key, str(time.monotonic()))
+
+
+def lags_of(watchers: Sequence[Connected], count: int) -> list[float]:
+    """Read until a sample of the *watchers* has *count* changes each; return the sorted delays."""
+    lags: list[float] = []
+    sample = set(watchers[::50])  # Parsing for all of them would make this process the bottleneck.
+    with selectors.DefaultSelector() as selector:
+        for watcher in watchers:
+            selector.register(watcher, selectors.EVENT_READ, watcher)
+        deadline = time.monotonic() + SECONDS_MAX
+        while len(lags) < count * len(sample):
+            if time.monotonic() > deadline:
+                raise SystemExit("the watchers did not get all changes")
+            for ready, _ in selector.select(1):
+                if ready.data not in sample:
+                    ready.data.discard()
+                    continue
+                now = time.monotonic()
+                changes = (told for told in ready.data.replies() if told[0] == b"change")
+                lags += (now - float(told[-1].strip(b'"')) for told in changes)
+    return sorted(lags)
+
+
 class Million:
     """The servers, with *count* keys. State: their processes, and what was measured."""
 
     def __init__(self, options: argparse.Namespace, directory: Path) -> None:
         self.count: int = options.keys
-        self.text = "v" * 100
         places = [options.port + 3 * place for place in range(len(UIDS))]
         servers = {
             uid: ServerConfig(
@@ -113,11 +160,11 @@ class Million:
         self.processes[uid] = ServerProcess(uid, arguments, program=self.program)
 
     def status(self, uid: str) -> Any:
-        """Return what server *uid* says of itself."""
+        """Return the status of server *uid*."""
         return msgspec.json.decode(Connected(self.endpoints[uid]).ask("MULTIPAXOS", "STATUS"))
 
     def master(self) -> str:
-        """Return who is master, as soon as somebody is."""
+        """Wait for a master, and return its name."""
         found = ""
 
         def is_found() -> bool:
@@ -133,11 +180,12 @@ class Million:
             raise SystemExit("no server became the master")
         return found
 
-    def fill(self, first: int, count: int, text: str) -> None:
-        """Set *count* keys from the *first* on."""
+    def fill(self, count: int, letter: str) -> None:
+        """Set the first *count* keys to 100 times *letter*."""
+        text = letter * 100
         connected, under_way = Connected(self.endpoints[self.master()]), 0
-        for begin in range(first, first + count, TOGETHER):
-            keys = range(begin, min(begin + TOGETHER, first + count))
+        for begin in range(0, count, TOGETHER):
+            keys = range(begin, min(begin + TOGETHER, count))
             connected.send("MSET", *(word for key in keys for word in (f"key:{key:09}", text)))
             under_way += 1
             if under_way >= PIPELINE:
@@ -157,11 +205,12 @@ class Million:
                 return len(found)
 
     def memory(self) -> str:
-        """Return how much memory each server has, in megabytes."""
+        """Return each server's current and peak memory."""
         sizes = []
         for uid, process in sorted(self.processes.items()):
-            pages = int(Path(f"/proc/{process.pid}/statm").read_text(encoding="ascii").split()[1])
-            sizes.append(f"{uid} {pages * 4096 // 10**6} MB")
+            words = Path(f"/proc/{process.pid}/status").read_text(encoding="ascii").split()
+            now, peak = (int(words[words.index(name) + 1]) * 1024 for name in ("VmRSS:", "VmHWM:"))
+            sizes.append(f"{uid} {now // 10**6} MB (peak {peak // 10**6})")
         return ", ".join(sizes)
 
     @contextmanager
@@ -212,7 +261,7 @@ class Million:
     def load(self) -> None:
         """Set all keys for the first time."""
         with self.measured(f"load of {self.count:,} keys"):
-            self.fill(0, self.count, self.text)
+            self.fill(self.count, "a")
         CONSOLE.print(f"    memory: {self.memory()}")
 
     def keys(self) -> None:
@@ -232,24 +281,63 @@ class Million:
 
     def changes(self) -> None:
         """Change all values: the servers write checkpoints meanwhile."""
-        with self.measured("all keys set anew"):
-            self.fill(0, self.count, self.text[::-1] + "2")
+        with self.measured("all keys set again"):
+            self.fill(self.count, "b")
+
+    def watchers(self) -> None:
+        """Let many clients watch one key at a follower; write another key, then that one."""
+        master = self.master()
+        follower = next(uid for uid in UIDS if uid != master)
+        link, count = str(self.status(master)["link"]), 10 * WRITES_PER_SECOND
+        watchers = [Connected(self.endpoints[follower]) for _ in range(WATCHERS)]
+        for watcher in watchers:
+            watcher.ask("MULTIPAXOS", "WATCH", link, "0", "watched")
+        with self.measured(f"{WATCHERS} watchers, {count} writes to another key"):
+            write_steadily(self.endpoints[master], "other", count)
+        writer = multiprocessing.Process(
+            target=write_steadily, args=(self.endpoints[master], "watched", count), daemon=True
+        )
+        with self.measured(f"{WATCHERS} watchers, {count} writes to their key"):
+            writer.start()
+            lags = lags_of(watchers, count)
+            writer.join()
+        longest, median = 1000 * lags[-1], 1000 * lags[len(lags) // 2]
+        CONSOLE.print(f"    watchers lag, longest (median) in ms: {longest:.0f} ({median:.0f})")
+
+    def connections(self) -> None:
+        """Open many connections to the master, and use each."""
+        endpoint = self.endpoints[self.master()]
+        count = min(CONNECTIONS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
+        with self.measured(f"{count:,} connections, a GET on each"):
+            clients = []
+            for _ in range(count):
+                clients.append(Connected(endpoint))
+                assert clients[-1].ask("GET", "key:000000001")
 
     def returns(self) -> None:
-        """Let a server come back: after a tenth of all keys changed, and without its memory."""
+        """Restart a follower: at once, after few and after many changes, and without its disk."""
+        with self._away("missed nothing"):
+            pass
+        with self._away("missed a tenth of the keys"):
+            self.fill(self.count // 10, "c")
+        with self._away("missed a fifth of the keys"):
+            self.fill(self.count // 5, "d")
+        with self._away("lost its disk") as uid:
+            for file in (self.directory / "state").glob(f"{uid}.*"):
+                file.unlink()
+
+    @contextmanager
+    def _away(self, title: str) -> Iterator[str]:
+        """Kill a follower; afterwards, measure the time from its start until it has caught up."""
         master = self.master()
         away = next(uid for uid in UIDS if uid != master)
-        for title in ("a server that missed a tenth of the keys", "a server that lost its disk"):
-            self.processes[away].kill()
-            if "lost" in title:
-                for file in (self.directory / "state").glob(f"{away}.*"):
-                    file.unlink()
-            else:
-                self.fill(0, self.count // 10, title)
-            with self.measured(f"{title} is back"):
-                self.start(away)
-                self._wait_for(away, self.status(master)["link"])
-            CONSOLE.print(f"    memory: {self.memory()}")
+        self.processes[away].kill()
+        yield away
+        with self.measured(f"{away}, which {title}, is back"):
+            self.start(away)
+            self._wait_for(away, self.status(master)["link"])
+            self._wait_for(away, self.status(master)["link"])  # The links decided meanwhile.
+        CONSOLE.print(f"    memory: {self.memory()}")
 
     def _wait_for(self, uid: str, link: int) -> None:
         def is_there() -> bool:
@@ -267,17 +355,21 @@ PHASES = {
     "scan": Million.scans,
     "changes": Million.changes,
     "returns": Million.returns,
+    "watchers": Million.watchers,
+    "connections": Million.connections,
 }
 
 
 def main() -> None:
     """Measure, and print as it goes."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--keys", type=int, default=10**6, help="so many keys")
+    parser.add_argument("--keys", type=int, default=10**6, help="number of keys")
     parser.add_argument("--port", type=int, default=26_000, help="the first of nine ports")
     parser.add_argument("--python", default=sys.executable, help="another version's Python")
     parser.add_argument("phases", nargs="*", choices=[*PHASES, []], help="default: all")
     options = parser.parse_args()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     directory = Path(tempfile.mkdtemp(prefix="million-"))
     million = Million(options, directory)
     try:
