@@ -208,6 +208,7 @@ INTERNAL = frozenset(
         "MESSAGE_CHARACTERS_MAX",
         "OFFERS_MAX",
         "PACKET_BYTES_MAX",
+        "PATIENCE_MAX",
         "PORT_MAX",
         "READS_MAX",
         "REASON_LENGTH_MAX",

@@ -101,7 +101,7 @@ def test_a_large_state_begins_with_all_but_the_state() -> None:
     assert part_of(outbox) == SnapshotPart(
         founding=FOUNDING, at=9, number=0, is_last=False, snapshot=head
     )
-    assert timers(outbox) == {Timer.PINNED: parts.PINNED_TRIES * 1.0}
+    assert timers(outbox) == {Timer.PINNED: parts.PINNED_TRIES * 1.0, parts.OFFER: 1.0}
 
 
 def test_the_parts_are_the_state_and_none_is_long() -> None:
@@ -197,7 +197,7 @@ def test_a_snapshot_that_gets_nobody_further_is_let_go() -> None:
     assert Timer.PINNED in timers(helper.receive(fetch, sender="C", instance=1))
     for _ in range(3):
         for again in (fetch, Sync(votes_from=0)):
-            assert timers(helper.receive(again, sender="C", instance=1)) == {}
+            assert Timer.PINNED not in timers(helper.receive(again, sender="C", instance=1))
     assert Timer.PINNED in timers(helper.receive(fetch, sender="B", instance=1))
     helper.decide(LINK)
     helper.timeout(Timer.PINNED)
@@ -592,3 +592,170 @@ def test_a_state_may_hold_whatever_a_state_is_made_of() -> None:
 
     assert receiver.value.instance == 9
     assert receiver.value.snapshot.value == state
+
+
+# ----------------------------------------------------------------------------------- slow machines
+
+
+def test_a_receiver_that_is_slower_than_a_snapshot_is_held_gets_it() -> None:
+    """On a starved machine each request for a part comes 40 s after the previous part left."""
+    helper, receiver = helping(), behind()
+    outbox = helper.receive(Sync(votes_from=0), sender="C", instance=1)
+
+    for _ in range(20):
+        asked = receiver.receive(part_of(outbox), sender="A", instance=helper.value.instance)
+        if part_of(outbox).is_last:
+            break
+        if (timers(outbox)[Timer.PINNED] or 0) < 40:
+            helper.timeout(Timer.PINNED)
+        fetch = fetch_of(asked if asked.send else receiver.timeout(Timer.PART))
+        outbox = helper.receive(fetch, sender="C", instance=1)
+
+    assert receiver.state.snapshot == SNAPSHOT
+
+
+def test_a_helper_that_is_slower_than_the_receiver_waits_gets_through() -> None:
+    """On a starved machine each part comes 12 s after the request for it."""
+    helper, receiver = helping(), behind()
+    part = first_part(helper)
+
+    for _ in range(20):
+        asked = receiver.receive(part, sender="A", instance=9)
+        if part.is_last:
+            break
+        if asked.send:
+            for _ in range(12):
+                receiver.timeout(Timer.PART)
+            part = part_of(helper.receive(fetch_of(asked), sender="C", instance=1))
+        else:
+            part = first_part(helper)
+
+    assert receiver.state.snapshot == SNAPSHOT
+
+
+def test_patience_is_bounded_and_ends_with_the_transfer() -> None:
+    """One slow transfer does not make a server hold snapshots for ever."""
+    helper = helping()
+    first = first_part(helper)
+
+    held = []
+    for _ in range(5):
+        helper.timeout(Timer.PINNED)
+        late = helper.receive(FetchPart(at=9, number=1), sender="C", instance=1)
+        held.append(timers(late)[Timer.PINNED])
+    hand_over(helper, behind(), first)
+
+    assert held == [30, 60, 120, 240, 240]
+    assert timers(helper.receive(Sync(votes_from=0), instance=1))[Timer.PINNED] == 15
+
+
+def test_a_server_without_parts_catches_up_in_an_idle_cluster() -> None:
+    """The helper's reminders are enough: it need not wait for its own periodic Sync."""
+    helper = helping()
+    plain = Hand(compose(["sync"]), uid="C", state=stored("C"), machine=Dictionary())
+    outbox = helper.receive(Sync(votes_from=0), sender="C", instance=1)
+
+    for _ in range(parts.OFFERS_MAX):
+        assert timers(outbox)[parts.OFFER] == 1.0
+        sync = Sync(votes_from=0)
+        assert sent(helper.timeout(parts.OFFER)) == [("C", sync)]
+        assert sent(plain.receive(sync, sender="A", instance=9)) == [("A", sync)]
+        outbox = helper.receive(sync, sender="C", instance=1)
+        plain.timeout(Timer.CATCH_UP)
+    plain.receive(outbox.send[0].message, sender="A", instance=9)
+
+    assert plain.state.snapshot == SNAPSHOT
+    assert sent(helper.timeout(parts.OFFER)) == []
+
+
+# ------------------------------------------------------------------------------- very large states
+
+
+@pytest.mark.parametrize("name", ["key-{}", "{}:name", "{:b}"])
+def test_a_very_large_state_is_cut_in_steps_and_in_the_same_order(
+    name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The helper serves others in between, and can continue what an older version began."""
+    monkeypatch.setattr(transfer, "STEP_ENTRIES", 8)
+    state = Map({name.format(n): "x" * 500 for n in range(42)})
+    helper = helping(Snapshot(value=state))
+    part = first_part(helper)
+
+    found, steps = [], []
+    while not part.is_last:
+        outbox = helper.receive(FetchPart(at=9, number=part.number + 1), sender="C", instance=1)
+        steps.append(1)
+        while not outbox.send:
+            assert timers(outbox).keys() == {parts.CUT, Timer.PINNED}
+            outbox = helper.timeout(parts.CUT)
+            steps[-1] += 1
+        part = part_of(outbox)
+        found.append(dict(part.snapshot.value))
+        assert sent(helper.timeout(parts.CUT)) == []
+
+    keys = sorted(state, key=lambda key: (key[-2:], key))
+    assert found == [{key: state[key] for key in keys[n : n + 4]} for n in range(0, 42, 4)]
+    assert steps == [6] + [1] * 10
+
+
+def test_a_released_snapshot_is_cut_no_further(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The request that waited for it gets no answer."""
+    monkeypatch.setattr(transfer, "STEP_ENTRIES", 8)
+    helper = helping()
+    first_part(helper)
+    helper.receive(FetchPart(at=9, number=1), sender="C", instance=1)
+
+    helper.timeout(Timer.PINNED)
+
+    assert helper.timeout(parts.CUT) == Outbox()
+
+
+def test_a_receiver_reuses_exactly_the_entries_that_did_not_change() -> None:
+    """They take no memory twice. Removed entries go, and 1 is not mistaken for True."""
+    unchanged = {key: text.encode().decode() for key, text in STATE.items()}
+    old = Map[str, object](unchanged).update(gone="x", changed="old", equal=(1,), none=None)
+    new = Map[str, object](STATE).update(added=None, changed="new", equal=(True,), none=None)
+    helper = helping(Snapshot(value=new))
+    state = stored("C", snapshot=Snapshot(value=old))
+    receiver = Hand(FETCHING, uid="C", state=state, machine=Dictionary())
+
+    hand_over(helper, receiver, first_part(helper))
+
+    value = receiver.state.snapshot.value
+    assert value == new
+    assert value["equal"][0] is True
+    assert all(value[key] is old[key] is not new[key] for key in STATE)
+    assert old["gone"] == "x"
+
+
+def test_an_unchanged_entry_that_comes_twice_is_refused() -> None:
+    """The receiver's old state does not hide a repetition."""
+    incoming = transfer.IncomingSnapshot(9, "A", FOUNDING, Snapshot(value=Map()), STATE)
+
+    assert [incoming.add(STATE), incoming.add(STATE)] == [True, False]
+
+
+@pytest.mark.parametrize("entries, help_kind", [(100, Decided), (5, CatchUp)])
+def test_a_larger_state_keeps_more_links(
+    entries: int, help_kind: type, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The more a snapshot costs, the longer the missed links are the cheaper help."""
+    monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 10)
+    helper = helping(Snapshot(value=Map({str(n): "x" for n in range(entries)})))
+    helper.decide(LINK)
+
+    outbox = helper.receive(Sync(votes_from=0), sender="C", instance=9)
+
+    assert [type(message) for _, message in sent(outbox)] == [help_kind]
+
+
+def test_a_link_too_long_to_keep_does_not_stop_a_helper(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It leaves no link at all, while a snapshot is held."""
+    monkeypatch.setattr(replay, "KEPT_CHARACTERS_MAX", 10)
+    helper = helping()
+    first_part(helper)
+    command = ("SET", "long", "x" * 10_000)
+
+    helper.decide(link_of(Update(request_id=RequestID("c", 1), command=command, since=9)))
+
+    assert helper.value.instance == 10

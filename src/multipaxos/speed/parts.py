@@ -8,7 +8,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import CatchUp, Envelope, FetchPart, SnapshotPart
+from multipaxos.chain.messages import CatchUp, Envelope, FetchPart, SnapshotPart, Sync
 from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.quick import QuickValue
 from multipaxos.speed.transfer import (
@@ -19,32 +19,41 @@ from multipaxos.speed.transfer import (
 )
 
 TRIES_MAX = 5
-"""A helper that was asked so often for a part, and did not send it, is not there any more."""
+"""How often a receiver asks for a part before it gives up on its helper."""
 OFFERS_MAX = 3
-"""Who was offered part 0 so often, and asked for no more, may not know parts."""
+"""A server that ignores this many offers of part 0 probably runs without this strategy."""
 PINNED_TRIES = 3 * TRIES_MAX
-"""So many times *retransmit_seconds* a snapshot is held after somebody got further with it."""
+"""How long a helper holds a snapshot after the last progress, in *retransmit_seconds*."""
+PATIENCE_MAX = 16
+"""The largest factor by which a slow transfer stretches TRIES_MAX and PINNED_TRIES."""
+PAUSE_SECONDS = 0.001
+"""The pause between two steps of cutting a snapshot, in which the server does its other work."""
+
+CUT = Timer("cut")
+OFFER = Timer("offer")
 
 
 class Partitioning(QuickValue):
     """
     Sends a large state in parts, each when it is asked for, and fetches one that way.
 
-    A state of many entries, too long for one message, begins with part 0; the receiver asks for
-    each further one when it has the one before. So it sets the pace, no message is long, and what
-    is lost is asked for again, be it after minutes. The helper holds the snapshot meanwhile, which
-    costs nothing but what changes, and the links since, with which the receiver goes on. If it does
-    not hold it any more, it begins another one, and so does the receiver. It holds none for whoever
-    only asks for the same again: a part may be too long for any message, and the newest state may
-    have none such.
+    The helper offers part 0, and the receiver asks for each further part when it has the previous
+    one. So the receiver sets the pace, no message is long, and a lost part is simply requested
+    again. Together the parts are what one CatchUp would have brought, and are handled as one.
 
-    Complete, the parts are what one CatchUp would have brought, and are taken as such.
+    The helper holds the snapshot and the links decided since. It releases them when no receiver
+    makes progress, and a later request starts a new transfer. Repeating a request is no progress: a
+    part may be too long for any message, and a newer state may have no such part.
 
-    A server that runs without this strategy never asks for part 1; it is sent all at once after
-    OFFERS_MAX offers, if that fits a message.
+    Either side gives up when the other is silent. If the message it waited for arrives after all,
+    the other side was only slow, and this server waits twice as long until a transfer succeeds.
 
-    State, beside the snapshot that is *outgoing*: the one that is *incoming*, if any; and at
-    which of its links each server was offered part 0, how often, and has asked for nothing yet.
+    A server without this strategy never asks for part 1. After OFFERS_MAX offers it is sent the
+    whole state, if that fits a message.
+
+    State, beside the *outgoing* snapshot: the *incoming* one; the unanswered offers to each server
+    (its link, and their count); the requested parts that are not cut yet; the parts that this
+    server gave up on (peer, link, number), and the factor by which it waits longer.
     """
 
     strategy = Strategy("parts", is_plain=False, is_explored=False)
@@ -56,16 +65,21 @@ class Partitioning(QuickValue):
         super().__init__(**arguments)
         self.incoming: IncomingSnapshot | None = None
         self._offers: dict[PeerID, tuple[int, int]] = {}
+        self._requested: dict[PeerID, int] = {}
+        self._given_up: set[tuple[PeerID, int, int]] = set()
+        self._patience = 1
 
-    def timeout_pinned_snapshot(self) -> None:
-        """Let the snapshot go: nobody got further with it."""
-        self.outgoing = None
+    def _notice_if_late(self, uid: PeerID, message: FetchPart | SnapshotPart) -> None:
+        """Double the timeouts if this server gave up waiting for *message*."""
+        if (uid, message.at, message.number) in self._given_up:
+            self._given_up.clear()
+            self._patience = min(2 * self._patience, PATIENCE_MAX)
 
     # -- helping -----------------------------------------------------------------------------------
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
-        """Begin with part 0 if there are to be parts; super() sends all at once."""
+        """Offer part 0 of a large state; otherwise super() sends the state at once."""
         outgoing = self.outgoing
         if outgoing is None or outgoing.at <= instance:
             if not goes_in_parts(self.snapshot, self.part_characters):
@@ -79,50 +93,90 @@ class Partitioning(QuickValue):
             del self._offers[uid]
             super().help_peer(uid, instance)
             return
+        if outgoing is not self.outgoing:
+            self._requested.clear()
         self.outgoing = outgoing
         self._offers[uid] = (instance, offers + 1)
         self._send_part(uid, outgoing, 0)
+        if offers < OFFERS_MAX:
+            self.set_timer(OFFER, self.settings.retransmit_seconds)
+
+    def timeout_offer(self) -> None:
+        """
+        Remind the servers that ignored an offer that they are behind.
+
+        In an idle cluster nothing else does. One that fetches from another helper stays silent.
+        """
+        for uid in self.peers:
+            if uid in self._offers:
+                self.send(uid, Sync(votes_from=self.votes_from))
 
     @override
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
         super().receive_fetch_part(envelope, message)
         self._offers.pop(envelope.sender, None)
+        self._notice_if_late(envelope.sender, message)
         outgoing = self.outgoing
         if outgoing is not None and outgoing.at == message.at:
             self._send_part(envelope.sender, outgoing, message.number)
         elif envelope.instance < self.instance:
-            # It was let go, or this server was started anew: begin again.
+            # The snapshot was released, or this server was restarted: begin again.
             self.help_peer(envelope.sender, envelope.instance)
 
     def _send_part(self, uid: PeerID, outgoing: OutgoingSnapshot, number: int) -> None:
         assert self.founding is not None, "a server beyond link 0 knows it"
+        if not outgoing.prepare(number):
+            self._requested[uid] = number
+            self.set_timer(CUT, PAUSE_SECONDS)
+            self._hold()
+            return
         if outgoing.is_progress(uid, number):
-            self.set_timer(Timer.PINNED, PINNED_TRIES * self.settings.retransmit_seconds)
+            self._hold()
         found = outgoing.part(number)
-        if found is not None:
-            part, is_last = found
-            self.send(
-                uid,
-                SnapshotPart(
-                    founding=self.founding,
-                    at=outgoing.at,
-                    number=number,
-                    is_last=is_last,
-                    snapshot=part,
-                ),
-            )
+        if found is None:
+            return
+        part, is_last = found
+        message = SnapshotPart(
+            founding=self.founding, at=outgoing.at, number=number, is_last=is_last, snapshot=part
+        )
+        self.send(uid, message)
+        if is_last:
+            self._patience = 1
+        elif number > 0 and outgoing.is_large:
+            self.set_timer(CUT, PAUSE_SECONDS)
+
+    def timeout_cut(self) -> None:
+        """Go on with the requested parts, or cut the next one while the receiver is busy."""
+        outgoing, requested, self._requested = self.outgoing, self._requested, {}
+        if outgoing is None:
+            return
+        for uid, number in requested.items():
+            self._send_part(uid, outgoing, number)
+        if not requested:
+            outgoing.prepare(max(outgoing.furthest.values()) + 1)
+
+    def _hold(self) -> None:
+        tries = self._patience * PINNED_TRIES
+        self.set_timer(Timer.PINNED, tries * self.settings.retransmit_seconds)
+
+    def timeout_pinned_snapshot(self) -> None:
+        """Release the snapshot: no receiver made progress."""
+        outgoing, self.outgoing = self.outgoing, None
+        assert outgoing is not None, "the timer runs only while a snapshot is held"
+        self._given_up = {(uid, outgoing.at, sent + 1) for uid, sent in outgoing.furthest.items()}
 
     # -- being helped ------------------------------------------------------------------------------
 
     @override
     def ask_for_help(self, uid: PeerID) -> None:
-        """Ask, but not while help is under way."""
+        """Ask, unless a transfer is under way."""
         if self._incoming() is None:
             super().ask_for_help(uid)
 
     @override
     def receive_part(self, envelope: Envelope, message: SnapshotPart) -> None:
         super().receive_part(envelope, message)
+        self._notice_if_late(envelope.sender, message)
         incoming = self._incoming()
         if not isinstance(message.snapshot.value, Map) or message.at <= self.instance:
             return
@@ -137,9 +191,11 @@ class Partitioning(QuickValue):
                 self._fetch(incoming)
 
     def _begin(self, helper: PeerID, message: SnapshotPart) -> None:
-        # A later part of another snapshot comes late: it belongs to a transfer that is over.
+        # Any other part belongs to a transfer that is over.
         if message.number == 0:
-            self.incoming = IncomingSnapshot(message.at, helper, message.founding, message.snapshot)
+            self.incoming = IncomingSnapshot(
+                message.at, helper, message.founding, message.snapshot, self.snapshot.value
+            )
             self._fetch(self.incoming)
 
     def _incoming(self) -> IncomingSnapshot | None:
@@ -153,22 +209,24 @@ class Partitioning(QuickValue):
         self.set_timer(Timer.PART, self.settings.retransmit_seconds)
 
     def timeout_part(self) -> None:
-        """Ask again for the part that did not come; after a while, ask somebody else."""
+        """Ask again for the missing part; after a while, look for another helper."""
         incoming = self._incoming()
         if incoming is None:
             return
         incoming.asked += 1
-        if incoming.asked < TRIES_MAX:
+        if incoming.asked < self._patience * TRIES_MAX:
             self._fetch(incoming)
         else:
+            self._given_up = {(incoming.helper, incoming.at, incoming.number)}
             self._let_go()
             self.ask_for_help(self.rng.choice(self.peers or (incoming.helper,)))
 
     def _finish(self, envelope: Envelope, incoming: IncomingSnapshot) -> None:
         self._let_go()
+        self._patience = 1
         whole = CatchUp(founding=incoming.founding, snapshot=incoming.finish())
         self.receive_catch_up(replace(envelope, instance=incoming.at, message=whole), whole)
-        # What was refused now would be refused again: only who got further asks for the rest.
+        # A refused snapshot would be refused again, so ask for the rest only after a success.
         if incoming.at <= self.instance < envelope.instance:
             self.ask_for_help(envelope.sender)
 

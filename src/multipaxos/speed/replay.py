@@ -1,10 +1,11 @@
-"""Replay: who missed a few links is told these, and not all that the chain amounts to."""
+"""Replay: a server that missed a few links is sent those, instead of the whole state."""
 
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any, ClassVar
 
+from immutables import Map
 from typing_extensions import override
 
 from composable_paxos import PeerID
@@ -14,29 +15,25 @@ from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.quick import QuickValue
 
 KEPT_LINKS_MAX = 4096
-"""Of links with little in them: some seconds' worth at full speed, in less than 2 MB."""
+"""How many links are kept: a few seconds' worth at full speed, under 2 MB if they are small."""
 KEPT_CHARACTERS_MAX = 8 * 2**20
-"""
-Of links with much in them: also a second's worth or more at full speed.
-
-Who missed more has been away, and is better served with what the links amount to.
-"""
+"""The limit on their size, unless the state is large: at least a second's worth at full speed."""
+KEPT_CHARACTERS_PER_ENTRY = 16
+"""The limit for a large state, whose snapshot costs more than replaying that many links."""
 TRANSFER_LINKS_MAX = 2**20
-"""While a snapshot is sent in parts, the links since are kept as well; but not more than these."""
+"""How many links are kept while a snapshot is sent in parts."""
 MESSAGE_CHARACTERS_MAX = 56_000
-"""So much goes in one message, which then is a datagram; a single longer link goes alone."""
+"""The size of one message, which fits a datagram; a longer link is sent alone."""
 
 
 class Replaying(QuickValue):
     """
-    Keeps the newest links, and tells them to those that missed them.
+    Keeps the newest links, and sends them to servers that missed them.
 
-    At full speed a single lost message puts a server behind, and the next messages show that to it.
-    The links that it missed are then in its hands after one round trip; it is no further behind for
-    having been helped, however large the state is.
+    At full speed a single lost message puts a server behind, which it sees from the next message.
+    One round trip later it has the missed links, however large the state is.
 
-    State: the links *kept*, the newest last and none missing in between, and how many characters
-    they have.
+    State: the links *kept*, oldest first and without gaps, and their size in characters.
     """
 
     strategy = Strategy("replay", is_plain=False, is_explored=False)
@@ -45,7 +42,7 @@ class Replaying(QuickValue):
     message_characters_max: ClassVar = MESSAGE_CHARACTERS_MAX
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without links: those before this life are the storage's affair."""
+        """Begin without links: those from before a restart are only in storage."""
         super().__init__(**arguments)
         self.kept: deque[DecidedLink] = deque()
         self.kept_characters = 0
@@ -60,14 +57,17 @@ class Replaying(QuickValue):
     def _keep(self, decided: DecidedLink) -> None:
         self.kept.append(decided)
         self.kept_characters += characters_of(decided.link)
-        while self._are_too_many():
+        while self.kept and self._are_too_many():
             self.kept_characters -= characters_of(self.kept.popleft().link)
 
     def _are_too_many(self) -> bool:
         links_max, characters_max = self.kept_links_max, KEPT_CHARACTERS_MAX
+        if self.kept_characters > characters_max and isinstance(self.snapshot.value, Map):
+            entries = len(self.snapshot.value)
+            characters_max = max(characters_max, KEPT_CHARACTERS_PER_ENTRY * entries)
         if self.outgoing is not None and self.kept[0].number >= self.outgoing.at:
-            # Whoever fetches that snapshot goes on with the links since. Once these are longer than
-            # the snapshot, to begin anew is the shorter way.
+            # The snapshot's receiver needs the links since. Once they are longer than the snapshot,
+            # a new snapshot is cheaper.
             links_max, characters_max = (
                 TRANSFER_LINKS_MAX,
                 characters_max + self.outgoing.characters,
@@ -76,7 +76,7 @@ class Replaying(QuickValue):
 
     @override
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
-        # What comes next does not follow the links that are kept.
+        # The next link will not follow the kept ones.
         self.kept.clear()
         self.kept_characters = 0
         super().install(instance, founding, snapshot)
@@ -85,7 +85,7 @@ class Replaying(QuickValue):
 
     @override
     def help_peer(self, uid: PeerID, instance: int) -> None:
-        """Tell the links from *instance* on; super() tells more, and is called if they are gone."""
+        """Send the links from *instance* on; if they are gone, super() sends the state."""
         # Link 0 decides whether a server may take part at all, so it comes with a catch-up.
         if instance == 0 or not self.kept or self.kept[0].number > instance:
             super().help_peer(uid, instance)

@@ -1,27 +1,40 @@
-"""A snapshot on its way in parts: what its sender and its receiver keep of it."""
+"""A snapshot that is sent in parts: what its sender and its receiver keep of it."""
 
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import replace
-from itertools import accumulate, islice
+from heapq import merge
+from itertools import accumulate, chain, filterfalse, islice, repeat
+from operator import itemgetter
+from typing import Any, TypeAlias
 
 from immutables import Map
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.machines.state_machine import State
+from multipaxos.machines.values import is_same
 
 PART_CHARACTERS = 2**19
-"""A part has about so many: long enough to be worth a round trip, short enough to be no burden."""
+"""The approximate size of a part: worth a round trip, and handled in a few milliseconds."""
 WHOLE_CHARACTERS_MAX = 64 * 2**20
-"""A state that is longer fits no message, and to find that out takes seconds."""
+"""A longer state fits no message, and trying to encode it takes seconds."""
 SAMPLE_ENTRIES = 1000
+STEP_ENTRIES = 2**14
+"""About how many entries the sender handles in one event."""
 ENTRY_CHARACTERS = 8
-"""What an entry takes beside its key and its texts."""
+"""The overhead of an entry, beside its key and its texts."""
 SUFFIX_LENGTH = 2
+
+_Entry: TypeAlias = tuple[str, State]
+_Flat: TypeAlias = list[Any]
+"""Keys and values alternating, which takes a quarter of the memory of a list of pairs."""
+
+_ABSENT = object()
 
 
 def characters_of_state(state: State, *, enough: int | None = None) -> int:
-    """Return about how many characters *state* takes in a message; where *enough* are, no more."""
+    """Estimate how many characters *state* takes in a message; stop counting above *enough*."""
     match state:
         case str():
             return len(state) + ENTRY_CHARACTERS
@@ -39,7 +52,7 @@ def characters_of_state(state: State, *, enough: int | None = None) -> int:
 
 
 def goes_in_parts(snapshot: Snapshot, part_characters: int = PART_CHARACTERS) -> bool:
-    """Tell whether *snapshot* is one of many entries that are too long for one message."""
+    """Tell whether *snapshot* has several entries and is too long for one message."""
     state = snapshot.value
     return (
         isinstance(state, Map)
@@ -50,100 +63,168 @@ def goes_in_parts(snapshot: Snapshot, part_characters: int = PART_CHARACTERS) ->
 
 class OutgoingSnapshot:
     """
-    The *snapshot* at link *at*, cut into parts as they are asked for.
+    The *snapshot* at link *at*, cut into parts as they are requested.
 
-    Part 0 has all but the state; the others have entries of it. To begin costs a look at all keys.
-    State: the keys that are in no part yet, by their ends, which differ most; the groups of keys
-    that are still to be sorted; the parts so far; how many *characters* are in these; and which
-    part each receiver has come to.
+    Part 0 has everything but the state. The others have its entries, sorted by the last characters
+    of their keys and then by key. That order must never change: a sender that was restarted, or
+    upgraded, continues a transfer with the next part. (A Map's own order differs between runs.)
+
+    Sorting a million entries takes longer than a lease lasts, so the work is done in steps.
+
+    State: the parts cut so far, and their *characters*; the *furthest* part sent to each receiver.
     """
 
     def __init__(self, at: int, snapshot: Snapshot, part_characters: int = PART_CHARACTERS) -> None:
-        """Hold *snapshot*; it is not copied, and changes no more."""
+        """Hold *snapshot*, which is immutable and needs no copy."""
         self.at = at
         self.characters = 0
+        self.furthest: dict[PeerID, int] = {}
+        self.is_large = len(snapshot.value) > STEP_ENTRIES
         self._snapshot = snapshot
         self._part_characters = part_characters
-        self._parts: list[list[str]] = [[]]
-        groups: defaultdict[str, list[str]] = defaultdict(list)
-        for key in snapshot.value:
-            groups[key[-SUFFIX_LENGTH:]].append(key)
-        # To sort a million keys at once takes seconds, in which the server could do nothing else.
-        # The order of the Map itself would differ from run to run.
-        self._groups = [groups[suffix] for suffix in sorted(groups, reverse=True)]
-        self._keys: list[str] = []
-        self._furthest: dict[PeerID, int] = {}
+        self._parts: list[_Flat] = [[]]
+        self._uncut = len(snapshot.value)
+        self._sorter = _Sorter(snapshot.value)
 
     def fits_one_message(self) -> bool:
-        """Tell whether the state could be sent at once, as far as some of its entries show."""
+        """Estimate from a sample of its entries whether the state could be sent at once."""
         state = self._snapshot.value
         few = Map(islice(state.items(), SAMPLE_ENTRIES))
         return characters_of_state(few) * len(state) <= WHOLE_CHARACTERS_MAX * len(few)
 
     def is_progress(self, uid: PeerID, number: int) -> bool:
-        """Note that *uid* is sent part *number*; tell whether it was never sent that before."""
-        is_further = number > self._furthest.get(uid, -1)
+        """Record that part *number* is sent to *uid*; tell whether it never got that far before."""
+        is_further = number > self.furthest.get(uid, -1)
         if is_further:
-            self._furthest[uid] = number
+            self.furthest[uid] = number
         return is_further
 
+    def prepare(self, number: int) -> bool:
+        """Do one step of the work that part *number* needs; tell whether all of it is done."""
+        stop_at = self._uncut - STEP_ENTRIES
+        while len(self._parts) <= number and self._uncut:
+            entries = self._sorter.step()
+            if entries is None or self._uncut <= stop_at:
+                return False
+            self._cut(entries)
+        return True
+
     def part(self, number: int) -> tuple[Snapshot, bool] | None:
-        """Return part *number*, and whether it is the last one; None if there is none."""
-        while len(self._parts) <= number and self._is_more():
-            self._parts.append(self._cut())
+        """Return the prepared part *number* and whether it is the last; None if there is none."""
         if number >= len(self._parts):
             return None
-        state, keys = self._snapshot.value, self._parts[number]
-        is_last = number == len(self._parts) - 1 and not self._is_more()
-        entries = Map({key: state[key] for key in keys})
+        is_last = number == len(self._parts) - 1 and not self._uncut
+        entries = Map(_pairs(self._parts[number]))
         if number == 0:
             return replace(self._snapshot, value=entries), is_last
         return Snapshot(value=entries), is_last
 
-    def _is_more(self) -> bool:
-        return bool(self._keys or self._groups)
-
-    def _cut(self) -> list[str]:
-        keys: list[str] = []
+    def _cut(self, entries: Iterator[_Entry]) -> None:
+        part: _Flat = []
         characters = 0
-        while self._is_more() and characters < self._part_characters:
-            if not self._keys:
-                self._keys = sorted(self._groups.pop(), reverse=True)
-            key = self._keys.pop()
-            keys.append(key)
-            characters += len(key) + characters_of_state(self._snapshot.value[key])
+        for entry in entries:
+            part += entry
+            key, item = entry
+            size = len(item) + ENTRY_CHARACTERS if type(item) is str else characters_of_state(item)
+            characters += len(key) + size
+            if characters >= self._part_characters:
+                break
+        self._parts.append(part)
+        self._uncut -= len(part) // 2
         self.characters += characters
-        return keys
+
+
+class _Sorter:
+    """
+    Sorts the entries of a state by suffix and key, in steps.
+
+    It groups them by suffix first, and sorts a group when that is needed. A group that grows too
+    large for one step (all keys may end alike) is sorted in runs, which are merged.
+    """
+
+    def __init__(self, state: Map[str, State]) -> None:
+        self._ungrouped = iter(state.items())
+        self._left = len(state)
+        self._groups: defaultdict[str, _Flat] = defaultdict(list)
+        self._runs: defaultdict[str, list[_Flat]] = defaultdict(list)
+        self._sorted: Iterator[_Entry] | None = None
+
+    def step(self) -> Iterator[_Entry] | None:
+        """Group some more entries. Once all are grouped, return those not taken yet, in order."""
+        if self._sorted is not None:
+            return self._sorted
+        groups, runs, full = self._groups, self._runs, 2 * STEP_ENTRIES
+        for entry in islice(self._ungrouped, STEP_ENTRIES):
+            suffix = entry[0][-SUFFIX_LENGTH:]
+            group = groups[suffix]
+            group += entry
+            if len(group) >= full:
+                runs[suffix].append(list(chain.from_iterable(_by_key(group))))
+                group.clear()
+        self._left -= STEP_ENTRIES
+        if self._left <= 0:
+            self._sorted = chain.from_iterable(
+                merge(_by_key(groups.pop(suffix)), *map(_pairs, runs.pop(suffix, ())))
+                for suffix in sorted(groups)
+            )
+        return self._sorted
+
+
+def _pairs(flat: _Flat) -> Iterator[_Entry]:
+    items = iter(flat)
+    return zip(items, items, strict=True)
+
+
+def _by_key(flat: _Flat) -> list[_Entry]:
+    return sorted(_pairs(flat), key=itemgetter(0))
 
 
 class IncomingSnapshot:
     """
-    What has come of a snapshot at link *at*, part after part, from *helper*.
+    The parts that *helper* has sent so far of the snapshot at link *at*.
 
-    State: the *head*, part 0; the entries so far; the *number* of the part that is to come; how
-    often it was *asked* for in vain.
+    They are applied as changes to the receiver's own, older state. The two states then share the
+    entries that did not change, so these take no memory twice.
+
+    State: the *head*, which is part 0; the entries so far; the old entries that no part has named
+    yet; the *number* of the next part, and how often it was *asked* for in vain.
     """
 
-    def __init__(self, at: int, helper: PeerID, founding: Founding, head: Snapshot) -> None:
-        """Begin with part 0, the *head*."""
+    def __init__(
+        self, at: int, helper: PeerID, founding: Founding, head: Snapshot, old: State = None
+    ) -> None:
+        """Begin with part 0, the *head*. The receiver's *old* state is not changed."""
         self.at = at
         self.helper = helper
         self.founding = founding
         self.number = 1
         self.asked = 0
         self._head = head
-        self._entries = Map[str, State]().mutate()
+        entries: Map[str, State] = old if isinstance(old, Map) else Map()
+        self._entries = entries.mutate()
+        self._unnamed = dict(entries.items())
 
     def add(self, entries: Map[str, State]) -> bool:
-        """Add the *entries* of the part that was to come; tell whether they are plausible."""
-        if not entries or any(key in self._entries for key in entries):
+        """Add the next part's *entries*; refuse, and return False, if none or any came before."""
+        ours, unnamed = self._entries, self._unnamed
+        if not entries or any(map(ours.__contains__, filterfalse(unnamed.__contains__, entries))):
             return False
-        for key, item in entries.items():
-            self._entries[key] = item
+        ours.update(self._changes(entries) if unnamed else entries)
         self.number += 1
         self.asked = 0
         return True
 
+    def _changes(self, entries: Map[str, State]) -> list[_Entry]:
+        """Mark *entries* as named, and return those that differ from the old state."""
+        before = list(map(self._unnamed.pop, entries, repeat(_ABSENT)))
+        return [
+            (key, item)
+            for (key, item), old in zip(entries.items(), before, strict=True)
+            if old != item or not (type(item) is str or is_same(old, item))
+        ]
+
     def finish(self) -> Snapshot:
-        """Return the whole snapshot; nothing can be added any more."""
+        """Return the whole snapshot; nothing can be added afterwards."""
+        for key in self._unnamed:
+            del self._entries[key]
         return replace(self._head, value=self._entries.finish())
