@@ -276,3 +276,14 @@ def test_the_newest_link_is_kept_however_large_it_is(monkeypatch: pytest.MonkeyP
     assert told_after(chain.log, 2, 0) == [(2, 1, "k", "c"), (2, 2, "k", "d")]
     with pytest.raises(ChangesMissingError):
         chain.log.number_after(Position(1, END_OF_LINK))
+
+
+def test_commands_with_many_keys_do_not_pile_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each pending link holds an old state, so those far beyond the limit are dropped unread."""
+    monkeypatch.setattr(change_log, "CHANGES_MAX", 10)
+    chain = Chain()
+    for text in "abcdef":
+        chain.apply(("MSET", *(word for key in range(20) for word in (str(key), text))))
+
+    assert len(told_after(chain.log, 6, 9)) == 10
+    assert chain.machine.asked == 2

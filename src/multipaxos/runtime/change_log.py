@@ -18,6 +18,8 @@ CHANGES_MAX = 10_000
 """The maximum number of changes kept."""
 CHARACTERS_MAX = 16 * 2**20
 """The approximate limit on their total size."""
+WORDS_PER_CHANGE = 8
+"""A long command, such as MSET or a pipeline, counts as one change for this many words."""
 
 END_OF_LINK = 2**53 - 1
 """A *place* that sorts after all changes of a link."""
@@ -76,7 +78,7 @@ class ChangeLog:
         if isinstance(news, Applied):
             characters = sum(map(len, chain.from_iterable(news.commands)))
             self._applied.append((news, characters))
-            self._applied_commands += len(news.commands)
+            self._applied_commands += _weight(news)
             self._applied_characters += characters
             while len(self._applied) > 1 and (
                 self._applied_commands > CHANGES_MAX or self._applied_characters > CHARACTERS_MAX
@@ -163,7 +165,7 @@ class ChangeLog:
 
     def _forget_oldest(self) -> None:
         forgotten, characters = self._applied.popleft()
-        self._applied_commands -= len(forgotten.commands)
+        self._applied_commands -= _weight(forgotten)
         self._applied_characters -= characters
         self._remember(Changes(link=forgotten.link, changes=None))
 
@@ -216,6 +218,11 @@ class ChangeLog:
         for _ in range(count):
             self._characters -= _characters(self._changes.popleft())
         self._first += count
+
+
+def _weight(applied: Applied) -> int:
+    """Estimate a link's changes. Each keeps about a kilobyte of the previous state alive."""
+    return max(len(applied.commands), sum(map(len, applied.commands)) // WORDS_PER_CHANGE)
 
 
 def _characters(change: PlacedChange) -> int:
