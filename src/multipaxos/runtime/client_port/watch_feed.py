@@ -19,7 +19,7 @@ from multipaxos.runtime.reactor import DelayedCall, Scheduler
 
 BYTES_TOGETHER = 4096
 """The approximate size of each write to a lagging watcher; a change is never split."""
-PUSHES_KEPT = 64
+PUSHES_KEPT = 2048
 """The size of the cache of short encoded changes: thousands of clients may watch one key."""
 BEAT_SECONDS = 1.0
 """The heartbeat interval."""
@@ -111,16 +111,16 @@ class WatchFeed:
             changes = deque(self._log.since(self._number))
             # Each write may fill the output, and each may end the watch.
             while changes and self._may_write():
-                pushes: list[resp.Reply] = []
-                while changes and sum(map(len, pushes)) < BYTES_TOGETHER:
+                pushes = bytearray()
+                while changes and len(pushes) < BYTES_TOGETHER:
                     change = changes.popleft()
                     self._number += 1
                     # On a lagging server, the watcher's position may still be ahead of the log.
                     is_wanted = is_watched(change.key, self._watch.key, self._watch.prefix)
                     if is_wanted and change.position > self._position:
-                        pushes.append(_push(change, self._encoding))
+                        pushes += _push(change, self._encoding)
                 if pushes:
-                    self._write(b"".join(pushes))
+                    self._write(bytes(pushes))
             self._has_all = self._number == self._log.next_number and self._may_write()
         except ChangesMissingError:
             self.stop()
