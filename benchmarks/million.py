@@ -232,29 +232,30 @@ class Million:
             process.start()
             ours.recv()
             running.append((ours, process))
-        busy = self._processor_seconds()
+        before = self._processor_seconds()
         began = time.perf_counter()
         yield
-        took, busy = time.perf_counter() - began, self._processor_seconds() - busy
+        took, after = time.perf_counter() - began, self._processor_seconds()
+        busy = ", ".join(f"{uid} {after[uid] - before.get(uid, 0):.1f}" for uid in sorted(after))
         waits = []
         for name, (ours, process) in zip(probes, running, strict=True):
             ours.send(None)
             longest, median = ours.recv()
             process.join()
             waits.append(f"{name} {1000 * longest:.0f} ({1000 * median:.1f})")
-        CONSOLE.print(f"{title}: {took:.2f} s, {busy:.2f} s of the servers' processors")
+        CONSOLE.print(f"{title}: {took:.2f} s; processor seconds: {busy}")
         CONSOLE.print(f"    others wait, longest (median) in ms: {', '.join(waits)}")
 
     def _is_up(self, uid: str) -> bool:
         return uid in self.processes and self.processes[uid].exit_code is None
 
-    def _processor_seconds(self) -> float:
-        total = 0
+    def _processor_seconds(self) -> dict[str, float]:
+        seconds = {}
         for uid, process in self.processes.items():
             if self._is_up(uid):
                 words = Path(f"/proc/{process.pid}/stat").read_text(encoding="ascii").split()
-                total += int(words[13]) + int(words[14])
-        return total / 100
+                seconds[uid] = (int(words[13]) + int(words[14])) / 100
+        return seconds
 
     # -- phases ------------------------------------------------------------------------------------
 
