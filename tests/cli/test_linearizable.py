@@ -44,7 +44,7 @@ def test_unknown(tmp_path: Path) -> None:
     result = judge(tmp_path / "history.edn", WRITTEN + READ % 1)
 
     assert result.exit_code == 4
-    assert result.output.startswith("unknown: nobody knows whether an order of single steps")
+    assert result.output.startswith("unknown: cannot tell whether an order of single steps")
 
 
 def test_what_is_no_history_gets_a_sentence(tmp_path: Path) -> None:
@@ -53,5 +53,5 @@ def test_what_is_no_history_gets_a_sentence(tmp_path: Path) -> None:
     absent = CliRunner().invoke(main, ["linearizable", str(tmp_path / "none")])
 
     assert result.exit_code == absent.exit_code == 2
-    assert "history.edn, line 1 is no operation" in result.output
+    assert "history.edn, line 1 is not an operation" in result.output
     assert "cannot be read: No such file" in absent.output

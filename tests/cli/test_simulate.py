@@ -153,7 +153,7 @@ def test_a_run_of_which_nobody_knows_whether_it_is_linearizable_says_so() -> Non
     result = simulate("--seed", "7", "--seconds", "5")
 
     assert result.exit_code == 0
-    assert "I11 Linearizable is unknown: nobody knows whether" in " ".join(result.output.split())
+    assert "I11 Linearizable is unknown: cannot tell whether" in " ".join(result.output.split())
 
 
 # -- a disaster ------------------------------------------------------------------------------------

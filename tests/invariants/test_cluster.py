@@ -303,7 +303,7 @@ def test_a_state_that_is_not_what_the_links_amount_to_is_a_violation() -> None:
 
     with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link 1: A has no value"):
         watch.save("A", AcceptorState(), instance=2, snapshot=Snapshot(), decided=decided)
-    with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link 1: B remembers"):
+    with pytest.raises(InvariantViolation, match=r"I9 AppliedOnce at link 1: B has sessions"):
         watch.save("B", AcceptorState(), instance=2, snapshot=Snapshot(value="x"), decided=decided)
 
 
@@ -505,7 +505,7 @@ def test_the_oldest_session_is_forgotten_where_there_is_no_room() -> None:
     kept = {**sessions, "c1": Session(sequence=1, link=1, result=True)}
     del kept["c2"]
     with pytest.raises(
-        InvariantViolation, match=r"I9 .*C remembers .* of c1 number 1 in link 1, done, and not"
+        InvariantViolation, match=r"I9 .*C has sessions .* of c1 number 1 in link 1, done, and not"
     ):
         watch.save("C", snapshot=Snapshot(value="v3", sessions=kept))
 
@@ -558,7 +558,7 @@ def test_a_read_of_what_the_link_does_not_hold_is_a_violation() -> None:
     watch.invariants.check_return("A", ("GET",), read, earlier=None)
     with pytest.raises(InvariantViolation, match=r'I9 .* A answers the read r/1 .GET. with "y"'):
         watch.invariants.check_return("A", ("GET",), wrong, earlier=None)
-    with pytest.raises(InvariantViolation, match=r"I7 .* at link 2: A takes it for closed"):
+    with pytest.raises(InvariantViolation, match=r"I7 .* at link 2: A treats it as decided"):
         watch.invariants.check_return("A", ("GET",), ahead, earlier=None)
 
 
@@ -654,7 +654,5 @@ def test_of_a_large_state_only_what_differs_is_told() -> None:
     watch = dictionary_with(("MSET", "a", "1", "b", "2", "c", "3"), ("INCR", "b"))
     wrong = Dictionary().apply(Dictionary().initial(), ("MSET", "a", "1", "b", "2", "c", "3"))[0]
 
-    with pytest.raises(
-        InvariantViolation, match=r'I9 .* C has b "2"; the links so far amount to b "3"'
-    ):
+    with pytest.raises(InvariantViolation, match=r'I9 .* C has b "2"; the chosen links give b "3"'):
         watch.save("C", snapshot=Snapshot(value=wrong), instance=3)

@@ -314,7 +314,7 @@ def test_a_catch_up_with_another_value_breaks_i9(tmp_path: Path, files: Files) -
     place = find(lines, lambda line: line["kind"] == "caught up")
     lines[place]["value"] = "forged"
 
-    assert 'B caught up with "forged"; the links so far' in violated(tmp_path, files)
+    assert 'B caught up with "forged"; the chosen links' in violated(tmp_path, files)
 
 
 def test_overlapping_leases_break_i10(tmp_path: Path, files: Files) -> None:
@@ -394,7 +394,7 @@ def test_another_result_than_the_links_give_breaks_i9(tmp_path: Path) -> None:
     files = split(counted(Dictionary(), *COMMANDS).trace.events)
     returned(files, "incr")["result"] = 3
 
-    assert "answers ann/2 with 3; by the links so far it comes to 2" in violated(tmp_path, files)
+    assert "answers ann/2 with 3; by the chosen links it comes to 2" in violated(tmp_path, files)
 
 
 def test_a_catch_up_of_a_dictionary_is_compared_key_by_key(tmp_path: Path) -> None:
@@ -403,7 +403,7 @@ def test_a_catch_up_of_a_dictionary_is_compared_key_by_key(tmp_path: Path) -> No
     place = find(files["C"], lambda line: line["kind"] == "caught up")
     files["C"][place]["value"]["a"] = "7"
 
-    assert 'C caught up with a "7"; the links so far amount to a "2"' in violated(tmp_path, files)
+    assert 'C caught up with a "7"; the chosen links give a "2"' in violated(tmp_path, files)
 
 
 def test_a_machine_of_ones_own_is_named(tmp_path: Path) -> None:
@@ -621,11 +621,11 @@ BAD_INPUT = {
     "no header": (lambda paths: _spoil(paths[0], "{}", place=0), "line 1: "),
     "another chain": (
         lambda paths: _edit(paths[0], '"chain": "', '"chain": "x'),
-        "The traces tell of more than one chain",
+        "The traces cover more than one chain",
     ),
     "a stranger": (
         lambda paths: _edit_all(paths, '"servers": ["A", "B", "C"]', '"servers": ["B", "C"]'),
-        "tells of server A, which is not in the cluster",
+        "mentions server A, which is not in the cluster",
     ),
 }
 
@@ -699,5 +699,5 @@ def test_a_search_that_gives_up_is_neither_yes_nor_no(tmp_path: Path, files: Fil
     assert code == 4
     assert "I11 Linearizable          unknown " in output
     assert sum(" holds " in line for line in output.splitlines()) == 10
-    assert "I11 Linearizable: nobody knows whether" in output
+    assert "I11 Linearizable: cannot tell whether" in output
     assert "I11 Linearizable" not in judge(paths).judged

@@ -676,7 +676,7 @@ def test_a_search_without_an_end_is_given_up_with_a_sentence(
     history = [unknown(f"u{n}/1", "SET", f"k{n}", "x", at=0) for n in range(30)]
     history.append(call("r/1", "DBSIZE", at=(1, 2), result=31))
 
-    with pytest.raises(UndecidedError, match=r"nobody knows whether .*: 2,000 were tried"):
+    with pytest.raises(UndecidedError, match=r"cannot tell whether .*: 2,000 were tried"):
         check_linearizable(history, DICTIONARY)
     with pytest.raises(UndecidedError):
         find_violation(history, DICTIONARY)

@@ -106,7 +106,7 @@ def test_a_process_that_is_killed_is_told_with_its_run() -> None:
 
     stdout, stderr = process.communicate(timeout=WAIT_SECONDS_MAX)
     assert process.returncode == 1
-    assert "A process was killed by SIGKILL while it was at run" in stderr
+    assert "A process was killed by SIGKILL while playing run" in stderr
     assert "multipaxos simulate --seed" in stderr
     assert re.search(r"^all  ", stdout, re.MULTILINE)
     wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in others))

@@ -125,5 +125,5 @@ def test_a_plan_names_its_state_machine() -> None:
         RunPlan(seed=1, state="list")
     with pytest.raises(PlanError, match="1 to 10000 sessions, not 0"):
         RunPlan(seed=1, sessions=0)
-    with pytest.raises(PlanError, match="the state machine mute refuses all that is drawn"):
+    with pytest.raises(PlanError, match="the state machine mute refuses every random command"):
         RunPlan(seed=1, state="tests.simulation.machines:Mute")

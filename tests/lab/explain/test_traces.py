@@ -90,7 +90,7 @@ def test_a_search_that_gave_up_is_remarked(worked: list[TraceEvent], tmp_path: P
     judged = read_and_judge(as_servers_write(worked, tmp_path))
 
     assert "I11 Linearizable" not in judged.judged
-    assert any(r.startswith("I11 Linearizable: nobody knows") for r in judged.remarks)
+    assert any(r.startswith("I11 Linearizable: cannot tell") for r in judged.remarks)
 
 
 def test_half_a_line_of_a_simulation_is_left_out(worked: list[TraceEvent], tmp_path: Path) -> None:

@@ -1,8 +1,8 @@
 """
-What servers tell clients: it is chosen (I7), and the same each time (I9).
+Answers to clients report only chosen links (I7), and are the same on every retry (I9).
 
-Chosen is what the disks of a quorum hold: an answer reveals no more than that (I8). That the
-answering server itself has saved it is not asked: a crash cannot take back what others hold.
+A link is chosen once it is on a quorum's disks, and an answer reveals no more than that (I8). The
+answering server need not have saved it, because its crash cannot undo what the others hold.
 """
 
 from composable_paxos import PeerID
@@ -18,7 +18,7 @@ from multipaxos.machines.state_machine import Command
 
 
 class Answers:
-    """Holds each answer against the chain."""
+    """Checks each answer against the chain."""
 
     def __init__(self, applied: Applied) -> None:
         """Compare with what was *applied*."""
@@ -35,8 +35,9 @@ class Answers:
         """
         Check what *uid* answers to a *command*.
 
-        *earlier* is what the same request was answered before, if it was. What a read may return,
-        linearizability judges, too: here it must be what the chain held at the link that it names.
+        *earlier* is the previous answer to the same request, if any. A read must return what the
+        chain held at the link it names; the linearizability check decides whether that is recent
+        enough.
         """
         request_id, outcome = answer.request_id, answer.outcome
         if not isinstance(outcome, Chosen):
@@ -71,10 +72,10 @@ class Answers:
         self._check_result(uid, request_id, outcome)
 
     def _check_result(self, uid: PeerID, request_id: RequestID, outcome: Chosen) -> None:
-        """I9: whoever asks, and however often, is told what the link did the first time."""
+        """I9: every retry gets the result of the first application."""
         model = self.applied.model
         if outcome.link >= model.length:
-            return  # What came before is not known, where a trace begins in the midst of a chain.
+            return  # The trace begins in the middle of the chain, so the state is unknown.
         done = model.done.get(request_id)
         if done is None or done.link != outcome.link:
             there = "skipped in every link" if done is None else f"applied in link {done.link}"
@@ -88,7 +89,7 @@ class Answers:
             raise InvariantViolation(
                 APPLIED_ONCE,
                 outcome.link,
-                f"{uid} answers {request_id} with {shown_result(told)}; by the links so far it "
+                f"{uid} answers {request_id} with {shown_result(told)}; by the chosen links it "
                 f"comes to {shown_result(done.result)}",
             )
 
@@ -98,7 +99,7 @@ class Answers:
         model = self.applied.model
         self.applied.position(uid, outcome.link + 1)
         if outcome.link >= model.length:
-            return  # What came before is not known, where a trace begins in the midst of a chain.
+            return  # The trace begins in the middle of the chain, so the state is unknown.
         form = model.machine.forms.get(read[0])
         if form is not None and form.tells_time:
             return
@@ -108,6 +109,6 @@ class Answers:
                 APPLIED_ONCE,
                 outcome.link,
                 f"{uid} answers the read {request_id} ({shown_command(read)}) with "
-                f"{shown_result(outcome.result)} as of it; by the links so far it comes to "
+                f"{shown_result(outcome.result)} as of it; by the chosen links it comes to "
                 f"{shown_result(right[0])}",
             )

@@ -1,4 +1,4 @@
-"""I7 and I9: what a server has resolved was chosen; what it applied is what the links amount to."""
+"""I7 and I9: a server resolves only chosen links, and its state is the result of applying them."""
 
 from collections.abc import Mapping, Sequence
 
@@ -15,16 +15,16 @@ from multipaxos.machines.state_machine import State, StateMachine
 
 
 class Applied:
-    """Holds what the servers resolve and apply against what was chosen, and its *model*."""
+    """Checks what servers resolve and apply against the chosen links and their *model*."""
 
     def __init__(self, votes: Votes, machine: StateMachine, *, sessions_max: int) -> None:
-        """Compare with the choices of *votes*, as the *machine* steps."""
+        """Apply the links chosen by *votes* to a model of *machine*."""
         self.votes = votes
         self.model = ChainModel(machine, sessions_max)
         self._digests: dict[int, int] = {}
 
     def extend(self) -> None:
-        """Take into the model what is chosen without a gap."""
+        """Add chosen links to the model, up to the first gap."""
         chosen = self.votes.chosen
         while (next_link := chosen.get(self.model.length)) is not None:
             self.model.add(next_link.value)
@@ -56,7 +56,7 @@ class Applied:
             raise InvariantViolation(
                 RESOLVED_MEANS_CHOSEN,
                 decided.number,
-                f"{uid} resolved {shown(decided.link)}, and it was not chosen: "
+                f"{uid} resolved {shown(decided.link)}, but it was not chosen: "
                 f"{self._accepted_so_far(decided.number)}",
             )
         if chosen.value is not decided.link and chosen.value != decided.link:
@@ -96,13 +96,13 @@ class Applied:
             raise InvariantViolation(
                 APPLIED_ONCE,
                 instance - 1,
-                f"{uid} goes by {snapshot.charter}; the links so far amount to {prefix.charter}",
+                f"{uid} goes by {snapshot.charter}; the chosen links give {prefix.charter}",
             )
         if snapshot.time != prefix.time:
             raise InvariantViolation(
                 APPLIED_ONCE,
                 instance - 1,
-                f"{uid} has the time {snapshot.time}; the links so far amount to {prefix.time}",
+                f"{uid} has the time {snapshot.time}; the chosen links give {prefix.time}",
             )
         if snapshot.digest != self._digests.setdefault(instance, snapshot.digest):
             raise InvariantViolation(
@@ -116,7 +116,7 @@ class Applied:
             raise InvariantViolation(
                 APPLIED_ONCE,
                 instance - 1,
-                f"{uid} has {_where(held, snapshot.master)}; the links so far amount to "
+                f"{uid} has {_where(held, snapshot.master)}; the chosen links give "
                 f"{_where(right, prefix.master)}",
             )
         if in_full:
@@ -136,7 +136,7 @@ class Applied:
             raise InvariantViolation(
                 RESOLVED_MEANS_CHOSEN,
                 before,
-                f"{uid} takes it for closed, and nothing was chosen: "
+                f"{uid} treats it as decided, but nothing was chosen: "
                 f"{self._accepted_so_far(before)}",
             )
 
@@ -148,7 +148,7 @@ class Applied:
             raise InvariantViolation(
                 APPLIED_ONCE,
                 instance - 1,
-                f"{uid} caught up with {held}; the links so far amount to {right}",
+                f"{uid} caught up with {held}; the chosen links give {right}",
             )
 
     def _forgot(self, uid: PeerID, instance: int, snapshot: Snapshot) -> None:
@@ -161,7 +161,7 @@ class Applied:
         raise InvariantViolation(
             APPLIED_ONCE,
             instance - 1,
-            f"{uid} remembers another newest request than the links hold: "
+            f"{uid} has sessions that differ from the chosen links: "
             + "; ".join(
                 f"of {client} {_request(snapshot.sessions.get(client))}, and not "
                 f"{_request(should.get(client))}"

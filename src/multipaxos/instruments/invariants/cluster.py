@@ -1,9 +1,8 @@
 """
 The invariants of one cluster, watched from outside, event by event.
 
-The checkers see what nobody in the cluster sees: every disk, every message, every answer. They use
-none of the protocol's own logic. The simulator feeds them while it runs, and the check of a real
-cluster from traces: there is one set of checkers.
+The checkers see what no server does: every disk, message and answer. They use none of the
+protocol's own logic. The same checkers serve the simulator and the traces of a real cluster.
 """
 
 from collections.abc import Callable, Mapping
@@ -31,10 +30,10 @@ from multipaxos.machines.state_machine import Command, StateMachine
 __all__ = ["UNSEEN_SNAPSHOT", "ChosenLink", "Disk", "Invariants", "ServerCheck"]
 
 UNSEEN_SNAPSHOT = Snapshot()
-"""Stands where nothing is known of a state's snapshot: a trace holds none."""
+"""The placeholder for an unknown snapshot; traces contain none."""
 
 VOTES = (EventKind.ACCEPTED, EventKind.PROMISED)
-"""The events of an outbox that are checked; all others are only told."""
+"""The kinds of outbox event that are checked."""
 
 
 class Disk(Protocol):
@@ -46,7 +45,7 @@ class Disk(Protocol):
 
 class Invariants:
     """
-    What is known of the whole cluster, and the rules that it is held against.
+    The global view of a cluster, and the checks on it.
 
     State: the *disks*, by uid; the *quorums* in use, the *votes*, what was *applied*, who holds one
     of the *leases*; and what was *seen* on each disk last, in which of its lives.
@@ -66,10 +65,10 @@ class Invariants:
         """
         Watch *disks*; tell *on_chosen* of each choice at the instant it is made.
 
-        The links are applied to the *machine*, which remembers *sessions_max* clients. *quorums*
-        are majorities until servers say otherwise, or those of another such object. *unseen*
-        tells which servers may have voted on a link without being watched, as bits. *on_violation*
-        is told what is wrong; where it does not raise that, everything is watched further.
+        Links are applied to *machine*, which remembers *sessions_max* clients. *quorums* defaults
+        to majorities until servers report their own. *unseen* returns a bit set of the servers that
+        may have voted on a link unobserved. *on_violation* receives each violation; unless it
+        raises, checking continues.
         """
         self.disks = disks
         self.on_violation = on_violation
@@ -96,7 +95,7 @@ class Invariants:
         return self.votes.chosen
 
     def observer(self, uid: PeerID, quorums: Quorums | None = None) -> "ServerCheck":
-        """Return what watches *uid* from its start on; *quorums* are those that it uses."""
+        """Return the checker for a new process of *uid*, which uses *quorums*."""
         if quorums is not None:
             self.quorums.use(uid, quorums)
         return ServerCheck(self, uid, self.disks[uid])
@@ -118,7 +117,7 @@ class Invariants:
         self.judge(partial(self.answers.check, uid, command, answer, earlier=earlier))
 
     def judge(self, check: Callable[[], None]) -> None:
-        """Run *check*, and tell of the violation that it raises."""
+        """Run *check*, and report any violation that it raises."""
         try:
             check()
         except InvariantViolation as violation:
@@ -186,7 +185,7 @@ class ServerCheck:
             )
 
     def _check_applied(self, save: Save, before: DurableState | None) -> None:
-        """I7, I9: what was resolved was chosen, and the state is what that amounts to."""
+        """I7, I9: the resolved links were chosen, and the state is their result."""
         state, applied = save.state, self.cluster.applied
         if save.decided:
             since = 0 if before is None else before.instance
@@ -195,7 +194,7 @@ class ServerCheck:
             if before is None or before.instance != state.instance:
                 applied.position(self.uid, state.instance)
         elif before is None or before.snapshot is not state.snapshot:
-            # What one link changed is compared with that; what several changed, or a catch-up, all.
+            # After one link, compare only what it changed; otherwise compare everything.
             numbers = [decided.number for decided in save.decided]
             in_full = numbers != [state.instance - 1]
             applied.snapshot(self.uid, state.instance, state.snapshot, in_full=in_full)

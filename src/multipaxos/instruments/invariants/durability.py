@@ -1,10 +1,10 @@
 """
 I8: state is durable before the message that reveals it.
 
-A Prepare, a Promise and an Accepted reveal their sender's own vote, which must be on its own disk.
-Any other message reveals which links are decided: that is on the disks of a quorum, or it is not
-true. A server that goes back to its last vote has taken nothing of that back. An Accept reveals
-what its proposer wants, under a number that was promised; number 1 needs no promise.
+A Prepare, a Promise and an Accepted reveal their sender's own vote, which must be on its disk. Any
+other message reveals which links are decided; that must be on a quorum's disks, so the sender's
+crash cannot undo it. An Accept reveals a proposal whose number must have been promised, except that
+number 1 needs no promise.
 """
 
 from composable_paxos import (
@@ -54,12 +54,12 @@ def check_vote_saved(envelope: Envelope, saved: AcceptorState, uid: PeerID) -> N
 
 
 def check_acceptance_kept(link: int, before: ProposalID, now: ProposalID, uid: PeerID) -> None:
-    """Check that *uid*, which had accepted *before* and told so, has not *now* accepted nothing."""
+    """Check that *uid*, which announced the acceptance *before*, still has an acceptance *now*."""
     if now == LOWEST < before:
         raise InvariantViolation(
             SAVED_BEFORE_SENT,
             link,
-            f"{uid} had accepted {before} and told so; now it has nothing of it",
+            f"{uid} had accepted {before} and announced it, but has forgotten it",
         )
 
 

@@ -18,10 +18,10 @@ def operation_of(
     link: int | None = None,
 ) -> Operation:
     """
-    Return what the client of *request_id* asked and was told, *outcome* None: nothing yet.
+    Return the operation for *request_id*; an *outcome* of None means no answer yet.
 
-    Who was refused after several *tries* knows nothing: an earlier one may have been taken. *link*
-    is the one that holds the request, where somebody else than the client knows it.
+    A refusal after several *tries* leaves the outcome unknown, because an earlier try may have
+    succeeded. *link* is the link that holds the request, if an observer knows it.
     """
     chosen = outcome if isinstance(outcome, Chosen) else None
     return Operation(

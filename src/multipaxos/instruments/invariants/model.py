@@ -1,4 +1,4 @@
-"""What the chosen links amount to, by the checkers' own reckoning."""
+"""The checkers' own model of the state that the chosen links produce."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, version_of_m
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely
 
 CHECKPOINT_LINKS = 64
-"""After so many links all sessions are kept; between two such points, only what changed."""
+"""The number of links between full copies of the sessions; in between, only changes are kept."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class Done:
 @dataclass(frozen=True, slots=True)
 class Prefix:
     """
-    What the links up to some point amount to.
+    The state after a prefix of the chain.
 
     The *value*, the *master*, the *charter* and the *time*; what the last of the links changed in
     the *sessions* of clients (None: forgotten), how many there are then, and the values that
@@ -44,7 +44,7 @@ class Prefix:
 
 class ChainModel:
     """
-    The chain so far, link by link, as the *machine* steps.
+    The chain so far, applied link by link to *machine*.
 
     State: a *prefix* after each link (the first one is before link 0); which requests were *done*,
     in which link, and with which result; and, of the newest prefix, the sessions, least recently
@@ -132,7 +132,7 @@ class ChainModel:
             yield apply_safely(machine, value, read)[1]
 
     def _upgraded(self, value: State) -> State:
-        """Return *value* as the machine keeps it that the links so far demand."""
+        """Return *value* upgraded to the machine version that the chain now requires."""
         version = version_of_machine(self._charter)
         while self.machine.version < version:
             self.machine = self._newest_machine.of_version(self.machine.version + 1)
@@ -151,7 +151,7 @@ class ChainModel:
             return value
         client, sequence = update.request_id.client, update.request_id.sequence
         before = self._sessions.get(client)
-        # Each request once; and none that may have been applied and forgotten.
+        # Apply each request once, and skip any that may have been applied and forgotten.
         if before is not None and before.sequence >= sequence:
             return value
         if before is None and update.since < self._forgotten_before:

@@ -1,4 +1,4 @@
-"""What a server has promised binds it: I3 and I5, of its own votes on one link."""
+"""I3 and I5: a server's votes on a link respect its promises."""
 
 from composable_paxos import LOWEST, PeerID, ProposalID
 from multipaxos.instruments.invariants.names import ACCEPTED_WITHIN_PROMISE, PROMISE_KEPT
@@ -31,7 +31,7 @@ def check_binding(
 def check_within_promise(
     link: int, accepted_id: ProposalID, promised_id: ProposalID, uid: PeerID
 ) -> None:
-    """I5: what *uid* has on its disk is accepted at most up to its promise."""
+    """I5: the accepted number on the disk of *uid* is at most the promised one."""
     if accepted_id > promised_id:
         raise InvariantViolation(
             ACCEPTED_WITHIN_PROMISE,

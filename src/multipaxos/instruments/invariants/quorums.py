@@ -1,9 +1,8 @@
 """
-The quorums in use: which sets of servers each server takes for enough (I6).
+The quorums in use: the sets of servers that each server considers sufficient (I6).
 
-Nothing here knows how a quorum is counted. Each server is asked about every set of servers, once;
-from then on the answers are looked up. Whose votes count changes with the chain's members: each
-group of them has answers of its own.
+This module does not count quorums itself. It asks each server about every set of servers once, and
+caches the answers separately for each membership of the chain.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -16,7 +15,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import Charter, Rules, quorums_of
 
 Choice: TypeAlias = Callable[[Sequence[PeerID], Rules | None], Quorums]
-"""What a server takes for the quorums of some voters, where the chain has these rules."""
+"""A server's function from voters and rules to quorums."""
 
 
 class QuorumsInUse:
@@ -43,10 +42,10 @@ class QuorumsInUse:
         self._promising = dict.fromkeys(self.servers, promising)
         self._accepting = dict.fromkeys(self.servers, accepting)
         self.chosen = accepting
-        """For every set whether some server takes what it accepted for chosen."""
+        """For each set of acceptors, whether any server considers it a quorum."""
 
     def all_of(self, founders: tuple[PeerID, ...]) -> "QuorumsInUse":
-        """Return what founds a chain: the votes of all *founders*."""
+        """Return the quorums for founding a chain, which takes all *founders*."""
         group = self._founding.get(founders)
         if group is None:
             size = len(founders)
@@ -101,7 +100,7 @@ class QuorumsInUse:
         return bool(self._promising[uid][promised_by])
 
     def can_decide(self, uids: Collection[PeerID]) -> bool:
-        """Tell whether every server takes *uids* for enough to decide without the others."""
+        """Tell whether every server considers *uids* sufficient to decide."""
         members = self.bits_of(uids)
         tables = (*self._promising.values(), *self._accepting.values())
         return all(suffices[members] for suffices in tables)
@@ -156,7 +155,7 @@ def in_words(names: Sequence[PeerID]) -> str:
 
 
 def _smallest(suffices: bytes, within: int) -> Iterator[int]:
-    """Yield the sets that suffice and of which no part does, the fewest members first."""
+    """Yield the minimal quorums, smallest first."""
     bits = [1 << place for place in range(within.bit_length()) if within >> place & 1]
     found: list[int] = []
     for size in range(len(bits) + 1):

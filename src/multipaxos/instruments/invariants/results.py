@@ -5,12 +5,12 @@ from multipaxos.machines.state_machine import Failure, Result
 
 
 def same(one: object, other: object) -> bool:
-    """Tell whether two results are the same. To Python True is 1: what was done is no number."""
+    """Tell whether two results are equal; unlike Python, distinguish True from 1."""
     return one == other and isinstance(one, bool) is isinstance(other, bool)
 
 
 def remembered(result: Result) -> Result:
-    """Return what a client's session keeps of *result*: of a long text only that it was long."""
+    """Return what a session keeps of *result*; a long text is replaced by an error."""
     return result if _characters(result) <= RESULT_CHARACTERS_MAX else TOO_LARGE
 
 

@@ -35,7 +35,7 @@ def check_asked(
 
 
 def check_meet(quorums: QuorumsInUse, link: int, *, asking: Numbered, accepted: Numbered) -> None:
-    """I6, of the two quorums that were really used: one to ask, one that accepted below."""
+    """I6: the promise quorum of a proposal meets the acceptance quorum of a lower one."""
     (higher, asks), (lower, holds) = asking, accepted
     took_them = quorums.may_ask(higher.uid, asks.asked_with)
     if not took_them or asks.asked_with & holds.accepted_by:
@@ -55,7 +55,7 @@ def _too_few(quorums: QuorumsInUse, link: int, proposal_id: ProposalID, ballot: 
         QUORUMS_INTERSECT,
         link,
         f"{proposal_id.uid} asks to accept {shown(ballot.value)} under {proposal_id} with the "
-        f"promises of {quorums.shown(ballot.promises)} only: that is no quorum, and "
+        f"promises of {quorums.shown(ballot.promises)} only: that is not a quorum, and "
         f"{quorums.others(ballot.promises)} may have chosen another value without any of them",
     )
 

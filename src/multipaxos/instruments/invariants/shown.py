@@ -1,4 +1,4 @@
-"""Links and numbers in the words of an explanation."""
+"""Formats links, states and numbers for explanations."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ def shown(link: object) -> str:
 
 
 def shown_apart(one: object, other: object) -> tuple[str, str]:
-    """Return in words what two different links hold: with as much as tells them apart."""
+    """Describe two different links in enough detail to tell them apart."""
     ways: tuple[Callable[[object], str], ...] = (
         shown,
         _with_requests,
@@ -56,7 +56,7 @@ def shown_state(state: State) -> str:
 
 
 def states_apart(one: State, other: State) -> tuple[str, str]:
-    """Return in words what two different states hold: of many keys those that differ."""
+    """Describe two different states; for dictionaries, only the keys that differ."""
     if isinstance(one, Map) and isinstance(other, Map) and one != other:
         keys = {key for key in (*one, *other) if one.get(key) != other.get(key)}
         one, other = (Map({key: held.get(key) for key in keys}) for held in (one, other))

@@ -1,4 +1,4 @@
-"""I13: the chain's time, by which keys end, never gains on true time."""
+"""I13: the chain's time, by which keys expire, never runs faster than true time."""
 
 from math import inf
 
@@ -18,8 +18,8 @@ class TimeWatch:
     chosen itself. So from a key's link to any later one, the chain's time may grow by as much as
     true time between these two instants.
 
-    State: the chain's *time*, when the event began in which the last link was chosen, and by how
-    much the chain's time was behind true time where it was so most.
+    State: the chain's *time*; the start of the event that chose the last link; and the largest lag
+    of the chain's time behind true time.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""What a broken invariant is told with."""
+"""The exception that reports a broken invariant."""
 
 from collections.abc import Callable
 from typing import TypeAlias
@@ -18,7 +18,7 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
     """
 
     def __init__(self, name: str, link: int | None, explanation: str) -> None:
-        """Violate the invariant *name* at *link*."""
+        """Describe a violation of the invariant *name* at *link*."""
         super().__init__(name, link, explanation)
         self.name = name
         self.link = link
@@ -32,16 +32,16 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
 
 
 OnViolation: TypeAlias = Callable[[InvariantViolation], None]
-"""What is told of a violation: it raises it, or keeps it, and what is checked goes on."""
+"""Handles a violation: it raises it, or records it and lets the run continue."""
 
 
 def raise_it(violation: InvariantViolation) -> None:
-    """Raise *violation*: nothing goes on."""
+    """Raise *violation*, which ends the run."""
     raise violation
 
 
 def violation_of(error: AssertionError) -> InvariantViolation:
-    """Return the violation that an assertion tells of; raise what names no invariant."""
+    """Return the violation that an assertion names; re-raise an assertion that names none."""
     word, _, explanation = str(error).partition(": ")
     for name in NAMES:
         if name.endswith(f" {word}"):

@@ -11,11 +11,11 @@ from multipaxos.machines.state_machine import Command, Result
 @dataclass(kw_only=True, eq=False)
 class ClientCall:
     """
-    What one client asked, and what it was told: times are true ones, in seconds.
+    One client's request and its answer. Times are in seconds of true time.
 
-    *since* is the link that its client names with it: it is in none below. *tried* are the servers
-    it was handed to; *outcome*, *returned_at* and *answered_by* are None until an answer, of which
-    *on_return* tells the client.
+    The client knows that the request is in no link below *since*. *tried* lists the servers it was
+    sent to. *outcome*, *returned_at* and *answered_by* are None until the answer arrives; then
+    *on_return* is called.
     """
 
     request_id: RequestID
@@ -35,5 +35,5 @@ class ClientCall:
 
     @property
     def result(self) -> Result:
-        """What the state machine answered; None, too, if it did not, or nobody knows."""
+        """The state machine's result; None if there is none or it is unknown."""
         return self.outcome.result if isinstance(self.outcome, Chosen) else None

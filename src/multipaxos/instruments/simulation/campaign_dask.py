@@ -1,5 +1,5 @@
 """
-A campaign's runs on a Dask cluster: the way past one machine.
+Runs a campaign on a Dask cluster, to use more than one machine.
 
 Dask comes with the extra ``multipaxos[campaign]`` and is imported here only, when it is asked for.
 """
@@ -16,7 +16,7 @@ Report = TypeVar("Report")
 CONNECT_SECONDS = 5.0
 WORKERS_SECONDS = 5.0
 TASKS_PER_THREAD = 3
-"""So many runs are handed out for each thread of the cluster: none waits for the next one."""
+"""Runs queued per worker thread, so that no thread sits idle."""
 
 
 class ClusterError(Exception):
@@ -31,10 +31,10 @@ def reports_of_cluster(
     address: str, work: Callable[[Task], Report], generations: Iterable[Iterable[Task]]
 ) -> Iterator[Report]:
     """
-    Yield what becomes of tasks on the Dask cluster at *address*, in the order they are done.
+    Yield the results of tasks on the Dask cluster at *address*, as they finish.
 
-    Each generation is asked for when all reports of the one before were taken. Raises ClusterError
-    before the first report, ClusterLostError later.
+    The next generation is requested once all reports of the previous one are consumed. Raises
+    ClusterError before the first report, ClusterLostError later.
     """
     distributed = _import_dask()
     client = _connect(distributed, address)
@@ -43,12 +43,12 @@ def reports_of_cluster(
         for tasks in generations:
             yield from _reports(distributed, client, address, work, iter(tasks))
     finally:
-        # What is still under way there is of no use to anybody.
+        # Tasks that are still running are no longer needed.
         client.close()
 
 
 def installed_version() -> str:
-    """Return which version of this package is installed here: the workers are asked this."""
+    """Return the installed version of this package. Runs on each worker."""
     return version("multipaxos")
 
 
@@ -83,7 +83,7 @@ def _check_workers(client: Any, address: str) -> None:
     for worker, installed in theirs.items():
         if installed != ours:
             raise ClusterError(
-                f"worker {worker} has multipaxos {installed}, and here is {ours}: a seed may mean "
+                f"worker {worker} has multipaxos {installed}, but this is {ours}: a seed may mean "
                 "something else there"
             )
 

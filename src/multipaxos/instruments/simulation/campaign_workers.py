@@ -1,4 +1,4 @@
-"""Processes that play runs: each is given one after the other, and dies without being missed."""
+"""Worker processes that play runs one at a time and can be killed at any point."""
 
 import multiprocessing
 import signal
@@ -14,26 +14,26 @@ Report = TypeVar("Report")
 
 
 class WorkerLostError(Exception):
-    """A process ended in the middle of a task; the message says how, and of which."""
+    """A worker exited during a task; the message names the cause and the task."""
 
 
 class Workers(Generic[Task, Report]):
     """
     Fresh processes that do *work* on tasks, as many at a time as there are *jobs*.
 
-    Ctrl+C does not reach them: whoever has them ends them with :meth:`close`. State: the processes,
-    each by the connection to it, and what each is at.
+    They ignore Ctrl+C; the owner must call :meth:`close`. State: the processes, by connection, and
+    the current task of each.
     """
 
     def __init__(self, work: Callable[[Task], Report], jobs: int) -> None:
-        """Start *jobs* processes; *work* is found there by its name."""
+        """Start *jobs* processes, which import *work* by name."""
         self._processes: dict[Connection, BaseProcess] = {}
         self._at: dict[Connection, Task] = {}
         # A fresh interpreter for each: nothing of this one, its threads included, is copied.
         context = multiprocessing.get_context("spawn")
-        # This helper of the library's unblocks the signal when it is started: that is done before.
+        # Starting the resource tracker unblocks the signal, so start it first.
         resource_tracker.ensure_running()
-        # They inherit that the signal is blocked, and are never hit while they start.
+        # Workers inherit the blocked signal, so it cannot interrupt their startup.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             for _ in range(jobs):
@@ -47,7 +47,7 @@ class Workers(Generic[Task, Report]):
 
     def reports(self, tasks: Iterable[Task]) -> Iterator[Report]:
         """
-        Yield what becomes of each of *tasks*, in the order in which they are done.
+        Yield the results of *tasks* as they finish.
 
         Raises WorkerLostError when a process ends before its task.
         """
@@ -62,7 +62,7 @@ class Workers(Generic[Task, Report]):
                 yield report
 
     def close(self) -> None:
-        """End all processes, wherever they are."""
+        """Stop all workers, even busy ones."""
         for connection, process in self._processes.items():
             connection.close()
             if process.pid is not None:
@@ -75,7 +75,7 @@ class Workers(Generic[Task, Report]):
         self._at.pop(connection, None)
         for task in waiting:
             self._at[connection] = task
-            # One that died meanwhile is noticed where its answer is taken.
+            # A dead worker is detected when its answer is read.
             with suppress(BrokenPipeError, ConnectionResetError):
                 connection.send(task)
             return
@@ -87,12 +87,12 @@ class Workers(Generic[Task, Report]):
             process = self._processes[connection]
             process.join()
             end, task = _describe_end(process.exitcode), self._at[connection]
-            raise WorkerLostError(f"a process {end} while it was at {task}") from None
+            raise WorkerLostError(f"a process {end} while playing {task}") from None
         return report
 
 
 def _serve(work: Callable[[Task], Report], connection: Connection) -> None:
-    # The end of the connection is the end of whoever would read the answer.
+    # A closed connection means that the parent is gone.
     with suppress(EOFError, BrokenPipeError, ConnectionResetError):
         while True:
             connection.send(work(connection.recv()))

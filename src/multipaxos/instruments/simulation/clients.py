@@ -1,4 +1,4 @@
-"""Clients of a simulated cluster: each asks one thing after the other, and asks again elsewhere."""
+"""Simulated clients: each makes one request at a time and retries at other servers."""
 
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -16,15 +16,14 @@ from multipaxos.machines.charter import MULTIPAXOS
 
 class SimulatedClient:
     """
-    Makes its *requests* one after the other, each at its time or, if it still waits, after that.
+    Makes its *requests* in order, each when it is due and the previous one has ended.
 
-    A call that is not answered is repeated through another server under the same request id; after
-    its patience the client gives it up, and whether it was applied is not known to it. One that is
-    refused goes on to its next request. With each request it says since when it can be in the
-    chain: after the highest link that it had heard of when it asked first. *echo_of* tells how many
-    seconds after its end a request is asked once more, if it is; nobody waits for that answer.
-    *on_heard* is told of each request that is in the chain. State: the newest call, which request
-    it is, what it will still ask, and that link.
+    The client retries an unanswered call at another server under the same request id. When its
+    patience runs out it gives up, and the outcome is unknown. After a refusal it moves on. Each
+    request names the first link that could hold it: the one after the highest the client had heard
+    of. *echo_of* returns the delay after which a finished request is sent again, if at all; that
+    answer is ignored. *on_heard* is called for each request that is in the chain. State: the latest
+    call and its number, the remaining requests, and the highest link heard of.
     """
 
     def __init__(
@@ -52,7 +51,7 @@ class SimulatedClient:
         self._plan_next()
 
     def stop(self) -> None:
-        """Begin no further call, and have all patience with the one that is open."""
+        """Make no more calls, and wait indefinitely for the open one."""
         self.stopped = True
 
     def ask_now(self, request: Request) -> None:
@@ -122,7 +121,7 @@ def history_of(cluster: SimulatedCluster) -> list[Operation]:
     """
     Return what the clients of *cluster* saw: an unanswered call's outcome is unknown.
 
-    What operators did to the members and the rules is no part of it: no machine has such commands.
+    Changes to members and rules are left out, because they are not state machine commands.
     """
     done = cluster.invariants.applied.model.done
     return [

@@ -1,4 +1,4 @@
-"""Virtual time, and clocks that show it wrongly: the twin of a server's boot-time clock."""
+"""Virtual time, and drifting clocks that stand in for a server's boot-time clock."""
 
 import heapq
 import math
@@ -19,7 +19,7 @@ class Planned:
 
 
 class TooManyStepsError(Exception):
-    """Whoever plays the run did not want to go so far."""
+    """The run reached its step limit."""
 
 
 class VirtualTime:
@@ -35,8 +35,8 @@ class VirtualTime:
         self.now = 0.0
         self.steps = 0
         self.steps_max: int | None = None
-        """After so many steps it goes no further: TooManyStepsError. None: no end."""
-        # By time; of equal times, the first planned goes first.
+        """The step limit, beyond which TooManyStepsError is raised; None for no limit."""
+        # Ordered by time, then by order of scheduling.
         self._planned: list[tuple[float, int, Planned]] = []
         self._next_number = 0
 
@@ -76,10 +76,10 @@ class VirtualTime:
 
 class Gate:
     """
-    Lets a server's events through, or, while the server is paused, keeps them.
+    Passes a server's events through, or queues them while the server is paused.
 
-    A process that goes on finds its sockets readable before it looks at its timers: what came from
-    outside goes first, each kind in order. State: whether it is *closed*, and what waits.
+    A resumed process reads its sockets before it checks its timers, so external events go first.
+    Each kind keeps its order. State: whether the gate is *closed*, and the queued events.
     """
 
     def __init__(self, perform: Callable[[Action], None] = lambda action: action()) -> None:
@@ -104,7 +104,7 @@ class Gate:
             self._perform(action)
 
     def open(self) -> None:
-        """Let all through that waited; any of them may close the gate again."""
+        """Run the queued events; any of them may close the gate again."""
         self.closed = False
         for waiting in (self._from_outside, self._timers):
             while waiting and not self.closed:
@@ -141,11 +141,11 @@ class SimulatedClock:
 
     @property
     def rate(self) -> float:
-        """Own seconds per true second."""
+        """Clock seconds per true second."""
         return self._rate
 
     def set_rate(self, rate: float) -> None:
-        """Run at *rate* from now on; what was to be called is called by the new rate."""
+        """Run at *rate* from now on, and reschedule pending calls to match."""
         self._own_origin = self.peek()
         self._true_origin = self._time.now
         self._rate = rate
@@ -154,7 +154,7 @@ class SimulatedClock:
             self._plan(call, deadline, action)
 
     def peek(self) -> float:
-        """Return what the clock shows, without being noticed: for observers, not for servers."""
+        """Read the clock without triggering a stall. For observers only."""
         return self._own_origin + (self._time.now - self._true_origin) * self._rate
 
     def true_time(self, reading: float) -> float:
@@ -162,7 +162,7 @@ class SimulatedClock:
         return self._time.now + (reading - self.peek()) / self._rate
 
     def seconds(self) -> float:
-        """Return what the clock shows, to the server."""
+        """Read the clock on behalf of the server."""
         if self._stalls and self.in_event:
             self._count_reading()
         return self.peek()
@@ -172,7 +172,7 @@ class SimulatedClock:
         self._stalls.append((count, stall))
 
     def call_later(self, delay_seconds: float, action: Action) -> Action:
-        """Call *action* in *delay_seconds* of this clock; return what cancels it."""
+        """Call *action* in *delay_seconds* of this clock; return a function that cancels it."""
         call = self._next_call
         self._next_call += 1
         self._plan(call, self.peek() + delay_seconds, action)
@@ -184,13 +184,13 @@ class SimulatedClock:
         return self._next_call - 1
 
     def hurry(self, call: int) -> None:
-        """Call what *call* plans now instead of at its time, by a person's wish."""
+        """Run the scheduled *call* now, ahead of its time."""
         _, planned, action = self._calls.pop(call)
         planned.cancelled = True
         self._gate.run_timer(action)
 
     def cancel_all(self) -> None:
-        """Call nothing any more: the process that asked for it died."""
+        """Cancel all pending calls, because their process died."""
         for call in list(self._calls):
             self._cancel(call)
 
@@ -205,7 +205,7 @@ class SimulatedClock:
             return
         deadline, _, action = self._calls[call]
         if self.peek() < deadline:
-            # Rounding brought us here a hair too early: never fire early by the own clock.
+            # Rounding woke us slightly early. A timer must never fire early by its own clock.
             soon = math.nextafter(self._time.now, math.inf)
             planned = self._time.call_at(
                 soon, lambda: self._gate.run_timer(lambda: self._due(call))

@@ -17,11 +17,11 @@ __all__ = ["CLUSTER", "FOUNDED_CHAIN", "ClientCall", "SimulatedCluster", "Simula
 
 class SimulatedCluster(Troubles):
     """
-    Servers, network, disks and clocks, with every fault at hand and every invariant watched.
+    Servers, network, disks and clocks, with fault injection and invariant checks.
 
-    A cluster begins without memory, so that the founding of a chain runs; or, with *founded*, on
-    disks that stand at link 1. The same arguments and calls give the same run. Here is what a
-    person does with it: ask as a client, and let time pass.
+    A cluster starts with empty disks and founds a chain; with *founded*, it starts at link 1. The
+    same arguments and calls give the same run. This class adds client requests and the passage of
+    time.
     """
 
     # -- clients -----------------------------------------------------------------------------------
@@ -52,7 +52,7 @@ class SimulatedCluster(Troubles):
         on_return: Callable[[], None],
     ) -> ClientCall:
         """
-        Return a new call of *client*, which no server was asked for yet.
+        Create a call of *client* without sending it to a server.
 
         As far as the client knows, the links below *since* are decided.
         """
@@ -68,7 +68,7 @@ class SimulatedCluster(Troubles):
         return call
 
     def give_up(self, call: ClientCall) -> None:
-        """Have the client of *call* wait no longer: it does not know what became of it."""
+        """Make the client of *call* stop waiting; the outcome is unknown."""
         call.outcome = Unknown(reason="the client gave up")
         call.returned_at = self.time.now
         self.servers[call.tried[-1]].trace.returned(call.request_id, call.command, call.outcome)
@@ -76,10 +76,10 @@ class SimulatedCluster(Troubles):
 
     def retry(self, call: ClientCall, uid: PeerID) -> None:
         """
-        Have the client of *call* ask *uid* for the same again, under the same request id.
+        Send *call* to *uid*, under the same request id as any earlier attempt.
 
-        The server that it asks first has greeted it with its link in progress. What the client says
-        of its request's age stays the same from then on.
+        The first server's greeting tells the client the current link. That fixes the request's age
+        for all retries.
         """
         server = self.servers[uid]
         if server.driver is not None and not call.tried:

@@ -1,4 +1,4 @@
-"""What the clients of a run ask a state machine for: drawn from a seed, command by command."""
+"""Random commands for the clients of a run, drawn from a seed."""
 
 from abc import ABC, abstractmethod
 from collections import deque
@@ -16,7 +16,7 @@ from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.strings import COMMANDS as STRINGS
 
 RECENT = 3
-"""Of so many values that were written last, one may be there."""
+"""The number of recent writes to draw from when guessing the current value."""
 
 CONDITIONS = 0.2
 """The share of a register's writes that are compare-and-sets."""
@@ -24,14 +24,14 @@ CONDITIONS = 0.2
 TEXT_KEYS = ("a", "b", "c")
 COUNTER_KEYS = ("n", "m")
 CROSSED = 0.1
-"""How often a number is asked of a text, or a text of a number."""
+"""How often a numeric command targets a text key, or the reverse."""
 
 UNUSUAL = 0.05
-"""The share of a dictionary's commands that may be any."""
+"""The share of a dictionary's commands that are drawn from all its string commands."""
 
 TRIES_MAX = 100
 ARGUMENTS_MORE_MAX = 3
-"""So many arguments more than it needs a command is given at most."""
+"""The maximum number of optional arguments in a command."""
 
 
 class NoCommandError(ValueError):
@@ -39,7 +39,7 @@ class NoCommandError(ValueError):
 
 
 class Commands(ABC):
-    """Draws command after command. Every write has a value of its own, where it has one."""
+    """Draws commands. Each written value is unique."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
         """Draw commands of *machine* from *rng*."""
@@ -52,7 +52,7 @@ class Commands(ABC):
 
 
 def commands_of(machine: StateMachine, rng: Random) -> Commands:
-    """Return what draws commands of *machine*. Raises NoCommandError."""
+    """Return a command generator for *machine*. Raises NoCommandError."""
     machine = inner(machine)
     match machine:
         case FirstRegister() | Register() if machine.forms in (FirstRegister.forms, Register.forms):
@@ -64,7 +64,7 @@ def commands_of(machine: StateMachine, rng: Random) -> Commands:
 
 
 def filling(machine: StateMachine, entries: int) -> Command | None:
-    """Return what makes so many *entries* at once, between those that are drawn; None: nothing."""
+    """Return a command that adds *entries* keys among the usual ones; None if there is none."""
     machine = inner(machine)
     if not isinstance(machine, Dictionary) or machine.forms != Dictionary.forms:
         return None
@@ -73,7 +73,7 @@ def filling(machine: StateMachine, entries: int) -> Command | None:
 
 
 class RegisterCommands(Commands):
-    """GET, SET, and CAS that expects a value that may be there. State: the newest values."""
+    """GET, SET, and CAS that expects a recent value. State: the recent values."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
         """Begin without a value."""
@@ -85,7 +85,7 @@ class RegisterCommands(Commands):
         if is_read:
             return ("GET",)
         value = f"v{number}"
-        # The newest value is there most often.
+        # The latest value is the most likely to be current.
         newest = list(self._recent)[-1:]
         expected = self.rng.choice((None, *self._recent, *newest))
         self._recent.append(value)
@@ -98,8 +98,8 @@ class DictionaryCommands(Commands):
     """
     All of a dictionary's commands, over a few keys with texts and a few with numbers.
 
-    Most are of those that show best what is there. State: the newest values of each key, and what
-    draws *any* command.
+    It favours commands that reveal the state. State: each key's recent values, and a generator for
+    the other commands.
     """
 
     READS = ("GET", "GET", "GET", "MGET", "MGET", "EXISTS", "KEYS", "SCAN", "DBSIZE")
@@ -120,7 +120,7 @@ class DictionaryCommands(Commands):
         """Begin without a value."""
         super().__init__(machine, rng)
         self._recent = {key: deque[str](maxlen=RECENT) for key in (*TEXT_KEYS, *COUNTER_KEYS)}
-        # What depends on the time of an answer, no order of single steps can explain.
+        # The linearizability check cannot model results that depend on the time.
         self._any = AnyCommands(machine, rng, names=[*filter(machine.forms.__contains__, STRINGS)])
 
     @override
@@ -178,17 +178,16 @@ class DictionaryCommands(Commands):
 
 class AnyCommands(Commands):
     """
-    Commands of any state machine, by their forms: reads or others, each form as likely.
+    Commands for any state machine, built from its forms, each form equally likely.
 
-    A key is one of a few; any other argument is a value of its own, a small number, or one that was
-    drawn before. What the machine refuses is drawn anew. State: the values drawn last; a command of
-    each name that was not refused.
+    Keys come from a small set. Other arguments are unique values, small numbers or earlier values.
+    A refused command is drawn again. State: the recent values, and one accepted command per name.
     """
 
     def __init__(
         self, machine: StateMachine, rng: Random, *, names: Iterable[str] | None = None
     ) -> None:
-        """Try which commands can be drawn, of all or these *names*. Raises NoCommandError."""
+        """Find which commands can be drawn, among *names* if given. Raises NoCommandError."""
         super().__init__(machine, rng)
         self._recent: deque[str] = deque(maxlen=RECENT)
         self._accepted: dict[str, Command] = {}
@@ -197,7 +196,7 @@ class AnyCommands(Commands):
             if command is not None:
                 self._accepted[name] = command
         if not self._accepted:
-            raise NoCommandError(f"the state machine {machine.kind} refuses all that is drawn")
+            raise NoCommandError(f"the state machine {machine.kind} refuses every random command")
 
     @override
     def draw(self, number: int, *, is_read: bool) -> Command:

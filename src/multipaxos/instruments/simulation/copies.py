@@ -1,4 +1,4 @@
-"""Older copies of disks: somebody puts a backup back, and the server must find that out."""
+"""Stale disks: an old backup is restored, and the server must detect that."""
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import DurableState
@@ -11,11 +11,11 @@ class Copies:
     """
     Copies of the disks of a *cluster*, to be put back when a disk is lost.
 
-    A server remembers the votes of others by heart alone, and no cluster can promise anything for a
-    copy that nobody knows to be old. So one is put back only where enough others know, and they
-    must not die before its server has asked them.
+    Servers keep their peers' votes only in memory, and no cluster is safe from a stale copy that it
+    cannot detect. So a copy is restored only if enough peers know of later votes, and those peers
+    must stay up until the server has asked them.
 
-    State: a copy of each disk; and who *doubts* its memory, since it got one back.
+    State: a copy of each disk, and the server that has yet to check its restored copy.
     """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
@@ -31,7 +31,7 @@ class Copies:
             self._copies.setdefault(uid, state)
 
     def put_back(self, uid: PeerID) -> bool:
-        """Put the copy back in the place of a disk that was lost, if the others can tell."""
+        """Replace a lost disk with its copy, if the peers can detect that it is stale."""
         copy = self._copies.pop(uid, None)
         if copy is None or not self._can_start_from_it(uid) or not self._can_be_told(uid, copy):
             return False
@@ -41,7 +41,7 @@ class Copies:
 
     @property
     def in_doubt(self) -> bool:
-        """Whether somebody is still to find out that its memory is old."""
+        """Whether a server has yet to discover that its disk is stale."""
         if self._doubts is not None:
             server = self._cluster.servers[self._doubts]
             if server.up and not (isinstance(server.replica, Vouching) and server.replica.waits):
@@ -49,7 +49,7 @@ class Copies:
         return self._doubts is not None
 
     def _can_start_from_it(self, uid: PeerID) -> bool:
-        """Tell whether *uid* has a disk to start from, and asks then what it may have forgotten."""
+        """Tell whether *uid* has a working disk and checks its votes with its peers on startup."""
         disk = self._cluster.servers[uid].disk
         if disk.full or disk.fails or disk.cut is not None:
             return False
@@ -58,7 +58,7 @@ class Copies:
         return issubclass(started_with, Vouching)
 
     def _can_be_told(self, uid: PeerID, copy: DurableState) -> bool:
-        """Tell whether no quorum of the copy's members is unaware of the votes that it lacks."""
+        """Tell whether every quorum of the copy's members knows of a vote that the copy lacks."""
         others = [server for server in self._cluster.servers.values() if server.uid != uid]
         if not all(map(_is_sound, others)):
             return False
@@ -72,6 +72,6 @@ class Copies:
 
 
 def _is_sound(server: SimulatedServer) -> bool:
-    """Tell whether *server* runs, and no fault that will end it is on its way."""
+    """Tell whether *server* is up and has no fatal fault pending."""
     disk = server.disk
     return server.up and disk.cut is None and not disk.full and not disk.fails

@@ -1,10 +1,9 @@
 """
 A disk that keeps what was synced, and may lose or tear what was not.
 
-A write goes to the system's cache; a sync puts it onto the platter, sector by sector. When a
-process dies, the cache lives on, and in it what the process wrote. When the power fails, of what
-was not synced some sectors may have reached the platter: none, all, or some of them, which is a
-torn write.
+A write goes to the system's cache, and a sync moves it to the platter sector by sector. The cache
+survives a process crash. After a power failure the platter may hold none, all or some of the
+unsynced sectors; the last case is a torn write.
 """
 
 from abc import ABC, abstractmethod
@@ -22,7 +21,7 @@ from multipaxos.runtime.ports import StorageError
 
 
 class PowerCut(BaseException):
-    """Ends a server's process at once, wherever it stands; only the cluster catches it."""
+    """Kills a server's process immediately; only the cluster catches it."""
 
 
 class Cut(Enum):
@@ -35,13 +34,13 @@ class Cut(Enum):
 
 class Disk(ABC):
     """
-    What outlives a server's process, and how it may fail.
+    A server's durable storage and its faults.
 
-    State: the *state* and the *history* for which a save returned last, and which must survive; the
-    number of the file's *life*, which a wipe ends; the faults that wait: *full* lasts, *fails*,
-    *cut* and *stall* happen at the next save; and who holds the lock. *amount*, from zero to one,
-    tells how far a save gets that is cut or fails. The outbox of that save is *in_flight*, if it is
-    known: its state may survive, and once a process has loaded it, it has *survived*.
+    State: the *state* and *history* of the last completed save, which must survive; the file's
+    *life*, which each wipe increments; the lock holder; and pending faults. *full* persists, while
+    *fails*, *cut* and *stall* hit the next save. *amount*, from zero to one, is how far an
+    interrupted save gets. *in_flight* is that save's outbox, if known; it becomes *survived* if a
+    later process loads its state.
     """
 
     def __init__(self) -> None:
@@ -69,7 +68,7 @@ class Disk(ABC):
         return storage
 
     def release(self) -> None:
-        """Take the lock from whoever holds it; its process has ended."""
+        """Release the lock of a process that has ended."""
         self._holder = None
         self._dying = False
         self._release()
@@ -84,7 +83,7 @@ class Disk(ABC):
         self._wipe()
 
     def load(self) -> DurableState | None:
-        """Return what is there; InvariantViolation if it is not what a save returned for."""
+        """Return the stored state. Raises InvariantViolation if a completed save was lost."""
         found = self._load()
         torn, self.in_flight = self.in_flight, None
         if found != self.state:
@@ -112,7 +111,7 @@ class Disk(ABC):
         if self.full:
             self.in_flight = None
         elif fails and self.in_flight is None:
-            # Nobody could tell what this save had left behind: it leaves nothing.
+            # The checkers could not account for this save, so it leaves nothing behind.
             raise StorageError("the disk reports an error: mend it and start the server again")
         self._write(save, dies=cut is Cut.IN_SAVE, fails=fails)
         self.in_flight = None
@@ -128,7 +127,7 @@ class Disk(ABC):
     @abstractmethod
     def lose_power(self, amount: float) -> str:
         """
-        Lose what was not synced, but for a share *amount*; the process is dead already.
+        Lose unsynced data except for a share *amount*. The process must be dead already.
 
         Return what was lost, in words: "lost writes", "torn write", or nothing.
         """
@@ -156,7 +155,7 @@ class Disk(ABC):
 
 
 class SimulatedStorage:
-    """One process' hold on a disk: the twin of the storages in :mod:`multipaxos.runtime`."""
+    """One process's handle on a disk; it stands in for a storage of :mod:`multipaxos.runtime`."""
 
     def __init__(self, disk: Disk) -> None:
         """Write to *disk*."""
@@ -181,23 +180,22 @@ class SimulatedStorage:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """What one save writes, and of its :data:`SECTORS` sectors how many are there."""
+    """The record of one save, and how many of its :data:`SECTORS` sectors were written."""
 
     state: DurableState | None
     sectors: int
 
 
 SECTORS = 4
-"""Of how many sectors a record is."""
+"""Sectors per record."""
 
 
 class SimulatedDisk(Disk):
     """
-    The model of a disk: a record a save, each behind the one before.
+    A model disk that appends one record per save.
 
-    State beyond the base class's: what is on the *platter*, the newest record last, and what is
-    only in the *cache*. A record without all its sectors is torn: whoever reads finds its checksum
-    wrong, and takes the one before.
+    Additional state: the records on the *platter*, newest last, and those only in the *cache*. A
+    record with missing sectors is torn: its checksum fails, and the reader uses the previous one.
     """
 
     def __init__(self, state: DurableState | None = None) -> None:
@@ -220,7 +218,7 @@ class SimulatedDisk(Disk):
 
     @override
     def _load(self) -> DurableState | None:
-        # What a process that died has written is there, and must be durable before it is trusted.
+        # A dead process's writes are still in the cache; sync them before trusting them.
         self._sync()
         return next(r.state for r in reversed(self.platter) if r.sectors == SECTORS)
 
@@ -237,7 +235,7 @@ class SimulatedDisk(Disk):
 
     @override
     def _release(self) -> None:
-        """Keep the cache: it is the system's."""
+        """Keep the cache, which belongs to the operating system."""
 
     @override
     def _wipe(self) -> None:

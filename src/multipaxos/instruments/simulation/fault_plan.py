@@ -1,8 +1,8 @@
 """
-The chances of everything that may go wrong in a run: drawn from its seed, and printed first.
+The probabilities of a run's faults, drawn from its seed and printed before it starts.
 
-Of each level, a run gets some kinds of faults and not others, each with a chance of its own: a run
-in which everything happens at once shows less than many runs in which different things do.
+Each run gets a random subset of the fault kinds, each with its own probability. Many runs with
+different faults find more than one run with all of them.
 """
 
 from collections.abc import Mapping
@@ -13,17 +13,17 @@ from random import Random
 from multipaxos.instruments.simulation.weather import CALM, NONE, DelayLaw, Weather
 
 LEVELS = ("none", "calm", "rough", "cruel")
-"""How bad it gets: no chance at all; chance without faults; faults; many faults."""
+"""Fault levels: fixed delays; random delays; faults; many faults."""
 
 HARD_LEVELS = ("rough", "cruel")
 """Levels at which there are faults."""
 
 PARTS = ("loss", "duplication", "detour", "delay", "clocks", "gone")
-"""What of a plan can be switched off, beside the single faults."""
+"""The parts of a plan that can be switched off, besides individual faults."""
 
 
 class FaultKind(StrEnum):
-    """What may happen to a server, or between servers, at an instant of a run."""
+    """The kinds of fault that can hit a server or the network."""
 
     CRASH = "crash"
     CRASH_IN_SAVE = "crash in save"
@@ -51,11 +51,11 @@ class Gone(StrEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultPlan:
     """
-    The chances in one run.
+    The fault probabilities of one run.
 
-    Per message: the *weather*. Per second, in the whole cluster: *chances*, by kind of fault; each
-    is mended after at most *outage_seconds_max*. Clocks err by up to *clock_error* times what the
-    settings allow. When the faults end, a minority stays *gone*.
+    *weather* applies per message. *chances* are per second for the whole cluster, by kind of fault;
+    each fault lasts at most *outage_seconds_max*. Clocks drift by up to *clock_error* times the
+    allowed error. When the faults end, a minority may stay *gone*.
     """
 
     weather: Weather = CALM
@@ -65,7 +65,7 @@ class FaultPlan:
     gone: Gone = Gone.NOBODY
 
     def without(self, *parts: str) -> "FaultPlan":
-        """Return the same with some of :data:`PARTS` switched off."""
+        """Return a copy with some of :data:`PARTS` switched off."""
         weather, calm = self.weather, CALM
         if "loss" in parts:
             weather = replace(weather, loss=0.0)
@@ -115,7 +115,7 @@ class FaultPlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Level:
-    """The highest chances of a level; *share* of the kinds of faults a run gets on the average."""
+    """A level's highest probabilities, and the average *share* of fault kinds that a run gets."""
 
     share: float
     loss: float
@@ -175,9 +175,9 @@ _LEVELS = {
 
 def draw_fault_plan(seed: int, level: str) -> FaultPlan:
     """
-    Return what *seed* means at *level*, one of :data:`LEVELS`.
+    Draw the fault plan for *seed* at *level*, one of :data:`LEVELS`.
 
-    All numbers are rounded as they are printed: what is printed is what happens.
+    All numbers are rounded, so that the printed plan is exact.
     """
     if level == "none":
         return FaultPlan(weather=NONE)

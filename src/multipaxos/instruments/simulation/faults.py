@@ -1,8 +1,8 @@
 """
 The schedule of a run's faults: drawn from the seed before the run, one by one.
 
-So a run can be made smaller by leaving some of them out. A fault does not name its server: it holds
-a number that stands for one in a cluster of any size.
+This lets a run be shrunk by leaving faults out. A fault does not name its server; it holds a number
+that selects one in a cluster of any size.
 """
 
 import math
@@ -16,13 +16,13 @@ from multipaxos.instruments.simulation.moments import Aim
 from multipaxos.instruments.simulation.weather import often_short
 
 DRAWS = 2520
-"""A number below it, modulo any number of servers up to ten, is any of them as likely."""
+"""Divisible by every cluster size up to ten, so that a draw picks each server equally often."""
 
 SERVERS_MAX = 9
-"""The most servers that a cluster may have, here as with a configuration."""
+"""The maximum cluster size, the same as for real servers."""
 
 GROUP_SHARE = 0.3
-"""How likely a server is to stand with the one that a partition cuts off."""
+"""The probability that a server is on the same side of a partition as its target."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,10 +30,10 @@ class Fault:
     """
     One fault: what happens, *at* which second, to whom (*draw*), and for how many *seconds*.
 
-    *amount*, from zero to one, says more, by kind: how many sectors of a torn write reach the disk,
-    how fast a clock runs. *companions* tells which servers stand with the one that is cut off.
+    *amount*, from zero to one, depends on the kind: how much of a torn write reaches the disk, or
+    how fast a clock runs. *companions* marks the servers on the target's side of a partition.
 
-    One with an *aim* waits for its moment: it strikes so many seconds after that, as *at* says.
+    A fault with an *aim* strikes *at* seconds after the moment it waits for.
     """
 
     number: int
@@ -46,29 +46,29 @@ class Fault:
     aim: Aim | None = None
 
     def aimed_at(self, uid: PeerID, uids: Sequence[PeerID]) -> "Fault":
-        """Return the same fault as it befalls *uid*, or, if its aim is off, who stands beside."""
+        """Return this fault aimed at *uid*, or at a random server if its aim does not hit."""
         assert self.aim is not None
         place = uids.index(uid) + (0 if self.aim.hits else self.draw)
         return replace(self, draw=self.draw - self.draw % len(uids) + place % len(uids))
 
     def server(self, uids: Sequence[PeerID]) -> PeerID:
-        """Return which of *uids* it befalls."""
+        """Return the target among *uids*."""
         return uids[self.draw % len(uids)]
 
     def other(self, uids: Sequence[PeerID]) -> PeerID:
-        """Return a second server, where there are two."""
+        """Return a server other than the target. The cluster must have one."""
         step = 1 + self.draw // len(uids) % (len(uids) - 1)
         return uids[(self.draw + step) % len(uids)]
 
     def group(self, uids: Sequence[PeerID]) -> tuple[PeerID, ...]:
-        """Return the servers that are cut off together: the one it befalls among them."""
+        """Return the target and the servers that are cut off with it."""
         first = self.server(uids)
         return tuple(
             uid for uid, joins in zip(uids, self.companions, strict=False) if joins or uid == first
         )
 
     def sides(self, uids: Sequence[PeerID]) -> tuple[tuple[PeerID, ...], tuple[PeerID, ...]]:
-        """Return the two sides of a bridge: all but the server it befalls, which both reach."""
+        """Return the two sides of a bridge. Both reach the target, which is in neither."""
         hinge = self.draw % len(uids)
         others = (*uids[hinge + 1 :], *uids[:hinge])
         joins = (True, *self.companions)
@@ -94,10 +94,9 @@ class Fault:
 
 def draw_faults(seed: int, plan: FaultPlan, seconds: float) -> tuple[Fault, ...]:
     """
-    Return the faults of *seconds* by the chances of *plan*, in order of time.
+    Draw the faults for a run of *seconds* from *plan*, in time order.
 
-    Each kind has its own chances: what happens of one does not depend on the others. A longer run
-    begins with the same faults as a shorter one.
+    Each kind is drawn independently. A longer run begins with the same faults as a shorter one.
     """
     drawn = [
         fault
@@ -129,7 +128,7 @@ def draw_fault(
     number: int = 0,
     aim: Aim | None = None,
 ) -> Fault:
-    """Return a fault of which the rest is drawn from *rng*."""
+    """Return a fault whose remaining fields are drawn from *rng*."""
     return Fault(
         number=number,
         at=at,

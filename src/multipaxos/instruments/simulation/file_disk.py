@@ -15,15 +15,15 @@ from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
 from multipaxos.runtime.ports import Storage
 
 StorageFactory: TypeAlias = Callable[[SimulatedFileSystem, PeerID], Storage]
-"""Makes the storage of a server on a file system: its code is not the simulator's."""
+"""Creates a real server's storage on a given file system."""
 
 STEPS_OF_A_SAVE = 8
-"""Somewhat more than the steps of a save: what is due later than its last one does not happen."""
+"""Slightly more than a save takes; a fault that is due after the last step does not happen."""
 
 
 class FileDisk(Disk):
     """
-    What outlives a server's process, as its storage wrote it.
+    A disk that holds the files written by a real storage.
 
     State beyond the base class's: the *files*, and the storage of the process that holds them.
     """
@@ -68,7 +68,7 @@ class FileDisk(Disk):
         self.files.release()
 
     def _plan(self, *, dies: bool, fails: bool) -> Callable[[], None]:
-        """Return what happens before each step of a save that dies or fails at one of them."""
+        """Return a hook that runs before each step of a save, and crashes or fails at one."""
         due = self.files.steps + 1 + int(self.amount * STEPS_OF_A_SAVE)
 
         def before_step() -> None:

@@ -1,11 +1,10 @@
 """
-A file system in memory that loses, when the power fails, what was not synced.
+An in-memory file system that loses unsynced data when the power fails.
 
-The twin of the one that the storages of real servers write to
-(:mod:`multipaxos.runtime.storage.file_system`): their own code runs on it. It is stricter than
-most: syncing a file does not make its name durable, and of names that changed, a power cut may keep
-the first ones and lose the rest. As on Linux, what a failed sync left out is not made up for by the
-next one, which says that all is well.
+It stands in for :mod:`multipaxos.runtime.storage.file_system`, so that real storage code runs on
+it. It is stricter than most file systems: syncing a file does not make its name durable, and a
+power cut may keep only the first few name changes. As on Linux, the sync after a failed one reports
+success without writing the lost data.
 """
 
 import errno
@@ -17,9 +16,9 @@ from pathlib import Path
 
 class _Content:
     """
-    What is in one file: as processes see it, and as it is on the platter.
+    The content of a file, as processes see it and as it is on the platter.
 
-    Once a sync failed, it is *given up*: no later sync brings to the platter what this one did not.
+    After a failed sync it is *given up*: later syncs do not write the data that was lost.
     """
 
     def __init__(self, text: bytes = b"") -> None:
@@ -28,7 +27,7 @@ class _Content:
         self.is_given_up = False
 
     def sync(self, step: Callable[[], None]) -> None:
-        """Make it durable, if *step* does not fail, and none did before."""
+        """Make the content durable, unless *step* fails or an earlier sync did."""
         try:
             step()
         except OSError:
@@ -38,7 +37,7 @@ class _Content:
             self.durable = self.text
 
     def tear(self, amount: float) -> str:
-        """Keep of what was not synced the share *amount*; return what was lost, in words."""
+        """Keep the share *amount* of the unsynced data; return a description of the loss."""
         self.is_given_up = False
         if self.text == self.durable:
             return ""
@@ -66,10 +65,10 @@ class SimulatedFileSystem:
         self._held: set[Path] = set()
 
     def prepare(self, directory: Path) -> None:
-        """Do nothing: directories are names only, and belong to nobody."""
+        """Do nothing: directories are only names here, and have no owner."""
 
     def lock(self, path: Path) -> "SimulatedLockFile":
-        """Hold *path*; its note is never synced, and an older one may come back."""
+        """Lock *path*. Its note is never synced, so an older one may reappear."""
         assert path not in self._held, "the disk gives out one hold at a time"
         self._held.add(path)
         content = self._names.get(path)
@@ -93,7 +92,7 @@ class SimulatedFileSystem:
 
     @contextmanager
     def create(self, path: Path) -> Iterator["SimulatedNewFile"]:
-        """Make a file at *path*, where there must be none."""
+        """Create a file at *path*, which must not exist."""
         if path in self._names:
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
         self._step()
@@ -102,7 +101,7 @@ class SimulatedFileSystem:
         yield SimulatedNewFile(content, self._step)
 
     def rename(self, old: Path, new: Path) -> None:
-        """Give the file at *old* the name *new*: one change, which is kept or lost as a whole."""
+        """Rename *old* to *new* atomically."""
         content = self._find(old)
         self._step()
         self._change(new, content)
@@ -113,13 +112,13 @@ class SimulatedFileSystem:
         self._find(path).sync(self._step)
 
     def rewrite(self, path: Path) -> None:
-        """Write into the file at *path* what it holds, and make that durable."""
+        """Rewrite the file at *path* with its own content, and sync it."""
         content = self._find(path)
         content.is_given_up = False
         content.sync(self._step)
 
     def sync_directory(self, directory: Path) -> None:
-        """Make the names in *directory* durable; those of a sync that fails are never made so."""
+        """Make the names in *directory* durable; if the sync fails, they never will be."""
         try:
             self._step()
         except OSError:
@@ -131,11 +130,11 @@ class SimulatedFileSystem:
         self._forget_changes(directory)
 
     def release(self) -> None:
-        """End the holds of a process that died."""
+        """Release the locks of a dead process."""
         self._held.clear()
 
     def lose_power(self, amount: float) -> str:
-        """Keep of what was not synced the share *amount*; return what was lost, in words."""
+        """Keep the share *amount* of the unsynced data; return a description of the loss."""
         kept = int(amount * (len(self._changes) + 1))
         lost = "lost writes" if kept < len(self._changes) else ""
         for path, content in self._changes[:kept]:
@@ -191,10 +190,10 @@ class SimulatedNewFile:
 
 
 class SimulatedLockFile:
-    """A file that one process at a time holds; its note is never synced."""
+    """A lock file; its note is never synced."""
 
     def __init__(self, content: _Content, release: Callable[[], None]) -> None:
-        """Write to *content*; *release* ends the hold."""
+        """Write to *content*; *release* unlocks it."""
         self._content = content
         self._release = release
 

@@ -1,4 +1,4 @@
-"""A person's hand on the messages, whether they are held or the network carries them."""
+"""Manual control of messages, whether they are held or travelling on the network."""
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -7,10 +7,10 @@ from multipaxos.instruments.simulation.network import LostBecause
 
 
 class Hand:
-    """Takes messages of *cluster* that are on their way, each by its number. It has no state."""
+    """Manipulates the messages in flight in *cluster*, by number. It has no state."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Reach into *cluster*."""
+        """Control the messages of *cluster*."""
         self._cluster = cluster
 
     def on_their_way(self) -> list[Envelope]:
@@ -59,7 +59,7 @@ class Hand:
         self._cluster.network.carry(envelope)
 
     def delay(self, envelope: Envelope, seconds: float) -> None:
-        """Let *envelope* arrive in so many *seconds* from now, when time passes."""
+        """Schedule *envelope* to arrive *seconds* from now."""
         manual = self._cluster.manual
         if manual.holds(envelope):
             manual.take(envelope)
@@ -68,7 +68,7 @@ class Hand:
         self._cluster.network.carry(envelope, delay_seconds=seconds)
 
     def hold(self) -> None:
-        """Hold all messages, also those under way: from now on a person delivers them."""
+        """Hold all messages for manual delivery, including those in flight."""
         network, manual = self._cluster.network, self._cluster.manual
         for envelope in network.under_way():
             network.take(envelope)

@@ -1,4 +1,4 @@
-"""The postman's manual mode: a network in which a person delivers each message by name."""
+"""A manual network, in which the user delivers each message by name."""
 
 from collections.abc import Callable
 
@@ -69,7 +69,7 @@ class ManualNetwork:
         self._postal.dropped(envelope, LostBecause.LOSS)
 
     def duplicate(self, envelope: Envelope) -> None:
-        """Let the held *envelope* arrive once more: its double is held right behind it."""
+        """Duplicate the held *envelope*; the copy is held right behind it."""
         self._postal.duplicated(envelope)
         self.held.insert(self._index(envelope) + 1, envelope)
 
@@ -78,7 +78,7 @@ class ManualNetwork:
         return any(held is envelope for held in self.held)
 
     def take(self, envelope: Envelope) -> None:
-        """Hold *envelope*, or one copy of it, no longer."""
+        """Remove one copy of *envelope* from the held messages."""
         del self.held[self._index(envelope)]
 
     def _index(self, envelope: Envelope) -> int:

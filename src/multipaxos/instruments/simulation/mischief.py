@@ -1,4 +1,4 @@
-"""Makes the faults of a schedule happen in a cluster, and mends each after its time."""
+"""Injects scheduled faults into a cluster, and repairs each when its time is up."""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -27,24 +27,24 @@ FATAL = frozenset(
         FaultKind.FAILING_WRITE,
     )
 )
-"""These end processes, and what they know by heart."""
+"""Faults that kill processes, and with them all state in memory."""
 
 Pair = tuple[PeerID, PeerID]
 
 
 class Mischief:
     """
-    Strikes with each of *faults* when its time comes, until told to stop.
+    Injects each of *faults* when it is due, until stopped.
 
-    Clocks err by up to *clock_error* of true time. State: whether it is *stopped*, and who is
-    *gone* for good since; how often each kind of fault *happened* (a server that is down cannot
-    crash); which wires each partition cuts that is not mended yet; and *copies* of disks.
+    Clocks drift by up to *clock_error* of true time. State: whether it is *stopped*, and which
+    servers are *gone* for good; how often each kind of fault *happened* (a server that is down
+    cannot crash); the wires that each active partition cuts; and *copies* of disks.
     """
 
     def __init__(
         self, cluster: SimulatedCluster, faults: Sequence[Fault], *, clock_error: float = 0.0
     ) -> None:
-        """Be ready to strike."""
+        """Prepare the faults without scheduling them."""
         self.stopped = False
         self.gone: tuple[PeerID, ...] = ()
         self.happened: dict[FaultKind, int] = {}
@@ -76,7 +76,7 @@ class Mischief:
                 self._cluster.time.call_at(fault.at, partial(self._strike, fault))
 
     def meet(self, uid: PeerID, aim: Aim) -> None:
-        """Plan what waited for this moment of *uid*; nothing strikes in the midst of an event."""
+        """Schedule the faults that waited for this moment of *uid*, to strike after the event."""
         time = self._cluster.time
         for fault in self._faults:
             if fault.aim is aim:
@@ -84,7 +84,7 @@ class Mischief:
                 time.call_at(time.now + fault.at, partial(self._strike, aimed))
 
     def stop(self, gone: Gone = Gone.NOBODY) -> None:
-        """Mend everything: all servers run, all wires are whole; but some may stay *gone*."""
+        """Restart all servers and heal the network, except for a minority that stays *gone*."""
         self.stopped = True
         cluster = self._cluster
         victims = self.gone = self._choose_victims() if gone is not Gone.NOBODY else ()
@@ -104,10 +104,10 @@ class Mischief:
 
     def _choose_victims(self) -> tuple[PeerID, ...]:
         """
-        Return as many as the others can do without.
+        Return as many servers as the cluster can do without.
 
-        Servers that have lost their memory, and do not vote yet, are among them: the cluster
-        promises to survive that they are gone or forget, not more.
+        They include servers that lost their memory and do not vote yet, since these already count
+        against the failures that the cluster tolerates.
         """
         uids, can_decide = self._cluster.uids, self._can_decide
         left = list(uids)
@@ -143,7 +143,7 @@ class Mischief:
         return True
 
     def _crash_in_save(self, fault: Fault) -> bool:
-        """Let the process die at its next save: half of the time, the power with it."""
+        """Kill the process at its next save; half of the time, cut the power too."""
         cluster, uid = self._cluster, fault.server(self._cluster.uids)
         if not cluster.servers[uid].up:
             return False
@@ -169,7 +169,7 @@ class Mischief:
         """
         Crash a server and lose its disk, if those with memory can decide without it.
 
-        Somebody may put an older copy in its place, which is no better.
+        The disk may be replaced by an older copy, which is just as bad.
         """
         cluster, uid = self._cluster, fault.server(self._cluster.uids)
         others = [other for other in cluster.uids if other != uid]
@@ -205,7 +205,7 @@ class Mischief:
     # -- time --------------------------------------------------------------------------------------
 
     def _pause(self, fault: Fault) -> bool:
-        """Pause a process; or the machine, so that messages to it are lost, but not its clients."""
+        """Pause a process, or its machine, which also loses messages from its peers."""
         cluster, uid = self._cluster, fault.server(self._cluster.uids)
         server = cluster.servers[uid]
         if not server.up or server.gate.closed:
@@ -256,7 +256,7 @@ class Mischief:
 
     def _cut_for_a_while(self, fault: Fault, pairs: tuple[Pair, ...]) -> bool:
         def mend() -> None:
-            # One that strikes again and again may have been mended already.
+            # A repeating fault may have been repaired already.
             self._cuts.pop(fault.number, None)
             self._cut_wires()
 
@@ -268,15 +268,15 @@ class Mischief:
         return True
 
     def _cut_wires(self) -> None:
-        """Let nothing through where any partition cuts."""
+        """Block every wire that an active partition cuts."""
         self._cluster.set_blocked(pair for pairs in self._cuts.values() for pair in pairs)
 
     def _can_decide(self, uids: Sequence[PeerID]) -> bool:
         """
-        Tell whether *uids* are enough, without the others, whoever the members are.
+        Tell whether *uids* can decide alone under every membership still in use.
 
-        A change of the members may be known to one server only: then those before it must decide
-        it once more, before the new ones go on.
+        Only one server may know of a membership change. The old members must then decide it again
+        before the new ones can continue.
         """
         invariants = self._cluster.invariants
         return all(
@@ -293,7 +293,7 @@ class Mischief:
                 yield state.snapshot.charter
 
     def _votes(self, uid: PeerID, charter: Charter | None) -> bool:
-        """Tell whether *charter* names *uid* as it is, with what is on its disk."""
+        """Tell whether *charter* names *uid* in the life that its disk records."""
         state = self._cluster.servers[uid].disk.state
         if state is None or state.founding is None or charter is None:
             return False

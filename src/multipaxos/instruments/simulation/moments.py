@@ -1,8 +1,8 @@
 """
-Moments in which a fault does more harm than in others, and who waits for them.
+The moments at which a fault does the most harm, and the observer that waits for them.
 
-A fault at a drawn second seldom meets the few milliseconds in which a bid for mastership is under
-way, or a snapshot. One that waits for its moment does.
+A fault at a random time rarely hits the few milliseconds in which a bid for mastership or a
+snapshot is in flight. An aimed fault does.
 """
 
 from collections.abc import Callable, Iterable
@@ -60,15 +60,15 @@ _OF_MESSAGES: dict[type[object], Moment] = {
 
 
 AGAIN_MAX = 20
-"""A server that crashed whenever it begins a round would do nothing else."""
+"""The limit on repeats: a server that crashed at every round would never make progress."""
 
 
 @dataclass(frozen=True, slots=True)
 class Aim:
     """
-    The *count*-th time that *moment* comes, or, *again* and again, AGAIN_MAX times every so often.
+    The *count*-th occurrence of *moment*; with *again*, every *count*-th, up to AGAIN_MAX times.
 
-    It *hits* whose moment it is, or somebody else.
+    If it *hits*, the target is the server whose moment it is; otherwise a random one.
     """
 
     moment: Moment
@@ -77,30 +77,29 @@ class Aim:
     again: bool = False
 
     def is_met(self, count: int) -> bool:
-        """Tell whether this is waited for when its moment comes for the *count*-th time."""
+        """Tell whether the *count*-th occurrence of the moment triggers this aim."""
         times, rest = divmod(count, self.count)
         return rest == 0 and times <= (AGAIN_MAX if self.again else 1)
 
     @override
     def __str__(self) -> str:
-        """Say it in words."""
+        """Describe the aim."""
         return f"{'each' if self.again else 'only'} time {self.count} that {self.moment}"
 
 
 class Lookout(ClusterObserver):
     """
-    Looks out for the moments of *aims*, from link 1 on: founders that die may leave no chain.
+    Watches for the moments of *aims* from link 1 on, since killing founders may prevent a chain.
 
-    It tells *on_moment* whose moment it is and which aim it meets; *acting* tells whose event is in
-    progress. Both are set by whoever builds the cluster that is watched. State: how often each
-    moment came, of those that anybody waits for.
+    It calls *on_moment* with the server and the aim; *acting* returns the server whose event is in
+    progress. The code that builds the cluster sets both. State: a count for each awaited moment.
     """
 
     on_moment: Callable[[PeerID, Aim], None]
     acting: Callable[[], PeerID]
 
     def __init__(self, aims: Iterable[Aim]) -> None:
-        """Wait for these."""
+        """Wait for the moments of *aims*."""
         self._aims: dict[Moment, list[Aim]] = {}
         for aim in aims:
             self._aims.setdefault(aim.moment, []).append(aim)
@@ -114,7 +113,7 @@ class Lookout(ClusterObserver):
 
     @override
     def sent(self, envelope: Envelope) -> None:
-        """Look at what leaves; at what goes to several servers, once."""
+        """Inspect an outgoing message; a broadcast counts once."""
         message = envelope.message
         if message is self._newest:
             return
@@ -126,7 +125,7 @@ class Lookout(ClusterObserver):
 
     @override
     def happened(self, event: Event) -> None:
-        """Look at what the protocol says of itself."""
+        """Inspect a protocol event."""
         moment = _OF_EVENTS.get(event.kind)
         is_founding = event.details["instance"] == 0 and moment is not Moment.REJOINS
         if moment in self._counts and not is_founding:

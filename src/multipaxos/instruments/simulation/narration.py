@@ -21,7 +21,7 @@ HIDDEN = frozenset(
 """Kinds that only repeat what a command or another event says."""
 
 SHOWN_TIMERS = frozenset({"backoff"})
-"""Timers whose setting is told: the other ones' lengths are settings, not chance."""
+"""Timers that are shown when set, because their lengths are random."""
 
 
 def narrate(event: TraceEvent) -> str | None:

@@ -1,7 +1,7 @@
 """
 The network between simulated servers, with every fault that UDP has.
 
-Faults are drawn from a seed, which repeats them.
+Faults are drawn from a seed, so they are reproducible.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ __all__ = [
 ]
 
 Wire: TypeAlias = tuple[PeerID, PeerID]
-"""From whom, to whom."""
+"""A sender and a receiver."""
 
 Chance: TypeAlias = Callable[[], float]
 """Draws a number from [0, 1)."""
@@ -55,10 +55,10 @@ class Postal(Protocol):
     """Sees what the network does to messages; changes nothing."""
 
     def dropped(self, envelope: Envelope, reason: str) -> None:
-        """Tell that *envelope* will not arrive."""
+        """Report that *envelope* was dropped."""
 
     def duplicated(self, envelope: Envelope) -> None:
-        """Tell that *envelope* will arrive once more."""
+        """Report that *envelope* was duplicated."""
 
 
 class Wires:
@@ -104,9 +104,9 @@ class SimulatedNetwork:
     """
     Carries envelopes after a delay, or loses, doubles and reorders them, as its *weather* is.
 
-    *deliver* hands an envelope to its receiver and returns False if that one is down. A message
-    meets a partition when it leaves and when it arrives. Each wire, from one server to another, has
-    chances of its own, drawn from *seed*: what happens on one does not change another's luck.
+    *deliver* hands an envelope to its receiver and returns False if the receiver is down.
+    Partitions are checked on departure and on arrival. Each wire, from one server to another, has
+    its own random source derived from *seed*, so traffic on one does not affect another.
 
     State: how many messages are *in_flight*, how many were *delivered*, and until when each wire
     stands still.
@@ -149,11 +149,11 @@ class SimulatedNetwork:
         )
 
     def under_way(self) -> list[Envelope]:
-        """Return what is on its way, in the order in which it will arrive; a double is in twice."""
+        """Return the messages in flight in order of arrival; a duplicate appears twice."""
         return [arrival.args[0] for _, arrival in self._arrivals()]
 
     def take(self, envelope: Envelope) -> None:
-        """Take the first copy of *envelope* that is on its way out of the network."""
+        """Remove the first copy of *envelope* from the network."""
         planned = next(p for p, arrival in self._arrivals() if arrival.args[0] is envelope)
         planned.cancelled = True
         self.in_flight -= 1
@@ -164,7 +164,7 @@ class SimulatedNetwork:
         self._arrive(envelope, (envelope.sender, envelope.receiver))
 
     def carry(self, envelope: Envelope, *, delay_seconds: float | None = None) -> None:
-        """Let *envelope* arrive after *delay_seconds*; by default, what the weather makes of it."""
+        """Deliver *envelope* after *delay_seconds*; by default the weather sets the delay."""
         wire = (envelope.sender, envelope.receiver)
         if delay_seconds is None:
             self._post(envelope, wire, self._chances.get(wire) or self._new_chances(wire))
@@ -182,14 +182,14 @@ class SimulatedNetwork:
         if self._is_eventful:
             self._send_eventfully(envelope, wire, chance)
             return
-        # The same as below, where nothing can happen but a delay.
+        # Fast path for weather that only delays.
         time = self._time
         self.in_flight += 1
         delay_seconds = self._least + self._spread * chance() if self._spread else self._least
         time.call_at(time.now + delay_seconds, partial(self._arrive, envelope, wire))
 
     def _arrivals(self) -> list[tuple[Planned, Any]]:
-        # No list of its own is kept: that would cost every message of a campaign a little.
+        # Keeping a separate list would slow down every message of a campaign.
         return [
             (planned, planned.action)
             for planned in self._time.pending()
@@ -212,7 +212,7 @@ class SimulatedNetwork:
         if weather.detour:
             luck = chance()
             if luck < weather.detour:
-                # Below the threshold it is as even as before: it tells the length, too.
+                # The draw is still uniform below the threshold, so reuse it for the length.
                 arrives_at += weather.detour_seconds_max * (luck / weather.detour)
         if weather.law is DelayLaw.BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)

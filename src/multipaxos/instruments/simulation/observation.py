@@ -1,4 +1,4 @@
-"""What else may watch a simulated cluster: statistics, or a test."""
+"""The base class for additional observers of a simulated cluster, such as statistics or tests."""
 
 from collections.abc import Iterable
 
@@ -19,42 +19,42 @@ class ClusterObserver:
     """
 
     def delivered(self, envelope: Envelope) -> None:
-        """Tell of *envelope*'s arrival, before the protocol sees it."""
+        """Observe the arrival of *envelope*, before the protocol sees it."""
 
     def sent(self, envelope: Envelope) -> None:
-        """Tell of *envelope*'s departure."""
+        """Observe the departure of *envelope*."""
 
     def dropped(self, envelope: Envelope, reason: str) -> None:
-        """Tell that *envelope* will not arrive."""
+        """Observe that *envelope* was dropped."""
 
     def duplicated(self, envelope: Envelope) -> None:
-        """Tell that *envelope* will arrive once more."""
+        """Observe that *envelope* was duplicated."""
 
     def saved(self, outbox: Outbox) -> None:
-        """Tell that *outbox.save* is durable."""
+        """Observe that *outbox.save* is durable."""
 
     def happened(self, event: Event) -> None:
-        """Tell what the protocol says of itself."""
+        """Observe a protocol event."""
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
-        """Tell that *timer* will fire in *seconds*."""
+        """Observe that *timer* will fire in *seconds*."""
 
     def timer_cancelled(self, timer: Timer) -> None:
-        """Tell that *timer* will not fire."""
+        """Observe that *timer* was cancelled."""
 
     def timer_fired(self, timer: Timer) -> None:
-        """Tell that *timer* fired."""
+        """Observe that *timer* fired."""
 
     def answered(self, answer: Answer) -> None:
-        """Tell of a client's answer."""
+        """Observe an answer to a client."""
 
     def halted(self, reason: str) -> None:
-        """Tell that a server stops for good, with a sentence that says why."""
+        """Observe that a server halts for *reason*."""
 
 
 _NOTHING: frozenset[object] = frozenset(vars(ClusterObserver).values())
 
 
 def calls_of(name: str, observers: Iterable[object]) -> tuple[Call, ...]:
-    """Return the methods called *name* of those *observers* that do anything there."""
+    """Return the method *name* of each of the *observers* that overrides it."""
     return observing.calls_of(name, observers, idle=_NOTHING)

@@ -9,18 +9,18 @@ from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 
 PAUSE_SECONDS = 3.0
-"""So long an operator waits between two changes, on the average."""
+"""The operator's average pause between two changes."""
 
 SESSIONS_MAX = 10_000
-"""The rule that is set, and set again: with it nobody is forgotten in a run."""
+"""The session limit that the operator sets; high enough that no client is forgotten."""
 
 
 class Operator:
     """
     Adds, replaces and removes members at random, and sets a rule, until told to stop.
 
-    It looks at one server, which may be behind, and asks one: where the members changed meanwhile,
-    the chain refuses. State: how many changes it *asked* for.
+    It reads the members from a server that may be behind; the chain refuses the change if they have
+    changed since. State: how many changes it *asked* for.
     """
 
     def __init__(self, cluster: SimulatedCluster, *, seed: int) -> None:
@@ -63,7 +63,7 @@ class Operator:
         )
 
     def _changes(self, charter: Charter) -> Iterator[Command]:
-        """Yield what can be done about *charter*, as the words after the first."""
+        """Yield the possible changes to *charter*, as command arguments."""
         since = str(charter.since)
         members = [member.uid for member in charter.members]
         others = [uid for uid in self._cluster.uids if uid not in members]

@@ -67,9 +67,9 @@ def command_of(line: str) -> str:
 
 def read_scenario(path: Path) -> Scenario:
     """
-    Read the file at *path*; one without a trace yet is complete, too.
+    Read the scenario at *path*; its trace may be missing.
 
-    Raises :class:`~multipaxos.text_file.TextFileError` for what is no text.
+    Raises :class:`~multipaxos.text_file.TextFileError` if it is not a text file.
     """
     text = read_text(path)
     script = script_in(text)
@@ -77,6 +77,6 @@ def read_scenario(path: Path) -> Scenario:
 
 
 def script_in(text: str) -> str:
-    """Return the script in the *text* of a scenario file: all that stands above its ``----``."""
+    """Return the script in the *text* of a scenario file: everything above ``----``."""
     lines = text.splitlines(keepends=True)
     return "".join(takewhile(lambda line: line.splitlines() != [SEPARATOR], lines))

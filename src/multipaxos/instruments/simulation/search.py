@@ -1,9 +1,9 @@
 """
-Where a campaign looks next: near the runs that came to a rare situation.
+Steers a campaign toward runs like those that reached a rare situation.
 
-Half of its runs are drawn as if it knew nothing. The others take after an earlier run that came to
-one of the rarest situations so far: the same servers, limits and aimed faults, and what else it
-was, but for a trait or two; with other requests, faults and delays.
+Half of the runs are drawn blindly. The others imitate an earlier run that reached one of the rarest
+situations: they keep most of its traits, such as servers, limits and aimed faults, but get new
+requests, faults and delays.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,13 +15,13 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.situations import Situation
 
 SHARE = 0.5
-"""The share of runs that take after another."""
+"""The share of runs that imitate an earlier one."""
 CHANGED = 0.15
-"""How likely each of its traits is to be another one all the same."""
+"""The probability that a trait is drawn afresh instead of copied."""
 EXAMPLES_MAX = 12
-"""Of each situation, so many runs are known: the first ones. Whatever has as many is not rare."""
+"""The number of example runs kept per situation. A situation with this many is not rare."""
 MESSAGES_MAX = 2_000
-"""No run takes after one with more: several short ones show more in the same time."""
+"""Runs with more messages are not imitated: several short ones find more in the same time."""
 FIRST_GENERATION = 28
 
 TRAITS = (
@@ -34,15 +34,15 @@ TRAITS = (
     ("storage",),
     ("founded",),
 )
-"""What one run may have from another; what stands together goes together."""
+"""The fields that a run may copy from another, in groups that are copied together."""
 
 
 class Search:
     """
-    What a campaign has come to so far.
+    The situations that a campaign has reached so far.
 
-    State: *counts*, how many runs came to each situation; *examples*, the first short ones of them,
-    each with its number and its traits.
+    State: *counts*, the number of runs that reached each situation; *examples*, the number and
+    traits of the first short ones.
     """
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Search:
     def note(
         self, number: int, plan: RunPlan, situations: Iterable[Situation], *, messages: int
     ) -> None:
-        """Note that run *number*, in which so many *messages* arrived, came to *situations*."""
+        """Record that run *number* reached *situations* and delivered *messages* messages."""
         traits = {name: getattr(plan, name) for names in TRAITS for name in names}
         for situation in situations:
             self.counts[situation] += 1
@@ -64,9 +64,9 @@ class Search:
 
     def lead(self, number: int, plan: RunPlan, rng: Random) -> RunPlan:
         """
-        Return what run *number* shall be, where *plan* was drawn for it.
+        Return the plan for run *number*: the drawn *plan*, or an imitation of an earlier run.
 
-        It depends on the runs before its generation only: these are done, whoever plays them.
+        It depends only on earlier generations, which are complete however many workers there are.
         """
         known = self._known_before(generation_of(number).start)
         if not known or rng.random() >= SHARE:
@@ -86,7 +86,7 @@ class Search:
 
     @classmethod
     def from_json(cls, content: Mapping[str, Any]) -> Self:
-        """Return what :meth:`to_json` told."""
+        """Restore a search from the output of :meth:`to_json`."""
         search = cls()
         for situation in Situation:
             search.counts[situation] = content[situation]["runs"]

@@ -1,8 +1,8 @@
 """
-Making a run that violates an invariant smaller, as long as it still violates the same one.
+Shrinks a failing run for as long as it still violates the same invariant.
 
-Whatever is left out leaves the rest as it was: faults and requests are drawn before the run. Each
-attempt is a whole run, so the effort is bounded by their number.
+Faults and requests are drawn before the run, so removing one leaves the others unchanged. Each
+attempt is a whole run, and the number of attempts is limited.
 """
 
 from collections.abc import Callable
@@ -39,9 +39,9 @@ def shrink(
     on_attempt: Callable[[int, RunPlan], None] = lambda _attempts, _plan: None,
 ) -> RunPlan:
     """
-    Return a plan as small as *attempts_max* runs can find, that violates what *violation* names.
+    Return the smallest plan found in *attempts_max* runs that breaks the same invariant.
 
-    *on_attempt* is told before each run how many there were, and the smallest plan so far.
+    *on_attempt* is called before each run with the attempts so far and the smallest plan.
     """
     return _Shrinking(plan, violation.name, play, attempts_max, on_attempt).run()
 
@@ -92,7 +92,7 @@ class _Shrinking:
         return True
 
     def _take_shorter_runs(self) -> None:
-        """Halve, between what was too short and what is long enough."""
+        """Find the shortest failing duration by bisection."""
         too_short = 0.0
         for _ in range(HALVINGS_MAX):
             seconds = round((too_short + self.plan.seconds) / 2, 1)
@@ -106,7 +106,7 @@ class _Shrinking:
             pass
 
     def _leave_out_parts(self) -> None:
-        """Switch off what the fault plan draws beside the single faults; found the chain before."""
+        """Try switching off each part of the fault plan, and starting from a founded chain."""
         for part in PARTS:
             if part not in self.plan.switched_off:
                 off = (*self.plan.switched_off, part)
@@ -126,7 +126,7 @@ class _Shrinking:
     def _leave_out(
         self, numbers: tuple[int, ...], keeping: Callable[[tuple[int, ...]], RunPlan]
     ) -> None:
-        """Leave out all of *numbers*, or parts of them, the parts getting smaller down to one."""
+        """Try dropping all of *numbers*, then smaller and smaller chunks of them."""
         size = len(numbers)
         while size > 0:
             end = len(numbers)

@@ -1,8 +1,8 @@
 """
-Rare situations: each is sound, few runs come to one, and many a mistake does harm in no other.
+Rare situations: they are legal, few runs reach them, and many bugs show only there.
 
-They are read off messages and events, without a thought of any mistake. How many runs of a campaign
-came to each tells what the campaign has tested, and where it should look next.
+They are detected from messages and events, with no particular bug in mind. Their counts show what a
+campaign has tested and where it should look next.
 """
 
 from dataclasses import dataclass
@@ -19,11 +19,11 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.observation import ClusterObserver
 
 FORGETFUL = {Reason.NO_MEMBER, Reason.VOTES_FROM}
-"""Why a server that forgot its votes gives none."""
+"""The reasons for which a server that forgot its votes refuses to vote."""
 
 
 class Situation(StrEnum):
-    """What seldom happens, in words."""
+    """The rare situations, each with its description."""
 
     DIED_BEFORE_SENDING = "a server dies between a save and the message about it"
     ASKED_IN_TWO_LIVES = "a proposer asks about a link that it asked about before a crash"
@@ -60,7 +60,7 @@ class _Request:
 
 class Witness(ClusterObserver):
     """
-    Counts how often a run comes to each situation; its *cluster* is set by whoever builds that.
+    Counts how often a run reaches each situation. The code that builds the *cluster* sets it.
 
     State: the *counts*; the newest request of each proposer, and that before its last crash; the
     round that each gave up last; the message that is due after the newest save; the snapshot that
@@ -88,7 +88,7 @@ class Witness(ClusterObserver):
 
     @override
     def sent(self, envelope: Envelope) -> None:
-        """Look at requests, once for all whom they go to, and at parts of snapshots."""
+        """Inspect proposals, once per broadcast, and requests for snapshot parts."""
         if self._due is not None:
             self.counts[Situation.DIED_BEFORE_SENDING] += envelope is not self._due
             self._due = None
@@ -145,7 +145,7 @@ class Witness(ClusterObserver):
 
     @override
     def happened(self, event: Event) -> None:
-        """Look at what the protocol says of itself."""
+        """Inspect a protocol event."""
         details = event.details
         match event.kind:
             case EventKind.ROUND_LOST:
@@ -180,11 +180,11 @@ class Witness(ClusterObserver):
         return self.cluster.servers[uid].starts
 
     def _asked_about(self, event: Event, links_ago: int) -> bool:
-        """Tell whether the server of *event* has asked about the link that is so many before."""
+        """Tell whether the acting server last proposed *links_ago* links before *event*."""
         newest = self._requests.get(self.cluster.acting)
         return newest is not None and event.details["instance"] == newest.instance + links_ago
 
     @override
     def answered(self, answer: Answer) -> None:
-        """Look at requests that nobody can answer any more."""
+        """Count requests whose outcome the chain has forgotten."""
         self.counts[Situation.FORGOTTEN_REQUEST] += answer.outcome in (FORGOTTEN, NOT_PROPOSED)

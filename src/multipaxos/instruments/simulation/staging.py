@@ -43,9 +43,9 @@ class Staging(ABC):
     """
     Servers with their disks and clocks on a network, and what watches them.
 
-    State: the *servers*, by uid, and the *equipment* of those that differ from the others; the
-    *calls* of clients; the *time*; the *trace*; the *network*; of a tolerant one the *violations*,
-    the first of each invariant and link.
+    State: the *servers*, by uid, and the *equipment* of those that differ from the rest; the
+    clients' *calls*; the *time*, *trace* and *network*; and, if tolerant, the first of the
+    *violations* for each invariant and link.
     """
 
     def __init__(  # noqa: PLR0913 - all that a run depends on
@@ -73,14 +73,14 @@ class Staging(ABC):
         inherited: bool = False,
     ) -> None:
         """
-        Set the stage; nobody runs before :meth:`start`.
+        Build the cluster; no server runs before :meth:`start`.
 
         The *founders*, all servers unless told otherwise, are those that the configuration lists;
         the others know of these and of themselves, and may be added to the members. An *inherited*
         chain was founded by an older version, and does not know its members yet.
 
-        All servers have the same *replica_class* and *settings*, but those that *equipment* names.
-        A *tolerant* one records a violated invariant, and the run goes on, to see what comes of it.
+        All servers share *replica_class* and *settings*, except those in *equipment*. A *tolerant*
+        cluster records violations and keeps running, to show their consequences.
         """
         self.uids = tuple(servers)
         self.founders = self.uids if founders is None else tuple(founders)
@@ -140,7 +140,7 @@ class Staging(ABC):
             postal=self,
         )
         for uid in self.uids:
-            # Who starts late counts from the beginning: what is chosen is chosen by all quorums.
+            # Register late starters now too: every server's quorums define what is chosen.
             self.invariants.quorums.choose(uid, choice)
         self.is_manual = manual
         self.is_founded = founded
@@ -177,7 +177,7 @@ class Staging(ABC):
 
     def _build_server(self, uid: PeerID, rate: float) -> SimulatedServer:
         gate = Gate(lambda action: self._perform(self.servers[uid], action))
-        # Every clock shows something else: nothing may depend on what a clock shows.
+        # Clocks have different origins, because nothing may depend on absolute readings.
         origin_seconds = Random(f"{self.seed}/{uid}/clock").uniform(0, 1e6)
         clock = SimulatedClock(self.time, rate=rate, origin_seconds=origin_seconds, gate=gate)
         server = SimulatedServer(
@@ -188,7 +188,7 @@ class Staging(ABC):
         return server
 
     def _observe(self, uid: PeerID) -> TraceObserver:
-        """Return what traces *uid*; without a name, what concerns no single server."""
+        """Return the trace observer of *uid*; an empty uid stands for the whole cluster."""
         if not self.traced:
             return Silence()
         return NumberingObserver(
@@ -203,7 +203,7 @@ class Staging(ABC):
 
 
 def found(stage: Staging, *, knows_members: bool = True) -> None:
-    """Write what servers have on their disks that have founded a chain, and stand at link 1."""
+    """Prepare the founders' disks as if they had founded a chain and reached link 1."""
     founders = tuple((uid, f"birth-of-{uid}") for uid in stage.founders)
     founding = Founding(
         chain_id=FOUNDED_CHAIN,

@@ -1,4 +1,4 @@
-"""Counting what happens in runs: by an observer that needs no trace, and as sums over many runs."""
+"""Statistics of runs: an observer that counts without a trace, and totals over many runs."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.random_run import RunResult
 
 class Sometimes(StrEnum):
     """
-    What must happen at least once in many runs, or they have tested nothing of it.
+    Events that must occur at least once in a campaign, or it has not tested them.
 
     Each is counted once a link (duels) or each time that it happens (all others).
     """
@@ -40,8 +40,8 @@ MEANINGS: Mapping[Sometimes, str] = {
     Sometimes.LEASE_LOSS: "a master's lease ends before it could be renewed",
     Sometimes.FORWARDED: "a server hands a client's request to the master",
     Sometimes.REFUSED_ACCEPT: "an acceptor refuses an accept request",
-    Sometimes.ANSWERED_ELSEWHERE: "another server answers than the one that was asked first",
-    Sometimes.FAILED_CONDITION: "a compare-and-set finds another value than it expects",
+    Sometimes.ANSWERED_ELSEWHERE: "a request is answered by a server that was not asked first",
+    Sometimes.FAILED_CONDITION: "a compare-and-set finds an unexpected value",
     Sometimes.LOCAL_READ: "a master answers a read alone",
 }
 """What each of them is, in one line."""
@@ -69,11 +69,11 @@ PARTITIONS = (FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statistics:
     """
-    How much happened, in one run or in several: sums of statistics are statistics.
+    The counts of one run, or their sums over several.
 
-    *rounds* are the proposal numbers for which anybody was asked anything; a round is wasted if it
-    is not the one that chose its link. *faults* are those that happened, *crashes* and *partitions*
-    two sorts of them. *seconds* are simulated ones.
+    *rounds* counts the proposal numbers that were sent; a round is wasted unless it chose its link.
+    *faults* counts injected faults, including *crashes* and *partitions*. *seconds* is simulated
+    time.
     """
 
     runs: int = 0
@@ -115,7 +115,7 @@ class Statistics:
 
     @property
     def missing(self) -> tuple[Sometimes, ...]:
-        """What never happened of all that must happen sometimes."""
+        """The required events that never occurred."""
         return tuple(property_ for property_ in Sometimes if self.count_of(property_) == 0)
 
 
@@ -158,12 +158,12 @@ class Counting(ClusterObserver):
 
     @override
     def duplicated(self, envelope: Envelope) -> None:
-        """Count a double."""
+        """Count a duplicate."""
         self.duplicated_count += 1
 
     @override
     def happened(self, event: Event) -> None:
-        """Count what the protocol says of itself."""
+        """Count a protocol event."""
         counted = _COUNTED_EVENTS.get(event.kind)
         if counted is not None:
             self.sometimes[counted] += 1
@@ -181,7 +181,7 @@ class Counting(ClusterObserver):
         )
         return Statistics(
             runs=1,
-            # What a run that begins with a founded chain takes as given was not decided in it.
+            # A run that starts from a founded chain did not decide link 0.
             links=sum(link.proposal_id != LOWEST for link in chosen.values()),
             requests=result.requests,
             sent=self.sent_count,
@@ -207,7 +207,7 @@ class Counting(ClusterObserver):
 
 
 def is_duel(rounds: Mapping[ProposalID, None]) -> bool:
-    """Tell whether a server was outbid in these rounds of one link and came back with more."""
+    """Tell whether a server was outbid in these rounds of one link and then bid higher."""
     outbid: set[PeerID] = set()
     before: PeerID | None = None
     for proposal_id in sorted(rounds):

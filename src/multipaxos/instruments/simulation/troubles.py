@@ -1,4 +1,4 @@
-"""The troubles of a simulated cluster: every fault that a person or a schedule may ask for."""
+"""The faults that a script or a schedule can inject into a simulated cluster."""
 
 from collections.abc import Iterable, Sequence
 
@@ -10,7 +10,7 @@ from multipaxos.instruments.simulation.processes import Processes
 
 
 class Troubles(Processes):
-    """What may befall the servers' disks, clocks and wires. It has no state of its own."""
+    """Injects faults into disks, clocks and wires. It has no state of its own."""
 
     # -- disks and clocks --------------------------------------------------------------------------
 
@@ -50,13 +50,13 @@ class Troubles(Processes):
         server.note_outboxes()
 
     def fill_disk(self, uid: PeerID) -> None:
-        """Let the disk of *uid* take nothing more: its next save fails."""
+        """Fill the disk of *uid*, so that its next save fails."""
         server = self.servers[uid]
         server.disk.full = True
         server.trace.record("disk", {"fault": "full"})
 
     def mend_disk(self, uid: PeerID) -> None:
-        """Let the disk of *uid* take everything again."""
+        """Clear the faults of the disk of *uid*."""
         server = self.servers[uid]
         disk = server.disk
         if disk.full or disk.fails:
@@ -90,7 +90,7 @@ class Troubles(Processes):
         self._note_wires()
 
     def set_blocked(self, pairs: Iterable[tuple[PeerID, PeerID]]) -> None:
-        """Let nothing through from the first to the second of each of *pairs*, all else through."""
+        """Block exactly these (sender, receiver) *pairs*."""
         blocked = dict.fromkeys(pairs)
         if blocked != self.network.wires.blocked:
             for wires in (self.network.wires, self.manual.wires):

@@ -10,14 +10,14 @@ from enum import StrEnum
 
 
 class DelayLaw(StrEnum):
-    """By which law the time that a message takes is drawn."""
+    """The distribution of message delays."""
 
     UNIFORM = "uniform"
-    """Between the shortest and the longest delay, each as likely."""
+    """Uniform between the shortest and the longest delay."""
     BURSTS = "bursts"
-    """A wire may stop for a while; what is sent meanwhile arrives when it goes on, all at once."""
+    """A wire may stall; the messages sent meanwhile arrive together when it resumes."""
     HEAVY_TAIL = "heavy tail"
-    """Mostly short, and without a typical longest: twice the delay is half as likely."""
+    """Mostly short, with a long tail: twice the delay is half as likely."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +43,7 @@ class Weather:
 
 
 NONE = Weather(delay_seconds_min=0.001, delay_seconds_max=0.001)
-"""No chance at all: every message takes one millisecond."""
+"""No randomness: every message takes one millisecond."""
 
 CALM = Weather()
 ROUGH = Weather(loss=0.05, duplication=0.05, detour=0.1, detour_seconds_max=0.3)
@@ -60,5 +60,5 @@ def heavy_tail(chance: float, least: float, most: float) -> float:
 
 
 def often_short(chance: float, most: float) -> float:
-    """Return a number from zero to *most*, a third of it on the average and mostly less."""
+    """Return a number from zero to *most*, skewed low, with a mean of a third of *most*."""
     return most * chance * chance

@@ -8,10 +8,10 @@ from multipaxos.instruments.simulation.faults import DRAWS
 from multipaxos.machines.state_machine import Command, StateMachine
 
 PATIENCE_SECONDS = (4.0, 30.0, 30.0)
-"""A client gives a request up after one of these times, each as likely."""
+"""The timeouts after which a client gives up, each equally likely."""
 
 RETRY_SECONDS = (2.0, 2.0, 8.0)
-"""After one of these times without an answer a client asks the next server, too."""
+"""The timeouts after which a client also tries the next server."""
 
 TOGETHER = 0.25
 """How likely a request is to come at the same instant as the one before: servers then compete."""
@@ -20,7 +20,7 @@ TOGETHER = 0.25
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
     """
-    One request: what a client asks, *at* which second or, if it still waits then, soon after.
+    One request, made *at* a given second, or later if its client is still waiting.
 
     *draw* stands for the client, *server_draw* for the server that it asks first. Without an answer
     it asks the next one every *retry_seconds*, and gives up after *patience_seconds*.
@@ -71,7 +71,7 @@ def draw_requests(
 
 
 def filling_requests(machine: StateMachine, entries: int) -> tuple[Request, ...]:
-    """Return what comes before all others, as number 0, where *machine* can have *entries*."""
+    """Return request 0, which adds *entries* keys to *machine* if it supports that."""
     command = filling(machine, entries) if entries else None
     if command is None:
         return ()

@@ -1,5 +1,5 @@
 """
-Judging what servers traced while they ran: the same checkers, fed from files.
+Checks the traces of real servers with the same checkers as the simulator.
 
 Read it in this order: source, merge, gaps, calls, feed, verdict.
 """

@@ -1,4 +1,4 @@
-"""What clients called and were told, by the traces: as a history of operations."""
+"""Builds a history of client operations from traces."""
 
 import math
 from collections.abc import Iterable, Mapping
@@ -27,7 +27,7 @@ def command_of(line: Line) -> Command:
             return (operation.upper(), *map(str, arguments))
         case _:
             raise BadTracesError(
-                f"{line.place}: {operation!r} with {arguments!r} is no operation that clients have."
+                f"{line.place}: {operation!r} with {arguments!r} is not a client operation."
             )
 
 
@@ -39,7 +39,7 @@ def outcome_of(line: Line) -> Outcome:
         case "ok":
             link, result = fields["link"], fields["result"]
             if not isinstance(link, int):
-                raise BadTracesError(f"{line.place}: who is told ok is told a link and a result.")
+                raise BadTracesError(f"{line.place}: an ok answer needs a link and a result.")
             told = {"type": "Chosen", "link": link, "result": result}
             try:
                 return parse_outcome(told)
@@ -53,7 +53,7 @@ def outcome_of(line: Line) -> Outcome:
 
 @dataclass(slots=True)
 class _Try:
-    """One time that a request came to one server; *ended* when its client was told, or gone."""
+    """One attempt of a request at one server; *ended* when the client got an answer or left."""
 
     called_at: float
     ended: tuple[float, Outcome] | None = None
@@ -70,13 +70,13 @@ class Calls:
     """
     Gathers calls and returns, in the order of time.
 
-    A client that asks again does so under the same request: a write is one operation then, from
-    the first call to the first good return. A read changes nothing, so each try is one by itself.
-    State: the requests, and the places of the lines that tell of each.
+    Retries keep their request id. A write is one operation, from the first call to the first
+    successful return. A read changes nothing, so each attempt is a separate operation. State: the
+    requests, and the trace lines of each.
     """
 
     def __init__(self, machine: StateMachine) -> None:
-        """Begin without a call of any command of *machine*."""
+        """Begin with an empty history for *machine*."""
         self.machine = machine
         self.lines: dict[str, list[Line]] = {}
         self.returns = 0
@@ -89,7 +89,7 @@ class Calls:
         request.tries.append(started)
 
     def returned(self, line: Line) -> Outcome | None:
-        """Take a ``returned``; return what the same request was told to be chosen as before."""
+        """Record a ``returned``; return the request's earlier chosen outcome, if any."""
         request = self._request(line)
         self.returns += 1
         earlier = next(
@@ -97,7 +97,7 @@ class Calls:
         )
         started = request.open_at.pop(line.event.server, None)
         if started is None:
-            # The call stands before the trace's beginning.
+            # The call was made before the trace began.
             started = _Try(BEFORE_ALL)
             request.tries.append(started)
         started.ended = (line.event.seconds, outcome_of(line))
@@ -105,11 +105,11 @@ class Calls:
 
     @property
     def open_count(self) -> int:
-        """How many requests nobody was told anything about."""
+        """The number of unanswered requests."""
         return sum(all(t.ended is None for t in r.tries) for r in self._requests.values())
 
     def history(self, links: Mapping[int, Link]) -> list[Operation]:
-        """Return what the clients saw; *links*, those chosen, tell what came of their requests."""
+        """Return the clients' history; the chosen *links* show what became of each request."""
         held = _held_by(links)
         return [
             operation
@@ -125,10 +125,10 @@ class Calls:
 
     def unseen(self, links: Mapping[int, Link], *, begins_anew: bool) -> list[Operation]:
         """
-        Return the writes that may explain a read, and that no client of the traces called.
+        Return the writes that may explain a read but have no call in the traces.
 
-        Those are requests that *links* hold; and, unless the traces *begin anew*, whatever was
-        found in a register and nobody wrote: it stems from before. When they happened nobody knows.
+        These are requests found in *links* and, unless the traces start with the chain, register
+        values that must have been written earlier. Their times are unknown.
         """
         found = [
             _ancient(str(request_id), command, link)
@@ -137,7 +137,9 @@ class Calls:
         ]
         if begins_anew:
             return found
-        assert isinstance(inner(self.machine), Register), "of others it is not known what was there"
+        assert isinstance(inner(self.machine), Register), (
+            "the earlier values of the others are unknown"
+        )
         done = [one for o in (*self.history(links), *found) for one in _one_by_one(o)]
         written = {command[-1] for command, _ in done if len(command) > 1}
         met = {result for command, result in done if command == ("GET",)}
@@ -205,7 +207,7 @@ def _operation(
 
 
 def _one_by_one(operation: Operation) -> Iterable[tuple[Command, Result]]:
-    """Yield the command of *operation* with its result; of a pipeline, each."""
+    """Yield the command of *operation* with its result, or each command of a pipeline."""
     commands, result = commands_of(operation.command), operation.result
     if operation.command[0] in NAMES and isinstance(result, tuple):
         return zip(commands, result, strict=False)

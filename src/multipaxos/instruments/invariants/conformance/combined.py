@@ -1,4 +1,4 @@
-"""All traces as one: in one order, with the instant of each choice, and in words."""
+"""Combines all traces into one, adds the instant of each choice, and describes events."""
 
 from collections.abc import Sequence
 
@@ -11,8 +11,8 @@ class Combined:
     """
     The *events* of all sources, for a viewer that wants one trace.
 
-    The instants of choice are added, where no engine told them. Without a common clock an event's
-    time is its place in the order.
+    Instants of choice are added unless the engine recorded them. Without a common clock, an event's
+    time is its position in the order.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Combined:
 
 
 def told(event: TraceEvent) -> str:
-    """Say in words what *event* tells, and when."""
+    """Describe *event* and its time."""
     said = event.fields.get("text") or event.kind
     if event.kind == "saved":
         fields = event.fields

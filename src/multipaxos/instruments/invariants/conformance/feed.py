@@ -1,4 +1,4 @@
-"""Handing what the traces tell to the checkers, event by event."""
+"""Feeds trace events to the checkers."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -32,7 +32,7 @@ from multipaxos.trace.quorums import quorums_of
 
 @dataclass(slots=True)
 class TracedDisk:
-    """What a server has on its disk, by its trace; in which *life* of the file."""
+    """A server's disk and the *life* of its file, as its trace shows them."""
 
     state: DurableState | None = None
     life: int = 0
@@ -109,7 +109,7 @@ class TracedServer:
                 self.rate = fields["rate"]
 
     def finish(self) -> None:
-        """Take the newest save as complete: nothing more was said with it."""
+        """Treat the latest save as complete: no more events belong to it."""
         line, self.saved = self.saved, None
         if line is None:
             return
@@ -170,7 +170,7 @@ class TracedServer:
         if not self.may_hold_more:
             process.sent(envelope)
             return
-        # Its disk may hold what was saved and not traced: what it says of that is taken for it.
+        # The disk may hold an untraced save, so believe what the server says about it.
         message, votes = envelope.message, self.invariants.votes
         match message:
             case Accepted():
@@ -203,9 +203,9 @@ class Feed:
     """
     Hands merged lines to the checkers.
 
-    State: the servers; the clients' *calls*; the line in hand; how often what *happened*; for each
-    link and server the lines that a violation is explained with; and the charters that servers told
-    of, by the links that they stem from.
+    State: the servers; the clients' *calls*; the current line; counts of what *happened*; the lines
+    that would explain a violation, by link and server; and the reported charters, by the link that
+    created them.
     """
 
     def __init__(
@@ -241,12 +241,12 @@ class Feed:
         self.invariants.votes.charter_before = self._charter_before
 
     def take(self, line: Line) -> None:
-        """Take the next line. Raises InvariantViolation, and BadTracesError for what is none."""
+        """Process the next line. Raises InvariantViolation, or BadTracesError if it is invalid."""
         with self._impossible_refused(line):
             self._take(line)
 
     def finish(self) -> None:
-        """Take what was said last as complete. Raises as :meth:`take` does."""
+        """Treat the last events as complete. Raises as :meth:`take` does."""
         with self._impossible_refused(self.line):
             self._finish()
 
@@ -262,7 +262,7 @@ class Feed:
     def _take(self, line: Line) -> None:
         event = line.event
         if event.kind == "chosen":
-            return  # Merged traces tell that, also in the midst of what a server said of a save.
+            return  # Merged traces may have this event between the events of one save.
         server = self.servers.get(event.server)
         if self._unfinished is not None and (
             server is not self._unfinished or event.kind not in SAID
@@ -296,7 +296,7 @@ class Feed:
             unfinished.finish()
 
     def use_quorums(self, line: Line) -> None:
-        """Let the server of a header, or all of them, use the quorums that it tells of."""
+        """Apply the quorums in a header to its server, or to all servers."""
         servers: Any = line.event.fields["servers"]
         quorums = quorums_of(line.event.fields)
         about: Any = line.event.fields["about"]

@@ -1,8 +1,8 @@
 """
-What the traces do not hold: the votes of servers that are missing, or that nobody wrote down.
+Gaps in the traces: the votes of missing servers, and votes that were never traced.
 
-A process that is killed may have saved a state and not have traced it. It has told nobody, either:
-so what is missing is at most what it did between two saves that are in the trace.
+A killed process may have saved a state without tracing it. It has not sent anything about that
+state either, so a gap covers at most what happened between two traced saves.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,12 +12,12 @@ from multipaxos.instruments.invariants.conformance.source import Line, Source
 
 ENDED = "stopped"
 """
-After this the process has saved nothing untold. One that was killed may have; so may one that
-halted, for its last save failed, and may have reached the disk all the same.
+After this event, all saves of the process are traced. That is not so after a kill, nor after a
+halt, where a failed save may still have reached the disk.
 """
 
 ALIVE = frozenset({"sent", "delivered", "timer set", "timer cancelled", "timer fired", "answered"})
-"""Only a process that lives tells these: all that it said with its newest save is told before."""
+"""Events that show the process survived long enough to trace all events of its latest save."""
 
 
 @dataclass(slots=True)
@@ -25,9 +25,9 @@ class Gaps:
     """
     On which links which server may have voted unseen.
 
-    *missing* servers have no trace: on all. *ranges* are half open, by server. *first_link* is the
-    lowest one that any save tells of. A process that *may_know_more* at its start, by the place of
-    its ``started``, may have on its disk what the trace lacks.
+    *missing* servers have no trace and may have voted on any link. *ranges* are half open, by
+    server. *first_link* is the lowest link in any save. *may_know_more* holds the ``started`` lines
+    of processes whose disks may contain an untraced save.
     """
 
     missing: tuple[str, ...] = ()
@@ -52,7 +52,7 @@ class Gaps:
 
 
 def find_gaps(sources: Sequence[Source], servers: Sequence[str]) -> Gaps:
-    """Find what the traces of *sources* do not hold of the votes of *servers*."""
+    """Find which votes of *servers* may be missing from *sources*."""
     told = {uid: source for source in sources for uid in source.tellers}
     gaps = Gaps(missing=tuple(uid for uid in servers if uid not in told))
     histories = {
@@ -72,9 +72,9 @@ def _begins_with_memory(lines: Sequence[Line]) -> bool:
 
 def _find_of_server(gaps: Gaps, uid: str, lines: Sequence[Line], *, is_older: bool) -> None:
     """
-    Look at each start of a process: what may lie between the saves around it.
+    Find the possible gap between the saves before and after each process start.
 
-    Of a chain that *is_older* than the traces, earlier lives may have voted, too.
+    If the chain *is_older* than the traces, earlier processes may have voted too.
     """
     newest = _Newest()
     gap_from: int | None = 0 if is_older else None
@@ -96,7 +96,7 @@ def _find_of_server(gaps: Gaps, uid: str, lines: Sequence[Line], *, is_older: bo
         elif event.kind in ALIVE:
             newest.is_complete = True
     if newest.is_there and not newest.is_complete:
-        # What it has closed with that save, it may have voted in it, too.
+        # That save may also hold votes on the links that it closed.
         gaps.ranges.setdefault(uid, []).append((newest.lowest, newest.highest))
 
 
@@ -113,8 +113,8 @@ class _Newest:
     """
     The newest save: the *lowest* link it deals with, the *highest* below which it may vote unseen.
 
-    It *is complete* once something follows that is not said in the same breath: otherwise a part of
-    what was said with it may have been cut off.
+    It is complete once an unrelated event follows. Until then, some of its events may have been cut
+    off.
     """
 
     lowest: int = 0

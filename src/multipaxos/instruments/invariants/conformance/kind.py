@@ -1,4 +1,4 @@
-"""Of which kind the state machine is that the traces tell of."""
+"""Determines which state machine the traces belong to."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -12,9 +12,9 @@ from multipaxos.machines.state_machine import StateMachine
 
 def machine_of(sources: Sequence[Source], given: StateMachine | None) -> StateMachine:
     """
-    Return the state machine of the traces, which is the one that is *given*, if any is.
+    Return the state machine of the traces, which must match the *given* one, if any.
 
-    No module is imported because a trace names it. Raises BadTracesError.
+    A name in a trace never causes an import. Raises BadTracesError.
     """
     kind = next(_kinds(sources), None)
     if given is not None:

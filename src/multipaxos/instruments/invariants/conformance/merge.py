@@ -1,8 +1,8 @@
 """
-Merging the traces of several servers into one order in which everything may have happened.
+Merges the traces of several servers into one causally consistent order.
 
-Each file keeps its order, and a message arrives after it was sent. Where the clocks are the same,
-the rest goes by time; where they are not, that is all that is known.
+Each file keeps its order, and a message arrives after it was sent. Other events are ordered by time
+if the servers share a clock; otherwise their order is unknown.
 """
 
 from collections import Counter
@@ -13,7 +13,7 @@ from multipaxos.chain.events import EventKind
 from multipaxos.instruments.invariants.conformance.source import Line, Source, content
 
 SAID: frozenset[str] = frozenset({"chosen", *(kind.value for kind in EventKind)})
-"""What a server says of itself in one breath with a save, before anything leaves."""
+"""The events that a server traces together with a save, before it sends anything."""
 
 
 @dataclass(slots=True)
@@ -36,8 +36,8 @@ class Merge:
     """
     One order of all lines of the *sources*.
 
-    State: how often each message has left so far, and how often it will altogether; how many
-    *arrivals* were told, and how many of them without a departure (*unsent*), or before it.
+    State: how often each message was sent, so far and in total; the number of *arrivals*, and of
+    those without an earlier departure (*unsent*).
     """
 
     def __init__(self, sources: Sequence[Source]) -> None:
@@ -65,7 +65,7 @@ class Merge:
         return tuple(self._began)
 
     def lines(self) -> Iterator[Line]:
-        """Yield all lines, in one order; what a server does and says at once stays together."""
+        """Yield all lines in one order, keeping the lines of one server event together."""
         waiting = [reader for reader in self.readers if not reader.is_done]
         while waiting:
             ready = [reader for reader in waiting if self._may_come(reader.head)] or waiting

@@ -1,4 +1,4 @@
-"""The traces to be judged: read from their files, and checked for being of one cluster."""
+"""Reads trace files and checks that they belong to one cluster."""
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
@@ -14,7 +14,7 @@ ENGINES = ("server", "simulation", "scenario")
 
 
 LOOKS_MAX = 10_000
-"""How often the traces' sizes are looked at, some microseconds each time."""
+"""The maximum number of attempts to read stable file sizes; each takes microseconds."""
 
 
 class BadTracesError(MultipaxosError):
@@ -23,7 +23,7 @@ class BadTracesError(MultipaxosError):
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One *event*, where it stands (*number*, from 1), and by which *clock* it was timed."""
+    """One *event*, its line *number* (from 1), and the *clock* that timed it."""
 
     path: Path
     number: int
@@ -32,16 +32,16 @@ class Line:
 
     @property
     def place(self) -> str:
-        """Write where the line stands as tools do: ``a.ndjson:17``."""
+        """Return the line's location, such as ``a.ndjson:17``."""
         return f"{self.path}:{self.number}"
 
 
 @dataclass(slots=True)
 class Source:
     """
-    One trace file: the *lines* of one server, or of all where an engine wrote it that sees all.
+    One trace file: the *lines* of one server, or of a whole simulated cluster.
 
-    *servers* is what its newest header says of the cluster; *is_cut* that its last line was.
+    *servers* comes from its latest header. *is_cut* means that its last line is truncated.
     """
 
     path: Path
@@ -53,14 +53,14 @@ class Source:
 
     @property
     def tellers(self) -> tuple[str, ...]:
-        """The servers that tell their events in this file."""
+        """The servers whose events are in this file."""
         told = {line.event.server: None for line in self.lines if line.event.server}
         return tuple(told)
 
 
 def read_sources(paths: Sequence[Path]) -> Sequence[Source]:
     """
-    Read the traces at *paths*, which must be of one cluster and each of other servers.
+    Read the traces at *paths*, which must come from different servers of one cluster.
 
     Raises BadTracesError.
     """
@@ -72,10 +72,10 @@ def sizes_at_once(paths: Sequence[Path]) -> Mapping[Path, int]:
     """
     Return how many bytes each of the files at *paths* had at one and the same instant.
 
-    A server writes an event to its trace before any other server can learn of it. So traces that
-    are still written fit each other as they were at one instant, and not as they are read one after
-    the other. Files only grow: two looks that find the same sizes tell those of the time between.
-    Pipes have no size. Raises BadTracesError if the files grow at every look.
+    A server traces an event before any other server can learn of it. So growing traces are
+    consistent at any one instant, but not when read one after another. Files only grow, so if two
+    passes find the same sizes, all those sizes held between the passes. Pipes have no size. Raises
+    BadTracesError if the files grow on every pass.
     """
     files = [path for path in paths if path.is_file()]
     seen: Mapping[Path, int] = {}
@@ -149,7 +149,7 @@ def _check_one_cluster(sources: Sequence[Source]) -> None:
     if len(names) > 1 and first.engine == "server":
         told = "; ".join(f"{chain} in {path}" for chain, path in names.items())
         raise BadTracesError(
-            f"The traces tell of more than one chain: {told}. Each chain is judged by itself: give "
+            f"The traces cover more than one chain: {told}. Each chain is judged by itself: give "
             "traces that begin after the older one was left."
         )
 
@@ -171,14 +171,14 @@ def _check_tellers(sources: Sequence[Source]) -> None:
                 )
             if uid not in members:
                 raise BadTracesError(
-                    f"{source.path} tells of server {uid}, which is not in the cluster: it has "
+                    f"{source.path} mentions server {uid}, which is not in the cluster: it has "
                     f"{', '.join(source.servers)}."
                 )
             told_by[uid] = source.path
 
 
 def content(line: Line) -> str:
-    """Return what makes a message the same where it is sent and where it arrives."""
+    """Return the key that matches a message's departure with its arrival."""
     fields = line.event.fields
     if "id" in fields:
         return f"#{fields['id']}"

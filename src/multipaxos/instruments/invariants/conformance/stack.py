@@ -1,4 +1,4 @@
-"""Whose traces they are: of servers with these strategies, and without those."""
+"""Checks which strategies the traced servers ran."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -49,12 +49,11 @@ class Verdict:
     """
     What was found.
 
-    How many *events*, *links* and *calls* there were. *seen* says of each invariant what it was
-    held against, *not_judged* why it was not; *remarks* what limits the rest. *undecided* says why
-    nobody knows whether I11 holds, where the search for it gave up. With a *violation*
-    comes the *evidence*: lines that tell of it. The *history* is what the clients saw of the
-    *machine*, *merged* all events in one order, of which the first *violated_at* were enough to
-    find the violation.
+    *events*, *links* and *calls* are counts. For each invariant, *seen* says what was checked, or
+    *not_judged* why nothing was; *remarks* lists other limits. *undecided* gives the reason if the
+    check of I11 gave up. A *violation* comes with trace lines as *evidence*. *history* is the
+    clients' view of *machine*. *merged* holds all events in order; the first *violated_at* of them
+    show the violation.
     """
 
     servers: tuple[str, ...]
@@ -91,10 +90,9 @@ def judge(
     """
     Judge the traces at *paths*: all of one cluster, one file for each server, or one for all.
 
-    They tell of which kind the state machine is; a *machine* of a kind that is not built in must be
-    given. Raises BadTracesError where they cannot be judged at all, or are of servers that lack one
-    of the *extra* strategies, or are not *without* the others. *on_progress* hears of each
-    thousandth event.
+    The traces name their state machine; pass *machine* if it is not built in. Raises BadTracesError
+    if they cannot be checked, or if their servers lack a strategy in *extra* or have one in
+    *without*. *on_progress* is called every thousand events.
     """
     sources = read_sources(paths)
     check_stack(sources, extra=extra, without=without)
@@ -196,11 +194,11 @@ class _Judge:
         verdict.not_judged[NOTHING_ENDS_EARLY] = "servers' clocks are not true time"
         if len(self.merge.clocks) > 1:
             timed = f"the events were timed by {len(self.merge.clocks)} clocks"
-            verdict.not_judged[ONE_READER] = f"{timed}, which do not compare"
-            verdict.not_judged[LINEARIZABLE] = f"{timed}, which do not compare"
+            verdict.not_judged[ONE_READER] = f"{timed}, which cannot be compared"
+            verdict.not_judged[LINEARIZABLE] = f"{timed}, which cannot be compared"
             verdict.remarks.append(
                 f"The events were timed by {len(self.merge.clocks)} clocks (machines, or boots of "
-                "one): only what caused what is known of their order."
+                "one): only their causal order is known."
             )
         if gaps.missing:
             missing = in_words(gaps.missing)
@@ -214,7 +212,7 @@ class _Judge:
                 verdict.not_judged.setdefault(LINEARIZABLE, "the state at the beginning is unknown")
             begins = "no link" if gaps.first_link is None else f"link {gaps.first_link}"
             verdict.remarks.append(
-                f"The traces begin at {begins}: what the chain amounted to before is not known, "
+                f"The traces begin at {begins}: the earlier state of the chain is not known, "
                 "and values are compared only from there on."
             )
         cut = [source.path for source in self.sources if source.is_cut]

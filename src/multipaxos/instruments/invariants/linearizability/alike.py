@@ -1,9 +1,8 @@
 """
-Values that nobody ever saw are all alike: they are given one name, so that states become equal.
+Replaces values that no client observed with one placeholder, so that more states are equal.
 
-A text that occurs in one write and nowhere else, in no result and no condition, can be any other
-such text of the same length: whoever had read it would have been told it. So one stands for all,
-and what differed in nothing else is tried once.
+A text that appears in one write, and in no result or condition, is interchangeable with any other
+such text of the same length. The search then visits states that differ only in these texts once.
 """
 
 import json
@@ -19,11 +18,11 @@ from multipaxos.machines.state_machine import StateMachine
 
 SEPARATOR = "\n"
 SCANNED_MAX = 5_000_000_000
-"""To look through more characters than that takes longer than it saves."""
+"""Scanning more characters than this costs more time than it saves."""
 
 
 def alike(operations: Sequence[Operation], machine: StateMachine) -> list[Operation]:
-    """Return *operations* in their order, with one value for all that nobody saw."""
+    """Return *operations* in order, with unobserved values replaced by a placeholder."""
     if not isinstance(inner(machine), Register | Dictionary):
         return list(operations)
     written = [_written(operation, machine) for operation in operations]

@@ -16,9 +16,9 @@ class Asked:
     """
     A *function*, of one *key* (None: of the state as a whole), with a *value*.
 
-    The functions ``read``, ``write`` and ``cas`` are what Jepsen's models call so, ``delete``,
-    ``increment`` and ``append`` concern one key, too; every other is a command's own name in small
-    letters, and its value all arguments.
+    ``read``, ``write`` and ``cas`` are named as in Jepsen's models. ``delete``, ``increment`` and
+    ``append`` also concern one key. Any other function is the command's name in lower case, with
+    all arguments as its value.
     """
 
     function: str

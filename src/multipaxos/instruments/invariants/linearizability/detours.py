@@ -1,10 +1,9 @@
 """
-Operations whose outcome nobody knows: where they may have happened.
+Finds where operations with an unknown outcome may have taken effect.
 
-One of them is given its place only where that makes a difference, right before the operation that
-tells the difference. Nothing is lost by that: wherever another order explains a history, move each
-optional operation behind the next definite one, or leave it out, as long as that changes neither
-what anybody was told nor what is there afterwards; in the end there is none left to move.
+Such an operation is placed only right before an operation that it affects. This loses no solution:
+in any valid order, an optional operation can be moved past the next definite one, or dropped, as
+long as no result and no later state changes. Repeating that gives an order of this form.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,10 +17,10 @@ from multipaxos.machines.state_machine import State, StateMachine
 @dataclass(frozen=True, slots=True)
 class Detour:
     """
-    Optional operations, *taken* by position one after the other, and where that leads.
+    A sequence of optional operations, *taken* by position, and its result.
 
-    *index* is the definite operation that comes then, and needed them all. The *state* is the one
-    after all of these.
+    *index* is the definite operation that follows and needs them all. *state* is the state after
+    it.
     """
 
     taken: tuple[int, ...]
@@ -46,7 +45,7 @@ class Detours:
         machine: StateMachine,
         effort: Effort,
     ) -> None:
-        """Know the operations, each kind in the order of the calls; spend no more than *effort*."""
+        """Take both kinds of operation in call order; spend no more than *effort*."""
         self.definite = definite
         self.optional = optional
         self.machine = machine
@@ -66,8 +65,8 @@ class Detours:
         """
         Yield the detours from *state* to those definite operations at *indices*, shortest first.
 
-        Those *used* already, and those called after the *earliest_return* of what is not done, have
-        no place there. At most *length_max* are taken one after the other.
+        Skip operations that are *used*, or were called after the *earliest_return* of a pending
+        one. A detour has at most *length_max* operations.
         """
         available = self._relevant(used, indices, earliest_return)
         ways: list[tuple[tuple[int, ...], State, int]] = [((), state, used)]
@@ -87,7 +86,7 @@ class Detours:
                         continue
                     seen.add((then, after))
                     if any((then & ~(1 << one), after) in seen for one in taken):
-                        continue  # Without that one it comes to the same.
+                        continue  # The result is the same without it.
                     way = (*taken, index)
                     longer.append((way, after, then))
                     yield from self._arrivals(state, way, after, indices)
@@ -109,8 +108,8 @@ class Detours:
         """
         Tell whether the optional operation at *place* makes a difference to the definite one.
 
-        It makes none if that one is told the same without it, and the state comes to the same, be
-        it that the optional one happens afterwards, or not at all.
+        It makes none if the definite one has the same result without it, and the same state is
+        reached by applying the optional one afterwards or never.
         """
         state = begin
         for one in (*taken[:place], *taken[place + 1 :]):
@@ -122,9 +121,9 @@ class Detours:
 
     def _relevant(self, used: int, indices: Sequence[int], earliest_return: float) -> list[int]:
         """
-        Return what may make a difference to those at *indices*: what hangs together with a key.
+        Return the operations that may affect those at *indices*, through shared keys.
 
-        Who names keys has to do with these only; who names none, with everything.
+        An operation that names keys touches only those; one that names none touches all.
         """
         waiting = [
             index
@@ -148,7 +147,7 @@ class Detours:
             keys = wider
 
     def _different(self, available: Sequence[int], done: int) -> Iterator[int]:
-        """Yield those not *done*; of equal ones the first called: they could change places."""
+        """Yield those not *done*; among interchangeable ones, only the first called."""
         tried = set()
         for index in available:
             command = self.optional[index].command

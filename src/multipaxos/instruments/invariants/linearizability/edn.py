@@ -1,5 +1,5 @@
 """
-Histories in the form of Jepsen, which writes EDN: one operation's beginning or end a line.
+Writes histories in Jepsen's EDN format, with one invocation or completion per line.
 
     {:process 0, :type :invoke, :f :write, :value "x", :time 0, :index 0}
     {:process 0, :type :ok, :f :write, :value "x", :time 1500000, :index 1}
@@ -34,7 +34,7 @@ OTHER_VALUE = ":met-another-value"
 
 
 def edn_lines(history: History, machine: StateMachine) -> Iterator[str]:
-    """Yield *history*, of a *machine*, in Jepsen's form, a line at a time without its end."""
+    """Yield the *history* of *machine* in Jepsen's format, as lines without newlines."""
     told = moments([_as_told(operation, machine) for operation in history])
     # A trace that begins in the midst of a call does not know its beginning.
     start = next((moment.at for moment in told if moment.at > -math.inf), 0.0)
@@ -73,7 +73,7 @@ def _ending(moment: Moment, what: Asked) -> tuple[str, str]:
 def _value(moment: Moment, what: Asked) -> str:
     operation = moment.operation
     told = moment.phase is Phase.RETURN and operation.status is Status.OK
-    # The end of a call holds its result; of a write, which is only done, what was asked.
+    # A completion carries the result; a write has none, so it repeats its value.
     if told and what.function not in ("write", "cas"):
         return _edn(None if operation.result is UNTOLD else operation.result)
     return _edn(what.value)

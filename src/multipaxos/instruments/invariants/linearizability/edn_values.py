@@ -17,13 +17,13 @@ _WORDS = {"nil": None, "true": True, "false": False}
 
 
 class Name(str):
-    """A keyword without its colon, or a symbol: no text."""
+    """A keyword without its colon, or a symbol, as opposed to a string."""
 
     __slots__ = ()
 
 
 class EdnError(ValueError):
-    """It is no EDN; the message names the line."""
+    """The text is not valid EDN; the message names the line."""
 
 
 def edn_values(text: str) -> Iterator[tuple[int, Any]]:
@@ -34,7 +34,7 @@ def edn_values(text: str) -> Iterator[tuple[int, Any]]:
     a value behind ``#_``.
     """
     opened: list[tuple[str, int, list[Any]]] = []
-    skipped = [0]  # So many values are still to be passed over, in each open bracket.
+    skipped = [0]  # The number of values still to skip in each open bracket.
     for line, kind, token in _tokens(text):
         here = line
         match kind:
@@ -66,12 +66,12 @@ def edn_values(text: str) -> Iterator[tuple[int, Any]]:
 
 
 def _tokens(text: str) -> Iterator[tuple[int, str, str]]:
-    """Yield what *text* is made of: its line, its kind, and itself; no spaces, remarks and tags."""
+    """Yield the tokens of *text* as (line, kind, text), skipping spaces, comments and tags."""
     line, place = 1, 0
     while place < len(text):
         token = _TOKEN.match(text, place)
         if token is None:
-            raise EdnError(f"line {line}: a text has no end")
+            raise EdnError(f"line {line}: a string is never closed")
         if token.lastgroup not in (None, "tag"):
             yield line, str(token.lastgroup), token[0]
         line += token[0].count("\n")
@@ -90,7 +90,7 @@ def _atom(token: str, line: int) -> Any:
         try:
             return json.loads(token, strict=False)
         except ValueError as error:
-            raise EdnError(f"line {line}: {token[:40]} is no text") from error
+            raise EdnError(f"line {line}: {token[:40]} is not a valid string") from error
     if token in _WORDS:
         return _WORDS[token]
     if re.fullmatch(r"[+-]?[0-9]{1,999}N?", token):

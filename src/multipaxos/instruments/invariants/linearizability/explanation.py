@@ -1,4 +1,4 @@
-"""Saying why a history is not linearizable, so that a person sees it."""
+"""Explains why a history is not linearizable."""
 
 from multipaxos.instruments.invariants.linearizability.operation import History, Operation
 from multipaxos.instruments.invariants.linearizability.search import Impasse, find_impasse
@@ -27,7 +27,7 @@ def check_linearizable(history: History, machine: StateMachine | None = None) ->
 
 
 def explain(impasse: Impasse, machine: StateMachine) -> tuple[Operation, str]:
-    """Return the operation that cannot have its place, and why, in words."""
+    """Return the operation that fits nowhere, and the reason."""
     for operation in impasse.open_calls:
         reason = _why_not(operation, impasse, machine)
         if reason is not None:

@@ -1,4 +1,4 @@
-"""The order of the links: of a correct cluster's history it explains everything, at once."""
+"""The fast path: the order of the links linearizes any history of a correct cluster."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -12,15 +12,15 @@ def links_explain(operations: Sequence[Operation], machine: StateMachine, initia
     """
     Tell whether the links' order explains *operations*, beginning with *initial*.
 
-    It is one order of many: where it does not, another one may. A read follows the writes of its
-    link; what nobody was told and no link holds is taken for what never happened.
+    If this order fails, another may still succeed. A read follows the writes of its link. An
+    unanswered request that is in no link is assumed not to have happened.
     """
     if any(o.link is None for o in operations if o.status is Status.OK):
         return False
     state = initial
     newest_call = -math.inf
     for operation in sorted((o for o in operations if o.link is not None), key=_place(machine)):
-        # What stands before it must not have been called after it had taken effect.
+        # No earlier operation in the order may have been called after this one took effect.
         if operation.known_at < newest_call:
             return False
         newest_call = max(newest_call, operation.called_at)

@@ -14,7 +14,7 @@ from multipaxos.machines.state_machine import Command
 
 
 class Status(StrEnum):
-    """What a client was told of its call: done, certainly not done, or nobody knows."""
+    """The outcome that a client saw: done, certainly not done, or unknown."""
 
     OK = "ok"
     REFUSED = "refused"
@@ -22,7 +22,7 @@ class Status(StrEnum):
 
 
 class Untold(Enum):
-    """Stands for the result of a call whose client was told no more than that it was done."""
+    """The placeholder result of a call that is only known to have succeeded."""
 
     UNTOLD = "untold"
 
@@ -52,7 +52,7 @@ class Operation:
 
     @property
     def known_at(self) -> float:
-        """When it had certainly taken effect; infinite if nobody knows whether it did."""
+        """The latest time at which it took effect; infinite if its outcome is unknown."""
         return self.returned_at if self.status is Status.OK else math.inf
 
     @property

@@ -24,7 +24,7 @@ def parts_of(operations: Sequence[Operation], machine: StateMachine) -> list[Par
     """
     Cut *operations* into parts, in the order of their keys.
 
-    A command that names several keys joins them; one that names none is about all there is.
+    A command on several keys joins their parts; a command without keys joins all parts.
     """
     keys = [machine.keys(operation.command) for operation in operations]
     if not all(keys):
@@ -41,7 +41,7 @@ def parts_of(operations: Sequence[Operation], machine: StateMachine) -> list[Par
 
 
 def _joined(several: Iterable[tuple[str, ...]]) -> dict[str, set[str]]:
-    """Return for each key the set of those that it hangs together with."""
+    """Return, for each key, the set of keys connected to it."""
     groups: dict[str, set[str]] = {}
     for keys in several:
         joined = set(keys).union(*(groups.get(key, ()) for key in keys))

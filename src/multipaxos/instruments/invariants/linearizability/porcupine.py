@@ -28,12 +28,12 @@ NAMES = {"read": "get", "write": "put", "delete": "put", "append": "append"}
 
 
 class NotExpressibleError(ValueError):
-    """A command has no place in the form; the message says which."""
+    """The format cannot express a command; the message says which."""
 
 
 def porcupine_lines(history: History, machine: StateMachine) -> Iterator[str]:
     """
-    Yield *history*, of a *machine*, in Porcupine's form, a line at a time without its end.
+    Yield the *history* of *machine* in Porcupine's format, as lines without newlines.
 
     Raises NotExpressibleError at a command that the form does not know.
     """

@@ -1,5 +1,5 @@
 """
-Histories from files: in a form of their own, or in EDN, as Jepsen and Knossos write them.
+Reads histories from files, in our JSON format or in the EDN of Jepsen and Knossos.
 
     {"name": "a/1", "command": ["SET", "x"], "status": "ok", "called_at": 0.0, "returned_at": 1.5}
 
@@ -37,15 +37,15 @@ COMMANDS = {
 """What the functions of one key are called here."""
 
 NEMESIS = "nemesis"
-"""The process that makes Jepsen's faults: it is no client."""
+"""The process that injects Jepsen's faults; it is not a client."""
 
 
 class BadHistoryError(MultipaxosError, ValueError):
-    """It is no history; the message says in a sentence where and why."""
+    """The text is not a valid history; the message says where and why."""
 
 
 def history_lines(history: History) -> Iterator[str]:
-    """Yield *history* in its own form, a line at a time without its end."""
+    """Yield *history* in our JSON format, as lines without newlines."""
     for operation in history:
         fields: dict[str, object] = {
             "name": operation.name,
@@ -92,7 +92,9 @@ def read_history(
     for operation in history:
         refusal = Pipelining(machine).refusal(operation.command)
         if refusal is not None:
-            raise BadHistoryError(f"{operation.name} is no command of a {machine.kind}: {refusal}")
+            raise BadHistoryError(
+                f"{operation.name} is not a command of a {machine.kind}: {refusal}"
+            )
     return history, Pipelining(machine)
 
 
@@ -114,7 +116,7 @@ def _operation(line: str, number: int) -> Operation:
     except KeyError as error:
         raise BadHistoryError(f"line {number}: an operation without its {error}") from error
     except (ValueError, TypeError, AttributeError, RecursionError) as error:
-        raise BadHistoryError(f"line {number} is no operation: {error}") from error
+        raise BadHistoryError(f"line {number} is not an operation: {error}") from error
 
 
 def _words(words: Any) -> tuple[str, ...]:
@@ -134,7 +136,7 @@ def _frozen(result: Any) -> Any:
         return tuple(_frozen(one) for one in result)
     if isinstance(result, dict):
         if "error" not in result:
-            raise ValueError("a result that is a map tells of an error")
+            raise ValueError("a result that is a map must be an error")
         return Failure(str(result["error"]))
     return result
 
@@ -149,7 +151,7 @@ def _events(text: str) -> list[tuple[int, dict[str, Any]]]:
         for event in value if isinstance(value, list) else [value]:
             if not _is_event(event):
                 raise BadHistoryError(
-                    f"line {line} is no operation: it has a :process, a :type and an :f"
+                    f"line {line} is not an operation: it needs a :process, a :type and an :f"
                 )
             found.append((line, event))
     callers = {event["process"] for _, event in found if event["type"] == "invoke"} - {NEMESIS}
@@ -168,7 +170,7 @@ def _is_event(event: Any) -> bool:
 
 
 def _as_key(event: dict[str, Any]) -> dict[str, Any]:
-    """Return *event*; that of a lock, Knossos' mutex, as one of a key that is there while held."""
+    """Return *event*, translating Knossos' mutex into a key that exists while it is held."""
     value = event.get("value")
     key = value[:1] if isinstance(value, list) else ["lock"]
     match event["f"], event["type"]:
@@ -210,7 +212,7 @@ def _paired(events: list[tuple[int, dict[str, Any]]], *, has_keys: bool) -> list
             found.append(opened[process])
             continue
         if process not in opened or kind not in ("ok", "fail", "info"):
-            raise BadHistoryError(f"line {line}: process {process} has no call that could end so")
+            raise BadHistoryError(f"line {line}: process {process} has no matching open call")
         if kind != "info":
             ended = opened.pop(process)
             try:
@@ -229,7 +231,7 @@ def _command(function: str, value: Any, line: int, *, has_keys: bool) -> Command
         if not isinstance(value, list) or not value:
             raise BadHistoryError(f"line {line}: a :{function} has no key, and others have one")
         key, value = value[:1], value[1] if len(value) > 1 else None
-    # Some histories say at the beginning of a read already what it will return.
+    # Some histories include a read's result in its invocation.
     words = [] if function == "read" else value if isinstance(value, list) else [value]
     return (COMMANDS[function], *(_text(word) for word in (*key, *words) if word is not None))
 

@@ -26,14 +26,14 @@ LAST_STEPS = 3
 
 DETOURS = (1, 2, 4, None)
 """
-So many operations of unknown outcome in a row are tried at most; where that explains nothing, more.
+Limits on consecutive operations of unknown outcome; the next limit is tried if one fails.
 
 One is mostly enough, and there are far more ways to put many in a row.
 """
 
 TRIES_MAX = 200_000
 """
-After so many configurations and detours the search gives up: nobody knows then.
+The search gives up after this many configurations and detours.
 """
 
 
@@ -44,10 +44,10 @@ class UndecidedError(MultipaxosError):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Impasse:
     """
-    The furthest point that any order of steps reached, where none explains all.
+    The furthest point that the search reached without finding a complete order.
 
-    *open_calls* are those that had to come next there, and could not; *state* is what there was
-    then, *last_steps* what had come before. *gave_up* if not all orders were tried.
+    None of the *open_calls* could come next in *state*, which *last_steps* led to. *gave_up* means
+    that some orders were not tried.
     """
 
     part: Part
@@ -61,8 +61,8 @@ class Impasse:
         if self.gave_up:
             of_keys = f" of {', '.join(map(repr, self.part.keys))}" if self.part.keys else ""
             raise UndecidedError(
-                f"nobody knows whether an order of single steps{of_keys} explains what the clients "
-                f"saw: {TRIES_MAX:,} were tried, and not all"
+                f"cannot tell whether an order of single steps{of_keys} explains what the clients "
+                f"saw: {TRIES_MAX:,} were tried before giving up"
             )
 
 
@@ -85,7 +85,7 @@ def find_impasse(history: History, machine: StateMachine) -> Impasse | None:
     """
     Return None if *history* is linearizable, else where the search in the first wrong part ended.
 
-    If none is certainly wrong, but the search in one gave up, that is where it did.
+    If no part is certainly wrong but the search gave up on one, return where it gave up.
     """
     undecided: Impasse | None = None
     for part in parts_of([o for o in history if _tells(o, machine)], machine):
@@ -125,18 +125,18 @@ each optional one that is; the state.
 """
 
 Step: TypeAlias = tuple[Configuration, tuple[Operation, ...]]
-"""What operations lead to, and which ones: a definite one, perhaps after optional ones."""
+"""A definite operation, any optional ones before it, and the resulting configuration."""
 
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """What was done: *last* these operations, and *before* them a shorter way."""
+    """A search path: its *last* operations, and the path *before* them."""
 
     before: "Way | None"
     last: tuple[Operation, ...]
 
     def operations(self) -> list[Operation]:
-        """Return all of them, the first one first."""
+        """Return all operations of the path, in order."""
         found: list[Operation] = []
         way: Way | None = self
         while way is not None:
@@ -236,7 +236,8 @@ class _Search:
                 continue
             taken = (*_with(first, done, index), used, after), (operation,)
             if self._free[index] and after == state:
-                # What changes nothing and fits may come at once: it is in nobody's way.
+                # An operation that fits and changes nothing can go first without excluding any
+                # order.
                 yield taken
                 return
             direct.append(taken)
@@ -257,8 +258,8 @@ class _Seen:
     """
     The configurations that were tried.
 
-    One that has used more optional operations than another, and is the same otherwise, leads
-    nowhere that the other does not: whatever is left to it is left to the other, too.
+    A configuration is redundant if it differs from an earlier one only by having used more optional
+    operations, because the earlier one can reach everything that it can.
     """
 
     def __init__(self) -> None:

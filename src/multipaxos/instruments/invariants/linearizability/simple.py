@@ -1,4 +1,4 @@
-"""Reads and writes of which it is clear who wrote what: they are explained in simpler words."""
+"""Simpler explanations for reads and writes where each value has a known writer."""
 
 from collections.abc import Sequence
 from enum import Enum
@@ -12,7 +12,7 @@ from multipaxos.machines.state_machine import Failure, StateMachine
 
 
 class Put(Enum):
-    """Stands for what an operation puts in a place, where that is no text."""
+    """The placeholder for a written value that is not a text."""
 
     UNTOUCHED = "untouched"
     UNCLEAR = "unclear"
@@ -28,9 +28,9 @@ def readable(
     operations: Sequence[Operation], read: Operation, machine: StateMachine
 ) -> list[Operation] | None:
     """
-    Return what was done where *read* looks.
+    Return the operations on the value that *read* reads.
 
-    None if it is no read of one text, or not clear from the commands alone what it should be told.
+    Return None unless it reads one text whose expected value follows from the commands alone.
     """
     if not _is_get(read, machine):
         return None
@@ -41,7 +41,7 @@ def readable(
 
 
 def put(operation: Operation, read: Operation) -> Written:
-    """Return the text that *operation*, if it was done, puts where *read* looks."""
+    """Return the text that *operation* would write to the value that *read* reads."""
     name, *arguments = operation.command
     key = list(read.command[1:])
     told = operation.result

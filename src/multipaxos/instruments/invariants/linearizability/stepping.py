@@ -17,9 +17,9 @@ def fits(operation: Operation, result: Result) -> bool:
 
 def changes_nothing(machine: StateMachine, operation: Operation) -> bool:
     """
-    Tell whether *operation*, told what it was, leaves every state as it is.
+    Tell whether *operation*, given its result, leaves every state unchanged.
 
-    Those are reads; what was not done, as its condition did not hold; and what could not be done.
+    That holds for reads, failed conditions and errors.
     """
     told = operation.result
     return told is False or isinstance(told, Failure) or machine.is_read(operation.command)

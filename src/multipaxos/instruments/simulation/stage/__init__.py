@@ -1,5 +1,5 @@
 """
-A cluster under a person's hand: the commands of a script, and the stage that they act on.
+A scripted cluster: the commands of a script, and the stage that they act on.
 
 Read it in this order: setup, base, settings, clients, members, messages, servers, passing,
 expecting, cut.
@@ -95,7 +95,7 @@ COMMANDS: dict[str, Callable[[Stage, str], None]] = {
 """The commands by name; the docstring of each shows how it is written."""
 
 SETTINGS = frozenset(map(_command, _SETTINGS))
-"""Those that must stand before everything that happens."""
+"""The commands that must come before the first event."""
 
 Stage.commands = COMMANDS
 Stage.settings = SETTINGS

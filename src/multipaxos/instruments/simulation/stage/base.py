@@ -1,4 +1,4 @@
-"""A stage: a cluster under a person's hand. Here is what all its commands share."""
+"""The stage, a cluster controlled by a script, and the code that all its commands share."""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -18,7 +18,7 @@ SHOWN_LENGTH_MAX = 60
 
 
 class BadCommandError(Exception):
-    """What is wrong with a command, in words; whoever reads the script adds where it stands."""
+    """A command is invalid. The caller adds its position in the script."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,8 +26,8 @@ class Step:
     """
     The smallest part of a script after which a person may take over.
 
-    After it the trace has so many *events*. It is part of the line number *line* of what was
-    performed: all of it so far, if it is *whole*; or *command* does what this part did.
+    *events* is the length of the trace after it, and *line* the number of the command it belongs
+    to. A *whole* step covers that command so far; otherwise *command* reproduces the step.
     """
 
     events: int
@@ -38,11 +38,10 @@ class Step:
 
 class StageBase:
     """
-    A cluster under a person's hand, and the *lines* that tell what happened on it.
+    A cluster controlled by a script, and the *lines* that narrate what happened.
 
-    The cluster is built, and all servers start, with the first command that is not a setting. State
-    beside that: the commands *performed*, the *steps taken* that they were made of, and copies of
-    state files that a person wanted to keep.
+    The first command that is not a setting builds the cluster and starts all servers. Other state:
+    the commands *performed*, their *steps_taken*, and backups of state files.
     """
 
     commands: ClassVar[Mapping[str, Callable[[Any, str], None]]]
@@ -83,7 +82,7 @@ class StageBase:
 
     @property
     def hand(self) -> Hand:
-        """The hand that takes messages from whichever network carries them."""
+        """Manual control of the messages, on either network."""
         return Hand(self.cluster)
 
     @property
@@ -92,7 +91,7 @@ class StageBase:
         return self.cluster.trace.events
 
     def perform(self, command: str) -> None:
-        """Carry out one *command* and tell what came of it. Raises BadCommandError."""
+        """Run one *command* and narrate its effects. Raises BadCommandError."""
         verb, _, rest = command.partition(" ")
         method = self.commands.get(verb)
         if method is None:
@@ -144,7 +143,7 @@ class StageBase:
     # -- what commands are made of -----------------------------------------------------------------
 
     def _step(self, command: str) -> None:
-        """Note that a part of the command in hand is done: *command* does it, too."""
+        """Record a finished step of the current command; *command* reproduces that step."""
         if self._depth == 1:
             self._note_step(command, whole=False)
 

@@ -1,4 +1,4 @@
-"""The commands of a script that ask as a client does."""
+"""The script commands that make client requests."""
 
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
 from multipaxos.machines.state_machine import Command
@@ -7,7 +7,7 @@ SEQUENCE_MAX = 10**9
 
 
 class ClientCommands(StageBase):
-    """Asks the servers for something."""
+    """Sends client requests to the servers."""
 
     def propose(self, rest: str) -> None:
         """``propose A x``: a new client asks A; ``propose A x as ann/1``: under this request id."""
@@ -46,7 +46,7 @@ class ClientCommands(StageBase):
             return
         client, slash, sequence = request.partition("/")
         if not slash:
-            raise BadCommandError(f"{request!r} is no request id: write CLIENT/SEQUENCE")
+            raise BadCommandError(f"{request!r} is not a request id: write CLIENT/SEQUENCE")
         number = self._count(sequence, 0, SEQUENCE_MAX, "the sequence of a request")
         known = next((c for c in self.cluster.calls.values() if str(c.request_id) == request), None)
         if known is None:

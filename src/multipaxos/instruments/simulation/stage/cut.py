@@ -1,4 +1,4 @@
-"""A script cut short: what led to one instant of a run, so that it can go on otherwise."""
+"""Truncates a script at one instant of its run, so that it can continue differently."""
 
 from dataclasses import dataclass
 
@@ -15,10 +15,11 @@ class Beginning:
 
 def cut(stage: StageBase, events: int) -> Beginning:
     """
-    Return what leads to the first step after which there are so many *events*, or more.
+    Return the commands up to the first step that brings the trace to at least *events* events.
 
-    A command that had not ended by then is told by its parts. The whole run, if it has no more:
-    its last commands may add no event and change what follows (`hold`, `delay`, `crash before`).
+    An unfinished command is replaced by its steps. If no later events exist, the whole script is
+    returned, because its last commands may have effects without events (`hold`, `delay`, `crash
+    before`).
     """
     last = next((step for step in stage.steps_taken if step.events >= events), None)
     if last is None or events >= len(stage.events):

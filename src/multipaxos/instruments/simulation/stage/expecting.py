@@ -1,5 +1,5 @@
 """
-The command of a script that claims something: if it is not so, the script cannot be carried out.
+The script command that asserts a claim; the script fails if the claim is false.
 
 A caption tells people what happens; an expectation beside it makes sure that it does.
 """
@@ -18,7 +18,7 @@ LENGTH_MAX = 200
 
 
 class ExpectCommand(StageBase):
-    """Holds what a script claims against what is so."""
+    """Checks a script's claims against the cluster."""
 
     def expect(self, rest: str) -> None:
         """``expect chosen 1 x``, ``expect not promised B 2.A``: go on only if it is so."""

@@ -7,7 +7,7 @@ from multipaxos.machines.charter import MULTIPAXOS, Charter
 
 
 class MemberCommands(StageBase):
-    """Asks for other members, as an operator does: of the first member that runs."""
+    """Requests membership changes as an operator does, at the first running member."""
 
     def add(self, rest: str) -> None:
         """``add D``: let D be a member; ``add D at B``: ask B for that."""
@@ -44,7 +44,7 @@ class MemberCommands(StageBase):
         for server in self.cluster.live():
             if server.replica.chain_id and server.replica.is_member:
                 return server
-        raise BadCommandError("no member runs that could be asked")
+        raise BadCommandError("no member is running")
 
     def _amend(self, asked: SimulatedServer, charter: Charter, *words: str) -> None:
         action, *details = words
@@ -53,5 +53,5 @@ class MemberCommands(StageBase):
 
 
 def _addresses(uid: PeerID) -> tuple[str, str]:
-    """Return where the peers and the clients of *uid* find it: names, for nothing is sent there."""
+    """Return placeholder peer and client addresses for *uid*; nothing is sent to them."""
     return f"{uid}:7100", f"{uid}:7000"

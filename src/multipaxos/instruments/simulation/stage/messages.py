@@ -1,4 +1,4 @@
-"""The commands of a script that take messages, and cut wires."""
+"""The script commands that control messages and partitions."""
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError, way_of
@@ -9,7 +9,7 @@ NUMBER_MAX = 10**9
 
 
 class MessageCommands(StageBase):
-    """Delivers, loses, doubles and delays messages; cuts and mends wires."""
+    """Delivers, drops, duplicates and delays messages; cuts and heals wires."""
 
     def deliver(self, rest: str) -> None:
         """``deliver A->B Prepare, B->A *, #12``: each; ``deliver all``: until none is held."""
@@ -79,7 +79,7 @@ class MessageCommands(StageBase):
         self._no_more(rest)
         self.cluster.heal()
 
-    # -- own affairs -------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _deliver_all(self) -> None:
         manual = self.cluster.manual

@@ -39,7 +39,7 @@ class TimeCommands(StageBase):
         self._check_uid(uid)
         known = self.cluster.servers[uid].known_timers
         if name not in known:
-            raise BadCommandError(f"{name!r} is no timer; these are: {', '.join(known)}")
+            raise BadCommandError(f"{name!r} is not a timer; the timers are: {', '.join(known)}")
         try:
             self.cluster.hurry(uid, Timer(name))
         except LookupError as error:

@@ -1,4 +1,4 @@
-"""The commands of a script that strike servers, and the one that shows them."""
+"""The script commands that inject server faults or show the servers."""
 
 from composable_paxos import LOWEST
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -49,7 +49,7 @@ class ServerCommands(StageBase):
         """``restore B``: put that copy back; it must be down."""
         uid = self._uid(rest)
         if uid not in self._copies:
-            raise BadCommandError(f"there is no copy of the state file of {uid}: backup it first")
+            raise BadCommandError(f"there is no copy of the state file of {uid}: back it up first")
         if self.cluster.servers[uid].up:
             raise BadCommandError(f"{uid} is running: crash it first")
         self.cluster.put_back(uid, self._copies[uid])

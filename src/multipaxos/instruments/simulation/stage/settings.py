@@ -1,4 +1,4 @@
-"""The settings of a script: they stand before everything that happens."""
+"""The settings of a script, which come before its first event."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -144,7 +144,7 @@ class SettingCommands(StageBase):
     def _no_longer(self, duration: str) -> float:
         seconds = self._seconds(duration)
         if seconds > SECONDS_MAX:
-            raise BadCommandError(f"chance strikes for at most {SECONDS_MAX:g} s")
+            raise BadCommandError(f"random faults last at most {SECONDS_MAX:g} s")
         return seconds
 
 

@@ -1,4 +1,4 @@
-"""What a script says before anything happens: which servers there are, and what surrounds them."""
+"""The setup of a script: its servers, clients and faults."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -28,7 +28,7 @@ NEEDLESS = ("comparison",)
 
 @dataclass(slots=True, kw_only=True)
 class RandomFaults:
-    """Faults of a *level*, drawn from the seed, for so many *seconds*."""
+    """Faults at *level*, drawn from the seed, for a duration of *seconds*."""
 
     level: str
     seconds: float
@@ -36,7 +36,7 @@ class RandomFaults:
 
 @dataclass(slots=True, kw_only=True)
 class RandomClients:
-    """*count* clients that ask *rate* times a second altogether, for so many *seconds*."""
+    """*count* clients that together make *rate* requests per second, for *seconds*."""
 
     count: int
     rate: float
@@ -45,7 +45,7 @@ class RandomClients:
 
 @dataclass(slots=True, kw_only=True)
 class Setup:
-    """The settings of a script; what it does not say is as it is here."""
+    """The settings of a script, with their defaults."""
 
     servers: tuple[PeerID, ...] = ("A", "B", "C")
     newcomers: tuple[PeerID, ...] = ()
@@ -91,11 +91,11 @@ class Setup:
             schedule = draw_faults(self.seed, chances, self.faults.seconds)
             mischief = Mischief(cluster, schedule, clock_error=self._clock_error(chances))
             mischief.start()
-            # Then there is peace: what is down comes back, what is cut is mended.
+            # Afterwards, servers restart and partitions heal.
             cluster.time.call_at(self.faults.seconds, mischief.stop)
 
     def _about(self) -> dict[str, object]:
-        """Return what is out of the ordinary, for the trace's header."""
+        """Return the non-default settings, for the trace's header."""
         about: dict[str, object] = {}
         if self.bug is not None:
             about["bug"] = self.bug
