@@ -64,8 +64,6 @@ SEEN_BEFORE = {
     ("guessed-value", None): 32,
     ("memory-not-waited-out", None): 13,
     ("number-one-inherited", None): 8,
-    ("late-vote-misread", None): 267,
-    ("mixed-snapshots", None): 141,
     ("retry-without-id", None): 7,
     ("retry-without-id", "dictionary"): 7,
     ("retry-without-id", BIDS): 7,

@@ -12,6 +12,7 @@ from composable_paxos import PeerID, ProposalID
 from multipaxos.instruments.simulation.campaign import (
     COMBINATIONS,
     DEMANDING_RUNS_MIN,
+    FREE,
     RATES,
     CampaignPlan,
     Combination,
@@ -92,7 +93,7 @@ def test_reports_are_taken_in_order_however_they_come() -> None:
 
 def test_the_sums_are_those_of_the_runs() -> None:
     """Each run is counted once in the total, once at its level, once with its combination."""
-    reports = play_all(CampaignPlan(seed=2, runs=28, pattern=SHORT))
+    reports = play_all(CampaignPlan(seed=2, runs=28, pattern=SHORT, settled=frozenset(FREE)))
     tally = Tally()
 
     for report in reports:
@@ -188,8 +189,8 @@ def test_a_duel_is_to_outbid_each_other_in_turn() -> None:
 def test_everything_happens_sometimes() -> None:
     """In idle and busy clusters under many faults nothing is missing, the rare included."""
     # Only dictionaries travel in parts, which leads to the rarest situations.
-    pattern = RunPlan(seed=0, state="dictionary")
-    plan = CampaignPlan(seed=3, runs=126, levels=("cruel",), rates=(0.1, 0.1, 2.0), pattern=pattern)
+    pattern = RunPlan(seed=0, state="dictionary", seconds=20)
+    plan = CampaignPlan(seed=1, runs=300, levels=("cruel",), rates=(0.1, 2.0, 2.0), pattern=pattern)
     total, search = Statistics(), Search()
 
     for run in chain.from_iterable(plan.generations(search)):

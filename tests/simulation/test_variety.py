@@ -7,17 +7,20 @@ import pytest
 
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import INDISPENSABLE, strategy_names
+from multipaxos.instruments.diagram.matching import match_messages
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaign import CampaignPlan, CampaignRun, play
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.disk import SimulatedDisk
-from multipaxos.instruments.simulation.fault_plan import FaultKind
+from multipaxos.instruments.simulation.fault_plan import FaultKind, FaultPlan
 from multipaxos.instruments.simulation.faults import draw_fault
 from multipaxos.instruments.simulation.mischief import Mischief
 from multipaxos.instruments.simulation.moments import Aim, Lookout, Moment
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.situations import Situation
+from multipaxos.instruments.simulation.stragglers import Stragglers
 from multipaxos.instruments.simulation.variety import (
     DISTANCES,
     ENTRIES,
@@ -67,6 +70,74 @@ def test_a_server_stays_as_it_is_when_others_are_left_out() -> None:
         assert few.aimed == many.aimed
 
 
+def test_one_more_strategy_or_setting_changes_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A variety keeps its meaning when the protocol grows."""
+    before = [draw_variety(number, "ABC", STACK) for number in range(20)]
+    monkeypatch.setitem(SETTINGS, "compare_seconds", (1.0,))
+
+    for number, old in enumerate(before):
+        new = draw_variety(number, "ABC", ("thrifty", *STACK))
+        servers = {
+            uid: replace(
+                server,
+                without=server.without - {"thrifty"},
+                settings={n: v for n, v in server.settings.items() if n != "compare_seconds"},
+            )
+            for uid, server in new.servers.items()
+        }
+        assert replace(new, servers=servers) == old
+
+
+def test_a_tempo_fits_the_faults_of_a_long_run_into_a_short_one() -> None:
+    """They come earlier and end sooner by the same factor."""
+    number = next(n for n in range(99) if draw_variety(n, "ABC", STACK).tempo == 8)
+
+    slow = RunPlan(seed=1, seconds=80).fault_schedule()
+    fast = RunPlan(seed=1, seconds=10, variety=number).fault_schedule()
+
+    assert slow
+    assert [(f.kind, 8 * f.at, 8 * f.seconds) for f in fast if f.aim is None] == [
+        (f.kind, f.at, f.seconds) for f in slow
+    ]
+
+
+def test_stragglers_arrive_long_after_their_originals() -> None:
+    """They are faults: a calm run has none, nor has one without duplication."""
+    number = next(n for n in range(99) if draw_variety(n, "ABC", STACK).straggler_seconds == 5)
+    plan = RunPlan(
+        seed=1, seconds=3, variety=number, chances=FaultPlan(), kept_faults=(), traced=True
+    )
+
+    def longest_delay(plan: RunPlan) -> float:
+        run = RandomRun(plan)
+        run.play()
+        events = run.cluster.trace.events
+        sent = {e.fields["id"]: e.seconds for e in events if e.kind == "sent"}
+        return max(e.seconds - sent[e.fields["id"]] for e in events if e.kind == "delivered")
+
+    assert longest_delay(plan) > 1
+    assert longest_delay(replace(plan, faults="calm")) < 1
+    assert longest_delay(replace(plan, switched_off=("duplication",))) < 1
+
+
+def test_a_lookalike_arrives_just_ahead_of_the_message_that_it_resembles() -> None:
+    """B's promise of 2.A for link 1 comes again while A waits for that of link 2."""
+    stragglers = Stragglers(Dice("1"), delay_seconds_max=0.0, until=9.0)
+    cluster = stragglers.cluster = SimulatedCluster("AB", founded=True, observers=[stragglers])
+    cluster.start()
+
+    for value in "xy":
+        cluster.submit("A", ("SET", value))
+        cluster.run_for(1)
+
+    events = cluster.trace.events
+    promises = [m for m in match_messages(events) if m.message["type"] == "Promise"]
+    first, second, *_ = (m for m in promises if m.ended and events[m.ended].seconds > 1)
+    assert (first.instance, second.instance) == (1, 2)
+    assert first.sent is not None
+    assert events[first.sent].seconds < 1
+
+
 def test_each_server_is_built_as_it_was_drawn() -> None:
     """From its own strategies, with its own settings, and the limits of all."""
     run = RandomRun(VARIED)
@@ -87,7 +158,10 @@ def test_a_variety_is_told_in_words() -> None:
 
     heads = {line.partition(":")[0] for each in varieties for line in each.describe(STACK)}
     servers, clients = {"server A", "server B"}, {"patience", "listeners", "echoes"}
-    assert heads == {"limits", "quorums", "hasty", "entries"} | servers | clients
+    assert (
+        heads
+        == {"limits", "quorums", "hasty", "entries", "tempo", "stragglers"} | servers | clients
+    )
 
 
 def test_servers_may_be_far_apart_and_clients_impatient() -> None:

@@ -132,7 +132,7 @@ BUGS_OF_CHAINS = (
         mixin=OvertakesTheDecidingVote,
         breaks=(_RESOLVED, _SAVED),
         master=True,
-        plan={"variety": 1, "faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
+        plan={"variety": 18, "faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
         bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
         unexplored=("brevity",),
         shortest=(Disaster(breaks=_RESOLVED, steps=4, states=452),),
@@ -245,7 +245,7 @@ BUGS_OF_CHAINS = (
         mixin=RespectsFromPrepare,
         breaks=(_READER, _LINEARIZABLE),
         master=True,
-        plan={"variety": 215, "founded": True, "faults": "calm", "seconds": 10.0},
+        plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
         shortest=(Disaster(breaks=_READER, steps=12, states=1_675),),
@@ -314,7 +314,8 @@ BUGS_OF_CHAINS = (
         master=True,
         # In this one, a part has a single entry, and servers often fall behind.
         plan={
-            "variety": 101,
+            "variety": 348,
+            "founded": True,
             "state": "dictionary",
             "servers": 5,
             "rate": 15.0,

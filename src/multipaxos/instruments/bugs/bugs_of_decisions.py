@@ -195,11 +195,11 @@ BUGS_OF_DECISIONS = (
         name="late-vote-misread",
         culprit=TakesAnyRoundForItsNewest,
         roles=TakesAnyRoundForItsNewest,
-        breaks=(_CHOSEN, _AGREEMENT, _READER),
+        breaks=(_ONE_VALUE, _CHOSEN, _AGREEMENT, _READER),
         master=True,
         # In this one, votes are long under way, and proposers do not wait for them.
         plan={
-            "variety": 267,
+            "variety": 61,
             "founded": True,
             "faults": "calm",
             "servers": 5,

@@ -7,23 +7,26 @@ from multipaxos.instruments.invariants.names import ONE_READER
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
+ROUNDING_SECONDS = 1e-6
+"""The tolerance for rounding when the readings of two clocks are compared."""
+
 
 class LeaseWatch:
     """
-    Looks, after each event of a server, whether two believe at that instant.
+    Checks after each event that no two servers trust a lease.
 
-    Nobody begins to believe but in an event of its own, so it suffices to look at the server that
-    had one, and at those that believed when last looked at. State: the latter, each with what asks
-    it again; and how often it was looked.
+    A server starts to trust a lease only during one of its own events. So it is enough to check
+    that server and those that trusted one at the last check. State: those servers, each with a
+    function that asks it again, and the number of checks.
     """
 
     def __init__(self) -> None:
-        """Begin with no believer."""
+        """Begin with no lease holder."""
         self.looks = 0
         self._believing: dict[PeerID, Callable[[], bool]] = {}
 
     def look(self, uid: PeerID, believes: Callable[[], bool], *, link: int | None = None) -> None:
-        """Look at *uid*, which had an event just now, perhaps about *link*."""
+        """Check *uid* after its event, which may concern *link*."""
         self.looks += 1
         believing = self._believing
         if not believes():
@@ -39,7 +42,7 @@ class LeaseWatch:
 
 
 def check_believers(believers: list[PeerID], *, link: int | None = None) -> None:
-    """Raise InvariantViolation if *believers* are more than one."""
+    """Raise InvariantViolation if *believers* has more than one server."""
     if len(believers) > 1:
         names = sorted(believers)
         raise InvariantViolation(
@@ -47,4 +50,22 @@ def check_believers(believers: list[PeerID], *, link: int | None = None) -> None
             link,
             f"{in_words(names)} each trust a lease at one instant: either would answer reads "
             "alone, and one of them with what the other has overwritten",
+        )
+
+
+def check_respected(
+    *, master: PeerID, trusted_seconds: float, follower: PeerID, respected_seconds: float
+) -> None:
+    """
+    Check that a *follower* that knows of a lease respects it for as long as its *master* trusts it.
+
+    Both durations are what remains now, in true time.
+    """
+    if respected_seconds + ROUNDING_SECONDS < trusted_seconds:
+        raise InvariantViolation(
+            ONE_READER,
+            None,
+            f"{master} trusts its lease for another {trusted_seconds:.4f} s, but {follower} "
+            f"respects it for only {respected_seconds:.4f} s: {follower} could help elect a second "
+            f"master while {master} still answers reads alone",
         )

@@ -1,13 +1,13 @@
 """
-What was ever voted on each link, and the rules that votes are held against: I1 to I3, I5.
+All votes on each link, and the checks on them: I1 to I3, I5.
 
-It knows what the words mean (promised, accepted, chosen) and uses nothing of the roles.
+It defines promised, accepted and chosen by itself, without using the roles' code.
 """
 
 from collections.abc import Callable
 from functools import partial
 
-from composable_paxos import LOWEST, PeerID, ProposalID
+from composable_paxos import LOWEST, Accepted, PeerID, ProposalID
 from multipaxos.chain.links import Founding, Link
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
@@ -109,8 +109,8 @@ class Votes:
         """
         Count that *uid*, in this *life* of its disk, has accepted durably: I1, I2, I3.
 
-        *value* is None where it is only known that the proposal was accepted: of one that nobody
-        was seen to ask for, nothing can be said.
+        *value* is None if only the proposal number is known. The vote is then ignored unless that
+        proposal's value was seen earlier.
         """
         if value is None:
             ballot = self.record(link).ballot(proposal_id)
@@ -143,6 +143,20 @@ class Votes:
         elif known is not value:
             self._judge(partial(check_one_value, link, proposal_id, known, value))
         return ballot
+
+    def counted(self, link: int, vote: Accepted, learner: PeerID) -> None:
+        """I2: a *learner* counts a *vote* only for the value that was proposed under its number."""
+        ballot = self.records.get(link, _NOTHING).ballots.get(vote.proposal_id)
+        # A proposer counts its own vote before the proposal is saved or sent.
+        if ballot is None or ballot.value is None or vote.value in (ballot.value, None):
+            return
+        counted, proposed = shown_apart(vote.value, ballot.value)
+        self._violate(
+            ONE_VALUE_PER_NUMBER,
+            link,
+            f"{learner} counts {vote.acceptor}'s acceptance of {vote.proposal_id} as a vote for "
+            f"{counted}, but that number stands for {proposed}",
+        )
 
     def _check_owner(self, link: int, proposal_id: ProposalID, record: LinkRecord) -> None:
         for other, ballot in record.ballots.items():
@@ -216,7 +230,7 @@ class Votes:
 
     def _is_founded_by_all(self, link: int) -> bool:
         """
-        Tell whether *link* takes the votes of everybody: then one may forget its own.
+        Tell whether *link* needs every server's vote, so that one may safely forget its own.
 
         All others remember theirs. Where nobody was asked to accept anything, nothing can be lost.
         """

@@ -1,15 +1,13 @@
 """
-A campaign: many runs, each from a seed of its own, over all levels of faults and many strategies.
+A campaign: many seeded runs across all fault levels and many combinations of strategies.
 
-The same campaign plays the same runs and adds up to the same sums, however many processes play
-them: what is drawn for a run depends on the campaign's seed, the run's number, and what the runs
-came to that were done before its generation began.
+A campaign plays the same runs and gives the same totals with any number of processes. Each run
+depends only on the campaign's seed, the run's number, and the results of earlier generations.
 """
 
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from random import Random
 from typing import Any, Final, TypeAlias
 
 from typing_extensions import override
@@ -17,6 +15,7 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.composition import MASTER_ONLY
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.disk import Disk
 from multipaxos.instruments.simulation.fault_plan import HARD_LEVELS, LEVELS
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -30,39 +29,45 @@ from multipaxos.machines import MACHINES
 DisksOf: TypeAlias = Callable[[RunPlan], Callable[[PeerID], Disk]]
 
 SEEDS = 1_000_000_000
-"""The seeds that are drawn lie below it."""
+"""The exclusive upper bound of a run's seed."""
 
 RATES = (0.1, 0.2, 1.0, 4.0)
 """
-Requests a second: idle clusters, where only a takeover ends what a dead proposer began; the usual
-rate; and one at which servers meet.
+Requests per second: idle clusters, where only a takeover finishes a dead proposer's link; the
+default rate; and one at which servers compete.
 """
 
 VARIED = 0.75
-"""The share of runs that are out of the ordinary."""
+"""The share of runs that have a variety."""
 
 PACES = ((60.0, 0.2), (40.0, 1.0), (20.0, 4.0), (8.0, 15.0), (3.0, 50.0))
-"""For how many seconds a varied run lasts, and how many requests come in one of them."""
+"""The length of a varied run in seconds, and its requests per second."""
+
+FAULTLESS_LENGTH = 0.25
+"""A varied run without faults soon repeats itself, so it gets only this share of its time."""
+
+STATES = ("register", "dictionary", "dictionary", "dictionary")
+"""The state machines of varied runs. Ordinary runs already cover the register."""
 
 CROWDS: Final[tuple[tuple[int | None, int], ...]] = ((None, 3), (None, 8), (1, 3), (2, 6), (3, 12))
 """How many clients the chain of a varied run remembers (None: all), and how many there are."""
 
 SPARES = (0, 0, 0, 1, 2)
-"""How many servers more a varied run has, and an operator who adds and removes members."""
+"""The number of spare servers in a varied run. With spares, an operator changes the members."""
 
 INHERITED = 0.1
-"""The share of varied runs that begin with a chain of the version before."""
+"""The share of varied runs that begin with a chain founded by the previous version."""
 
 FREE = ("variety", "seconds", "sessions", "clients", "state", "storage", "spares", "inherited")
-"""What of a plan a varied run draws, unless it is settled."""
+"""The fields of a plan that a varied run draws, unless the user has set them."""
 
 DEMANDING_RUNS_MIN = 500
-"""In fewer runs, what must happen sometimes may be missing by mere chance."""
+"""A shorter campaign may miss a required event by chance."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Combination:
-    """How many servers, woven from which strategies."""
+    """A cluster size and a set of strategies."""
 
     servers: int = 3
     master: bool = False
@@ -74,7 +79,7 @@ class Combination:
 
     @property
     def name(self) -> str:
-        """A few words for a table."""
+        """A short label for a table."""
         words = ["master" if self.master else "plain", str(self.servers)]
         words += [f"no {name}" for name in self.without]
         return ", ".join(words)
@@ -90,20 +95,20 @@ COMBINATIONS = (
     Combination(master=True, without=("master",)),
 )
 """
-The stacks that are tried: plain and with masters, and without each strategy that can be missed.
+The stacks to test: with and without a master, and with single optional strategies left out.
 
-Resolution and synchronization are in all of them: without these no answer can be demanded.
+All include resolution and synchronization, because progress depends on them.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CampaignPlan:
     """
-    All that a campaign depends on: *runs* in number, drawn from *seed*.
+    Everything that determines a campaign: the number of *runs* and their *seed*.
 
-    *pattern* is what all runs have in common; each varies its level of faults, its combination of
-    strategies and, where *rates* are several, its rate of requests. Most are out of the ordinary in
-    more: in all that the pattern leaves as usual, but for what is *settled*, by name.
+    Runs start from *pattern* and vary the fault level, the combination of strategies and the
+    request rate. Most also vary the fields in FREE, except those that the pattern changes or that
+    *settled* names.
     """
 
     seed: int
@@ -115,43 +120,43 @@ class CampaignPlan:
     settled: frozenset[str] = frozenset()
 
     def run(self, number: int, search: Search | None = None) -> "CampaignRun":
-        """Return the run of that *number*, which counts from zero; *search* may lead it."""
-        rng = Random(f"{self.seed}/campaign/{number}")
+        """Return run *number*, counting from zero; *search* may steer it."""
+        dice = Dice(f"{self.seed}/campaign/{number}")
         rest, place = divmod(number, len(self.levels))
         rest, which = divmod(rest, len(self.combinations))
         combination = self.combinations[which]
         plan = replace(
             self.pattern,
-            seed=rng.randrange(SEEDS),
+            seed=dice.choice("seed", range(SEEDS)),
             faults=self.levels[place],
             servers=combination.servers,
             master=combination.master,
             without=combination.without,
             founded=self.pattern.founded or rest % 2 == 1,
-            rate=rng.choice(self.rates),
+            rate=dice.choice("rate", self.rates),
         )
-        if rng.random() < VARIED:
-            plan = self._vary(plan, rng)
+        if dice.happens("varied", VARIED):
+            plan = self._vary(plan, dice)
         if search is not None:
-            plan = search.lead(number, plan, rng)
+            plan = search.lead(number, plan, dice.stream("search"))
             combination = Combination(
                 servers=plan.servers, master=plan.master, without=plan.without
             )
         return CampaignRun(number=number, combination=combination.name, plan=plan)
 
-    def _vary(self, plan: RunPlan, rng: Random) -> RunPlan:
-        """Return *plan* with all out of the ordinary that nobody has settled."""
-        seconds, rate = rng.choice(PACES)
-        sessions, clients = rng.choice(CROWDS)
+    def _vary(self, plan: RunPlan, dice: Dice) -> RunPlan:
+        """Return *plan* with random values in the fields that the user has not set."""
+        seconds, rate = dice.choice("pace", PACES)
+        sessions, clients = dice.choice("crowd", CROWDS)
         drawn: dict[str, Any] = {
-            "variety": rng.randrange(VARIETY_MAX + 1),
-            "seconds": seconds,
+            "variety": dice.choice("variety", range(VARIETY_MAX + 1)),
+            "seconds": seconds if plan.faults in HARD_LEVELS else FAULTLESS_LENGTH * seconds,
             "sessions": sessions,
             "clients": clients,
-            "state": rng.choice(("register", "dictionary")),
-            "storage": rng.choice(("simulated", "simulated", "simulated", "json")),
-            "spares": rng.choice(SPARES),
-            "inherited": rng.random() < INHERITED,
+            "state": dice.choice("state", STATES),
+            "storage": dice.choice("storage", ("simulated", "simulated", "simulated", "json")),
+            "spares": dice.choice("spares", SPARES),
+            "inherited": dice.happens("inherited", INHERITED),
         }
         usual, pattern = RunPlan(seed=0), self.pattern
         free = {
@@ -164,14 +169,14 @@ class CampaignPlan:
         return replace(plan, **free)
 
     def all_runs(self, first: int = 0) -> Iterator["CampaignRun"]:
-        """Yield the runs, in order, from number *first* on, as they are where nothing leads."""
+        """Yield the runs from number *first* on, without steering by a search."""
         return map(self.run, range(first, self.runs))
 
     def generations(self, search: Search, first: int = 0) -> Iterator[Iterator["CampaignRun"]]:
         """
         Yield the runs from number *first* on, led by *search*, generation by generation.
 
-        Before the next one is asked for, *search* must know of all runs of the one before.
+        Report all runs of a generation to *search* before requesting the next generation.
         """
         while first < self.runs:
             end = min(generation_of(first).stop, self.runs)
@@ -180,7 +185,7 @@ class CampaignPlan:
 
     @property
     def demanded(self) -> tuple[Sometimes, ...]:
-        """What must happen at least once in so many runs of these kinds."""
+        """The events that must occur at least once in this campaign."""
         is_hard = any(level in HARD_LEVELS for level in self.levels)
         if self.pattern.bug is not None or self.runs < DEMANDING_RUNS_MIN or not is_hard:
             return ()
@@ -189,14 +194,14 @@ class CampaignPlan:
             Sometimes.LEASE_LOSS: any(c.has(*MASTER_ONLY) for c in stacks),
             Sometimes.LOCAL_READ: any(c.has(*MASTER_ONLY) for c in stacks),
             Sometimes.FORWARDED: any(c.has("forwarding", "master") for c in stacks),
-            # What commands a machine of somebody's own has, nobody knows.
+            # A custom state machine may have no conditional commands.
             Sometimes.FAILED_CONDITION: self.pattern.state in MACHINES,
         }
         return tuple(each for each in Sometimes if stacks and possible.get(each, True))
 
 
 RIVALS_MIN = 3
-"""With fewer servers nobody can be down, and hardly anything be refused."""
+"""A smaller cluster tolerates no failure and rarely refuses a proposal."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,18 +214,18 @@ class CampaignRun:
 
     @override
     def __str__(self) -> str:
-        """Tell which run it is, and how it is repeated."""
+        """Return the run's number and the command that repeats it."""
         return f"run {self.number + 1}: {self.plan.command_line()}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunReport:
     """
-    What became of *run*.
+    The result of *run*.
 
-    It came to these rare *situations*. *violation* is the invariant that it broke. *fault* is the
-    traceback of an exception that no run may end with; both are None for a run that went well.
-    *undecided* says why nobody knows whether what its clients saw is linearizable, if nobody does.
+    *situations* are the rare ones it reached. *violation* is the invariant it broke, and *fault*
+    the traceback of an unexpected exception; both are None if it passed. *undecided* gives the
+    reason if the linearizability check gave up.
     """
 
     run: CampaignRun
@@ -238,7 +243,7 @@ class RunReport:
 
 def play(run: CampaignRun, *, disks_of: DisksOf) -> RunReport:
     """
-    Play *run* and report: this is what the processes of a campaign do.
+    Play *run* and report on it. Campaign workers call this.
 
     *disks_of* makes the servers' disks for the storage that a plan names.
     """
@@ -265,7 +270,7 @@ def play(run: CampaignRun, *, disks_of: DisksOf) -> RunReport:
 
 
 def in_order(reports: Iterable[RunReport], first: int = 0) -> Iterator[RunReport]:
-    """Yield *reports*, which come in any order, in that of their numbers, from *first* on."""
+    """Yield *reports* by run number, starting at *first*, whatever order they arrive in."""
     early: dict[int, RunReport] = {}
     expected = first
     for report in reports:
@@ -278,9 +283,9 @@ def in_order(reports: Iterable[RunReport], first: int = 0) -> Iterator[RunReport
 @dataclass(slots=True)
 class Tally:
     """
-    The sums so far: over all runs, over those at each level, and of each combination.
+    Running totals: overall, by fault level, and by combination.
 
-    *undecided* counts the runs of which nobody knows whether they are linearizable.
+    *undecided* counts the runs on which the linearizability check gave up.
     """
 
     total: Statistics = field(default_factory=Statistics)

@@ -1,4 +1,4 @@
-"""What watches the driver of a simulated server: the invariants first, then the trace."""
+"""The observers of a simulated server's driver: the invariant checks and the trace."""
 
 from collections.abc import Callable, Sequence
 from hashlib import sha256
@@ -20,8 +20,8 @@ class ServerObserver:
     """
     Tells *check*, *trace* and *others* what a driver does, and *on_timer* which timer it planned.
 
-    What nobody listens to is not passed on. The trace comes before a check that may fail, so that
-    it shows the failure.
+    Events without a listener are skipped. The trace is written before a check runs, so that it
+    includes the event that fails.
     """
 
     def __init__(
@@ -32,11 +32,11 @@ class ServerObserver:
         disk: Disk,
         others: Sequence[object] = (),
     ) -> None:
-        """Tell these; *disk* is the server's."""
+        """Connect the observers; *disk* is the server's."""
         traces = (trace,) if trace.sinks else ()
         watching = (*traces, *others)
         self.sent: Call = together((*calls_of("sent", watching), check.sent))
-        # A process that dies right after the save: what is durable was seen, nothing of it is told.
+        # If the process dies right after the save, the checkers see the save but nothing is sent.
         self.saved: Call = together(
             (*calls_of("saved", watching), check.saved, lambda _outbox: disk.die_if_due())
         )
@@ -55,45 +55,29 @@ class Transmissions:
     """
     Numbers the messages that travel: a message has one number from its departure to each arrival.
 
-    State: the newest number; of each envelope on its way its number, and how many copies travel.
+    State: the latest number, and the number of every envelope, since a copy may arrive at any time.
     """
 
     def __init__(self) -> None:
         """Begin with nothing on its way."""
         self.newest = 0
-        self._travelling: dict[int, tuple[Envelope, int, int]] = {}
+        self._numbers: dict[int, tuple[Envelope, int]] = {}
 
     def begin(self, envelope: Envelope) -> int:
-        """Give *envelope*, which leaves, its number."""
+        """Assign a number to the departing *envelope*."""
         self.newest += 1
-        # The entry holds the envelope: while it stands, no other object has its identity.
-        self._travelling[id(envelope)] = (envelope, self.newest, 1)
+        # The entry keeps the envelope alive, so that its id cannot be reused.
+        self._numbers[id(envelope)] = (envelope, self.newest)
         return self.newest
 
-    def double(self, envelope: Envelope) -> int:
-        """Return the number of *envelope*, of which one more copy travels."""
-        return self._count(envelope, 1)
-
-    def end(self, envelope: Envelope) -> int:
-        """Return the number of *envelope*, of which one copy travels no more."""
-        return self._count(envelope, -1)
-
     def number(self, envelope: Envelope) -> int:
-        """Return the number of *envelope*, which is on its way."""
-        return self._travelling[id(envelope)][1]
-
-    def _count(self, envelope: Envelope, change: int) -> int:
-        if id(envelope) not in self._travelling:
-            # Somebody forged it: nobody saw it leave.
-            self.begin(envelope)
-        _, number, copies = self._travelling.pop(id(envelope))
-        if copies + change > 0:
-            self._travelling[id(envelope)] = (envelope, number, copies + change)
-        return number
+        """Return the number of *envelope*; an injected one, which no server sent, gets one now."""
+        known = self._numbers.get(id(envelope))
+        return self.begin(envelope) if known is None else known[1]
 
 
 class NumberingObserver(TraceObserver):
-    """The trace of a server whose messages are told apart, by their *transmissions*' numbers."""
+    """A server's trace in which each message carries its number from *transmissions*."""
 
     def __init__(self, *arguments: Any, transmissions: Transmissions, **options: Any) -> None:
         """Take the number of each message from *transmissions*, which all servers share."""
@@ -107,17 +91,17 @@ class NumberingObserver(TraceObserver):
 
     @override
     def delivered(self, envelope: Envelope) -> None:
-        number = self._transmissions.end(envelope)
+        number = self._transmissions.number(envelope)
         self.record("delivered", {"id": number, **self.traffic(envelope)})
 
     @override
     def dropped(self, envelope: Envelope, reason: str) -> None:
-        number = self._transmissions.end(envelope)
+        number = self._transmissions.number(envelope)
         self.record("dropped", {"id": number, **self.traffic(envelope), "reason": reason})
 
     @override
     def duplicated(self, envelope: Envelope) -> None:
-        number = self._transmissions.double(envelope)
+        number = self._transmissions.number(envelope)
         self.record("duplicated", {"id": number, **self.traffic(envelope)})
 
 

@@ -32,11 +32,11 @@ SESSIONS_MAX = 10_000
 RATE_MAX = 1e6
 SHOWN_LENGTH_MAX = 40
 NUMBER_MAX = 10_000_000
-"""A number of a fault or of a request is not higher: a list of them must fit into memory."""
+"""The highest number of a fault or request, so that a list of them fits in memory."""
 
 
 class PlanError(MultipaxosError, ValueError):
-    """A run like that is not possible; the message says why."""
+    """The plan is invalid; the message says why."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,16 +44,15 @@ class RunPlan:
     """
     All that a run depends on. Equal plans give equal traces, on every machine.
 
-    *seconds* is the length of the safety phase. *kept_faults* and *kept_requests* name those of the
-    seed's that happen, by number, None: all. *switched_off* are parts of the fault plan; *chances*
-    takes the place of the one that the seed stands for at the level *faults*. The servers are
-    *without* some of the usual strategies, and have *extra* ones. *state* names the
-    state machine; it remembers so many *sessions* of clients (None: as many as the *settings* say).
-    *variety* numbers what is out of the ordinary (None: nothing). With *spares*, so many servers
-    more are there, which the founders do not know of; and an operator who changes the members. An
-    *inherited* chain was founded by an older version, and does not know its members yet.
+    *seconds* is the length of the safety phase. *kept_faults* and *kept_requests* select faults and
+    requests by number (None: all). *switched_off* disables parts of the fault plan, and *chances*
+    replaces the fault plan drawn for the level *faults*. The servers run *without* some default
+    strategies and with *extra* ones. *state* names the state machine, and *sessions* overrides the
+    session limit of *settings*. *variety* selects unusual conditions (None: none). *spares* adds
+    servers that the founders do not know, and an operator who changes the members. An *inherited*
+    chain was founded by an older version and does not record its members yet.
 
-    Raises PlanError for what cannot be run.
+    Raises PlanError if the plan is invalid.
     """
 
     seed: int
@@ -82,7 +81,7 @@ class RunPlan:
     spares: int = 0
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be run."""
+        """Validate the plan."""
         _refuse_unless(
             1 <= self.servers <= SERVERS_MAX, f"1 to {SERVERS_MAX} servers", self.servers
         )
@@ -130,7 +129,7 @@ class RunPlan:
 
     @property
     def asked_machine(self) -> StateMachine:
-        """What clients ask for: an old chain knows the commands of the first version only."""
+        """The machine whose commands clients use: version 1 for an inherited chain."""
         return self.machine.of_version(1) if self.inherited else self.machine
 
     @property
@@ -142,11 +141,11 @@ class RunPlan:
 
     @property
     def demands_progress(self) -> bool:
-        """Whether every request must be answered in the end: not without what brings that about."""
+        """Whether every request must be answered in the end, which takes resolution and sync."""
         return not {"resolution", "sync"} & set(self.without)
 
     def fault_plan(self) -> FaultPlan:
-        """Return the chances in this run."""
+        """Return this run's fault probabilities."""
         plan = self.chances or draw_fault_plan(self.seed, self.faults)
         variety = self.draw_variety()
         if variety is not None:
@@ -154,15 +153,18 @@ class RunPlan:
         return plan.without(*self.switched_off)
 
     def draw_variety(self) -> Variety | None:
-        """Return what is out of the ordinary, if anything is."""
+        """Return this run's variety, if it has one."""
         if self.variety is None:
             return None
         variety = draw_variety(self.variety, self.uids, self.strategies)
         if self.faults == "none":
             variety = replace(variety, distance=0.0)
-        # Beside a master whose lease all respect, a quorum of more than a majority accepts nothing
-        # of others: these must forward what they want.
-        # Where members come and go, there may be too few of them for such a quorum.
+        if self.faults not in HARD_LEVELS:
+            variety = replace(variety, straggler_seconds=0.0, tempo=1)
+        if "duplication" in self.switched_off:
+            variety = replace(variety, straggler_seconds=0.0)
+        # While a master holds its lease, no other server can gather an enlarged acceptance quorum,
+        # so all must forward. With changing members, too few may remain for such a quorum.
         can_shift = not self.spares and (variety.shifted >= 0 or self._all_forward(variety))
         return variety if can_shift else replace(variety, shifted=0)
 
@@ -172,8 +174,12 @@ class RunPlan:
 
     def fault_schedule(self) -> tuple[Fault, ...]:
         """Return the faults that are kept."""
-        drawn = draw_faults(self.seed, self.fault_plan(), self.seconds)
         variety = self.draw_variety()
+        tempo = 1 if variety is None else variety.tempo
+        drawn = tuple(
+            replace(fault, at=fault.at / tempo, seconds=fault.seconds / tempo)
+            for fault in draw_faults(self.seed, self.fault_plan(), self.seconds * tempo)
+        )
         if variety is not None and self.faults in HARD_LEVELS:
             drawn += variety.aimed
         if self.kept_faults is None:
@@ -246,7 +252,7 @@ def parse_numbers(text: str) -> tuple[int, ...]:
         return ()
     numbers: list[int] = []
     for span in text.split(","):
-        # Python would read more than ASCII digits, and refuse thousands of them.
+        # int() accepts non-ASCII digits and rejects very long numbers.
         found = re.fullmatch("0*([0-9]+)(?:-0*([0-9]+))?", span)
         if found is None:
             raise PlanError(f"{_shown(text)} is not a list of numbers: write 1-3,7, or none")

@@ -12,6 +12,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Membership
 from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
+from multipaxos.instruments.simulation.audit import Audit
 from multipaxos.instruments.simulation.clock import Action
 from multipaxos.instruments.simulation.disk import PowerCut
 from multipaxos.instruments.simulation.observers import (
@@ -27,16 +28,17 @@ class Processes(Staging):
     """
     The servers as processes: they start, take events, stall, and end.
 
-    State: who is *acting*: whose event is in progress, or was the last one.
+    State: the *acting* server, whose event is in progress or came last; the *audit*, if any.
     """
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        """Set the stage."""
+    def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:
+        """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
         super().__init__(*arguments, **options)
         self.acting = self.uids[0]
+        self.audit = Audit(self.invariants, self.servers) if audited else None
 
     def start(self, *uids: PeerID) -> None:
-        """Start the processes of *uids*; of all servers that are down, without any."""
+        """Start the processes of *uids*; by default, of all servers that are down."""
         for uid in uids or self.uids:
             if not self.servers[uid].up:
                 self._start(self.servers[uid])
@@ -70,7 +72,7 @@ class Processes(Staging):
         server.trace.record("paused", {})
 
     def resume(self, uid: PeerID) -> None:
-        """Let the process of *uid* go on; what waited comes first."""
+        """Resume the process of *uid*, starting with its queued events."""
         server = self.servers[uid]
         server.trace.record("resumed", {})
         server.stalled = False
@@ -86,6 +88,8 @@ class Processes(Staging):
 
     def send(self, envelope: Envelope) -> None:
         """Carry *envelope* on the network in use: this is every server's messenger."""
+        if self.audit is not None:
+            self.audit.sent(envelope)
         if self.is_manual:
             self.manual.send(envelope)
         else:
@@ -105,7 +109,7 @@ class Processes(Staging):
         self._on_duplicated(envelope)
         self.servers[envelope.sender].trace.duplicated(envelope)
 
-    # -- own affairs -------------------------------------------------------------------------------
+    # -- internals ---------------------------------------------------------------------------------
 
     def _start(self, server: SimulatedServer) -> None:
         disk = server.disk
@@ -144,6 +148,8 @@ class Processes(Staging):
         if self.is_founded and server.starts == 1 and isinstance(replica, Vouching):
             # The run begins in the middle: nobody has just started, or forgotten anything.
             replica.waits = False
+        if self.audit is not None:
+            self.audit.watch_learner(replica)
         self.invariants.quorums.choose(server.uid, replica.choose_quorums)
         server.driver = self.driver_class(
             replica,
@@ -181,6 +187,8 @@ class Processes(Staging):
             self.invariants.judge(
                 lambda: self.invariants.leases.look(server.uid, lambda: server.trusts_lease)
             )
+        if self.audit is not None:
+            self.audit.after_event(server)
         if server.stalled:
             self.resume(server.uid)
 
@@ -204,7 +212,7 @@ class Processes(Staging):
         server.disk.release()
 
     def _found_out(self, server: SimulatedServer, error: AssertionError) -> None:
-        """Let *server* halt that found by itself that what must hold does not."""
+        """Halt *server* because one of its own assertions failed."""
         self._violated(violation_of(error))
         server.trace.halted(str(error))
         self._halted(server, str(error))
@@ -228,13 +236,13 @@ class Processes(Staging):
     def _stall(self, server: SimulatedServer, seconds: float) -> None:
         driver = server.driver
         if driver is None:
-            return  # It was meant for a process that has died since; somebody copies a disk back.
+            return  # The targeted process has died; this save restores a copy of its disk.
         self.pause(server.uid)
         server.stalled = True
         server.clock.in_event = False
         self.time.run_until(self.time.now + seconds)
         if server.driver is not driver:
-            # Killed while it stood still: the rest of the event never happens.
+            # Killed while stalled: the rest of the event never happens.
             raise PowerCut
         server.clock.in_event = True
         self.acting = server.uid
@@ -254,7 +262,7 @@ class Processes(Staging):
         return True
 
     def _read_mail(self, server: SimulatedServer) -> None:
-        """Hand over what came while *server* was paused: a process reads all that waits at once."""
+        """Deliver in one batch the messages that arrived while *server* was paused."""
         mail, server.mail = server.mail, []
         assert server.driver is not None, "a process that ended has no mail"
         server.driver.receive(*mail)

@@ -1,5 +1,5 @@
 """
-A whole run from one seed: clients at work, faults at work, then peace, in which all is answered.
+A whole run from one seed: clients and faults, then a quiet period in which all calls finish.
 
 First the safety phase: whatever happens, the invariants hold. Then the liveness phase: the faults
 stop, a majority heals, and every open call must be answered (I12). At the end what the clients saw
@@ -23,6 +23,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, viol
 from multipaxos.instruments.simulation.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.commands import commands_of
+from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.disk import Disk, SimulatedDisk
 from multipaxos.instruments.simulation.fault_plan import FaultKind
 from multipaxos.instruments.simulation.faults import Fault
@@ -30,6 +31,7 @@ from multipaxos.instruments.simulation.mischief import Mischief
 from multipaxos.instruments.simulation.moments import Lookout
 from multipaxos.instruments.simulation.operator import Operator
 from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.stragglers import Stragglers
 from multipaxos.instruments.simulation.weather import CALM, NONE
 from multipaxos.instruments.simulation.workload import Request
 from multipaxos.runtime.driver import Driver
@@ -43,29 +45,28 @@ CHANGE_SECONDS_MAX = 15.0
 """Much longer than a newcomer takes to learn the chain and to be named in it."""
 
 LOOK_SECONDS = 0.25
-"""So often, in peace, it is asked whether anybody gets on."""
+"""The interval between progress checks in the liveness phase."""
 
 ECHO_SECONDS_MAX = 20.0
-"""So long after its end a request may be asked once more, by a proxy or an impatient person."""
+"""The longest delay before a finished request is sent again, as a proxy or a user might."""
 
 NEWS_SECONDS = 1e-6
-"""So quick is news. Two calls that only touch may count in either order."""
+"""The delay before listeners read. Without it, the two calls would count as concurrent."""
 
 ROUNDS_MAX = 50
 LOOKS_MAX = 4
-"""Who begins more rounds than that for one link, look after look, is in a duel without an end."""
+"""A livelock is more than ROUNDS_MAX new rounds of one link in this many checks in a row."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunResult:
     """
-    What came of a run: how often which fault really *happened*, and counts.
+    The counts of a run, including how often each kind of fault *happened*.
 
-    Of the *requests* that clients made, so many were *answered* with a place in the chain,
-    *refused*, or are *unknown* to their clients. Of those answered, so many were *answered
-    elsewhere* than where they were asked first, are *failed conditions*, or *local reads*.
-    *delivered* counts messages, *steps* all events; *seconds* of virtual time passed in both
-    phases, *peace_seconds* of them in the second.
+    *requests* end up *answered*, *refused* or *unknown*. Among the answered ones,
+    *answered_elsewhere* counts those not answered by the first server tried; *failed_conditions*
+    and *local_reads* are also subsets. *delivered* counts messages and *steps* all events.
+    *seconds* is the virtual time of both phases, *peace_seconds* that of the second.
     """
 
     happened: Mapping[FaultKind, int]
@@ -87,8 +88,8 @@ class RandomRun:
     """
     One run: its *cluster*, its *clients*, its *mischief*. Everything follows from the plan.
 
-    *replica_class* and *driver_class* take the place of the composed ones, to plant mistakes;
-    *disks* makes the servers' disks, of other kinds than the simulated one; *observers* see all.
+    *replica_class* and *driver_class* replace the default classes, to plant mistakes. *disks*
+    creates the servers' disks, and *observers* see every event.
     """
 
     def __init__(
@@ -100,7 +101,7 @@ class RandomRun:
         replica_class: type[BaseReplicatedValue] | None = None,
         driver_class: type[Driver] = Driver,
     ) -> None:
-        """Set the stage."""
+        """Build the cluster, its clients and its faults."""
         self.plan = plan
         self.fault_plan = plan.fault_plan()
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
@@ -108,8 +109,14 @@ class RandomRun:
         error = plan.settings.clock_rate_error * self.fault_plan.clock_error
         variety = self.variety = plan.draw_variety()
         lookout = Lookout(fault.aim for fault in self.faults if fault.aim is not None)
+        if lookout.waits:
+            observers = (*observers, lookout)
+        late = variety.straggler_seconds if variety else 0.0
+        stragglers = Stragglers(
+            Dice(f"{plan.seed}/stragglers"), delay_seconds_max=late, until=plan.seconds
+        )
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
-        self.cluster = SimulatedCluster(
+        self.cluster = stragglers.cluster = SimulatedCluster(
             plan.uids,
             seed=plan.seed,
             replica_class=variety.with_quorums(replica_class) if variety else replica_class,
@@ -128,7 +135,8 @@ class RandomRun:
             traced=plan.traced,
             about={"command": plan.command_line(), "bug": plan.bug},
             disks=disks,
-            observers=(*observers, lookout) if lookout.waits else observers,
+            observers=(*observers, stragglers) if late else observers,
+            audited=True,
         )
         self.clients = [
             SimulatedClient(
@@ -150,7 +158,7 @@ class RandomRun:
         lookout.acting = lambda: self.cluster.acting
 
         self.undecided: str | None = None
-        """Why nobody knows whether I11 holds, if the search for it gave up."""
+        """The reason why the check of I11 gave up, if it did."""
 
     def play(self) -> RunResult:
         """
@@ -220,9 +228,9 @@ class RandomRun:
 
     def _spread_news(self, request: Request) -> None:
         """
-        Have somebody read at each server at once, where the variety has listeners.
+        Read at every server right away, if the variety has listeners.
 
-        Whoever was told of an update may tell others, and none of them may read what was before.
+        A client may tell others of its update, and none of them may then read an older value.
         """
         is_news = not self.plan.machine.is_read(request.command)
         if self.variety is None or not self.variety.has_listeners or not is_news:
@@ -244,7 +252,7 @@ class RandomRun:
         if self.operator is not None:
             self.operator.stop()
             self.mischief.stop()
-            # A change that is under way may make a member of one that is about to be gone for good.
+            # Let pending changes finish, or one might add a server that is about to be shut down.
             cluster.run_for(CHANGE_SECONDS_MAX)
         self.mischief.stop(self.fault_plan.gone)
         for client in (*self.clients, *self.listeners):
@@ -256,7 +264,7 @@ class RandomRun:
         self._wait_until(lambda: not self._behind(newest), lambda: self._tell_behind(newest))
 
     def _wait_until(self, condition: Callable[[], bool], tell_missing: Callable[[], str]) -> None:
-        """Let time pass until *condition* holds, if that comes; else *tell_missing* says what."""
+        """Run until *condition* holds; if it never does, *tell_missing* describes the failure."""
         cluster = self.cluster
         end = cluster.time.now + PEACE_SECONDS_MAX
         rounds: dict[tuple[PeerID, int], int] = {}
@@ -265,7 +273,7 @@ class RandomRun:
             if cluster.run_until(condition, limit_seconds=LOOK_SECONDS):
                 return
             before, rounds = rounds, self._rounds()
-            # A number may leap once, over rounds that its server has not seen; not again and again.
+            # A number may jump once, past rounds that its server missed, but not repeatedly.
             duels = {
                 key: duels.get(key, 0) + 1
                 for key, number in rounds.items()
@@ -287,7 +295,7 @@ class RandomRun:
         return {(r.uid, r.instance): r.paxos.proposal_id.number for r in replicas}
 
     def _behind(self, newest: int) -> list[PeerID]:
-        """Return the servers that are there, and have not learned link *newest*."""
+        """Return the reachable servers that have not learned link *newest*."""
         return [
             server.uid
             for server in self.cluster.live()
@@ -315,7 +323,7 @@ class RandomRun:
 
 @contextmanager
 def _collecting_seldom() -> Iterator[None]:
-    """Let the garbage collector look seldom: a run makes many objects, and hardly any cycles."""
+    """Collect garbage less often: a run creates many objects but hardly any cycles."""
     thresholds = gc.get_threshold()
     gc.set_threshold(100_000, *thresholds[1:])
     try:

@@ -26,9 +26,9 @@ class SimulatedServer:
     """
     One server: what outlives its process (*disk*, *clock*), and the process, while it runs.
 
-    *driver* is None while the server is down. *halted* holds the sentence with which it stopped
-    by itself. *loses_power* tells that the power fails when the process dies. *timers* tells which
-    of the clock's calls each timer is. *mail* is what came while the process was paused.
+    *driver* is None while the server is down. *halted* is the reason if it stopped itself. With
+    *loses_power*, the power fails when the process dies. *timers* maps each timer to its call on
+    the clock. *mail* holds the messages that arrived during a pause.
     """
 
     uid: PeerID
@@ -46,7 +46,7 @@ class SimulatedServer:
 
     @property
     def known_timers(self) -> tuple[Timer, ...]:
-        """Ours, and those of somebody's own strategy that were set."""
+        """The built-in timers, and any that a custom strategy has set."""
         return tuple(dict.fromkeys((*Timer, *self.timers)))
 
     @property
@@ -56,13 +56,13 @@ class SimulatedServer:
 
     @property
     def replica(self) -> BaseReplicatedValue:
-        """The protocol's object. Only of a server that is up."""
+        """The protocol object. The server must be up."""
         assert self.driver is not None, f"{self.uid} is down"
         return self.driver.replica
 
     @property
     def event_began(self) -> float:
-        """What the clock showed when the event in hand began. Only of a server that is up."""
+        """The clock reading at the start of the current event. The server must be up."""
         assert self.driver is not None, f"{self.uid} is down"
         return self.driver.event_began
 
@@ -76,6 +76,11 @@ class SimulatedServer:
             and driver.seconds_left(driver.replica.lease) > 0
         )
 
+    def true_seconds_left(self, timer: Timer) -> float:
+        """Return the true time until *timer* fires, at the clock's current rate; 0 if it is off."""
+        assert self.driver is not None, f"{self.uid} is down"
+        return max(0.0, self.driver.seconds_left(timer)) / self.clock.rate
+
     def note_timer(self, timer: Timer) -> None:
         """Note that the newest call of the clock is *timer*."""
         self.timers[timer] = self.clock.last_call
@@ -84,7 +89,7 @@ class SimulatedServer:
         """
         Let the disk know the outbox of the save that comes next.
 
-        If that save is cut short, its state may survive all the same; whoever watches is told then.
+        The state of an interrupted save may survive, and the observers then need its outbox.
         """
         driver, disk = self.driver, self.disk
         if driver is None:

@@ -1,16 +1,14 @@
 """
-What makes runs different beside their faults: tight limits, mixed servers, late ones, echoes.
+Varieties: unusual conditions for a run, such as tight limits, mixed servers and late starters.
 
-Most mistakes hide behind a limit that an ordinary run never meets, or between two servers that are
-not alike. So a varied run has limits of one or two where servers have thousands, servers that were
-started with different strategies and settings, and faults that wait for their moment. Each variety
-has some of that and lacks the rest: in a run in which everything is out of the ordinary, one thing
-hides the other. (Groce et al., Swarm Testing, 2012)
+Many bugs hide behind a limit that an ordinary run never reaches, or between two servers that
+differ. So a varied run has limits of one or two instead of thousands, servers with different
+strategies and settings, and aimed faults. Each variety has only some of these, because they can
+mask each other. (Groce et al., Swarm Testing, 2012)
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from random import Random
 from typing import Any, Final
 
 from composable_paxos import PeerID
@@ -25,6 +23,7 @@ from multipaxos.composition import (
     with_quorums,
 )
 from multipaxos.instruments.bugs import compose_with
+from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.fault_plan import FaultKind
 from multipaxos.instruments.simulation.faults import Fault, draw_fault
 from multipaxos.instruments.simulation.moments import Aim, Moment
@@ -35,17 +34,17 @@ VARIETY_MAX = 999_999_999
 """The highest number of a variety."""
 
 LIVELY = ("resolution", "sync")
-"""Where a server lacks one of these, nobody may demand that the cluster gets on."""
+"""The strategies that every server needs for the cluster to make progress."""
 
 LIMITS: Final[Mapping[str, tuple[int, ...]]] = {
     "part_characters": (1, 1, 12),
-    "kept_links_max": (1, 2, 5),
+    "kept_links_max": (1, 1, 2, 5),
     "message_characters_max": (1, 60),
     "forwards_at_once_max": (1, 2),
     "link_characters_max": (1, 80),
     "decided_links_max": (0, 1, 3),
 }
-"""What a strategy's limit may be drawn to, by the name of the attribute that a class may change."""
+"""Tight values for the strategies' limits, by class attribute."""
 
 SETTINGS: Final[Mapping[str, tuple[float, ...]]] = {
     "retransmit_seconds": (0.1, 0.3),
@@ -59,41 +58,41 @@ SETTINGS: Final[Mapping[str, tuple[float, ...]]] = {
     "queue_max": (1, 3),
     "sessions_max": (2, 50),
 }
-"""What a setting may be, where it is not the usual one."""
+"""Non-default values for each setting."""
 
 LEASES = ((0.3, 0.1), (1.0, 0.5), (1.0, 0.9), (1.0, 0.05), (3.0, 0.5), (3.0, 0.05))
 """Lengths of leases, each with the head start of its renewal."""
 
 SHARES = (0.0, 0.15, 0.4)
-"""How many of the strategies that can be missed a server lacks, on the average."""
+"""The average share of optional strategies that a server lacks."""
 
 PLAIN = 0.15
-"""So many servers are plain, where they are not all alike."""
+"""The share of plain servers in a mixed cluster."""
 
-TIGHTNESS = (0.2, 0.5, 0.9)
-"""How many of the limits are tight, on the average."""
+TIGHTNESS = (0.2, 0.6, 1.0, 1.0)
+"""The average share of limits that are tight."""
 
 AIMED_FROM = 1_000_001
-"""Faults that wait for their moment are numbered from here: a run has fewer of the others."""
+"""The first number of an aimed fault, above that of any scheduled fault."""
 AIMED = (0.0, 0.3, 0.6)
-"""At so many of the moments a fault is aimed, on the average."""
+"""The average share of moments that have a fault aimed at them."""
 DELAYS = (0.0, 0.0005, 0.002, 0.01, 0.1, 0.3, 0.9)
-"""So many seconds after its moment a fault strikes: at once, in a round trip, in a lease's time."""
+"""Seconds from a moment to its fault: from none, through a round trip, to about a lease."""
 OUTAGES = (0.001, 0.01, 0.3, 0.3, 1.5, 5.0)
 COUNTS = (1, 1, 2, 2, 3, 3, 5, 8, 13, 21, 34, 55)
-"""Which time a moment comes is waited for."""
+"""Which occurrence of a moment triggers its fault."""
 BRIEF_SECONDS = 0.3
-"""A fault that is mended so soon may strike again and again: the cluster still gets on."""
+"""A fault this brief may repeat without blocking progress."""
 
 DISTANCES = (0.0, 0.0, 0.1)
 """
-So many seconds the shortest way takes, where it is not the usual one.
+The minimum network delay in seconds; 0 keeps the default.
 
-Between servers that are far apart a message outlives what it was about: a round, a lease, a life.
+Between distant servers, a message can outlive its round, its lease or its sender.
 """
 
 HASTE = 0.7
-"""So many of the varieties with a distance have hasty servers."""
+"""The share of varieties with distant servers in which these are also hasty."""
 HASTY: Final[Mapping[str, float]] = {
     "retransmit_seconds": 0.2,
     "takeover_seconds": 0.4,
@@ -101,19 +100,25 @@ HASTY: Final[Mapping[str, float]] = {
     "backoff_seconds_max": 1.0,
 }
 """
-What hasty servers have: they ask again, and take over, before an answer can have come.
+The settings of hasty servers, which retransmit and take over before an answer can arrive.
 
-So the rounds of one link overlap, and whoever has given one up may still hear how it ended.
+Rounds of one link then overlap, and a proposer may still get votes for a round it has abandoned.
 """
 
 ENTRIES = (0, 0, 3, 9)
-"""So many entries, beside those that clients ask for, a dictionary has from the beginning."""
+"""The number of extra entries that a dictionary starts with."""
 
 PATIENCE = (1.0, 1.0, 0.1, 0.02)
-"""Clients ask the next server after such a share of the usual time."""
+"""The factor on the time that a client waits before it tries the next server."""
+
+STRAGGLERS = (0.0, 1.0, 5.0, 15.0)
+"""The longest delay of a late copy of a message, in seconds; 0: there are no such copies."""
+
+TEMPOS = (1, 1, 3, 8)
+"""Factors by which faults are more frequent and shorter, so that a short run has many too."""
 
 SHIFTS = (0, 0, 0, -1, 1)
-"""So many promises more than a majority make a quorum; as many acceptances fewer are enough."""
+"""How far the promise quorum exceeds a majority; the acceptance quorum shrinks to match."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,14 +133,14 @@ class ServerVariety:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Variety:
     """
-    What the servers of one variety have in common, how they differ, and what awaits them.
+    The unusual conditions of a run: its servers, network, faults and clients.
 
-    *limits* are class attributes of all of them. Their quorums are *shifted*: one phase takes more
-    than a majority, the other fewer. The *aimed* faults wait for their moment. Of the requests, a
-    share of *echoes* is asked once more, long after it was answered or given up. A *listener* at
-    each server reads whenever a client was told of an update. The servers are a *distance* apart,
-    in seconds, and may be *hasty* then; a dictionary has so many *entries* from the beginning;
-    clients have a share of their usual *patience* before they ask the next server.
+    *limits* are class attributes of all servers. With *shifted* quorums, one phase needs more than
+    a majority and the other fewer. *aimed* faults wait for their moment; the others are sped up by
+    *tempo*. Servers are *distance* seconds apart and may be hasty. Copies of messages arrive up to
+    *straggler_seconds* late. *echoes* is the share of requests that are sent again long after they
+    ended. Listeners read at every server after each acknowledged update. A dictionary starts with
+    *entries* extra keys, and *patience* scales the clients' retry interval.
     """
 
     limits: Mapping[str, int]
@@ -148,14 +153,16 @@ class Variety:
     are_hasty: bool
     entries: int
     patience: float
+    straggler_seconds: float = 0.0
+    tempo: int = 1
 
     def equipment(
         self, strategies: Sequence[str], settings: Settings, *, bug: str | None, inherited: bool
     ) -> dict[PeerID, Equipment]:
         """
-        Return what each server is started with, where *strategies* and *settings* are usual.
+        Return each server's class and settings, given the default *strategies* and *settings*.
 
-        The rules of an *inherited* chain stand in each server's settings: these must be the same.
+        An *inherited* chain takes its rules from each server's settings, so those must agree.
         """
         woven: dict[frozenset[str], type[BaseReplicatedValue]] = {}
         equipment = {}
@@ -186,7 +193,7 @@ class Variety:
         )
 
     def weather_of(self, usual: Weather) -> Weather:
-        """Return what comes of *usual* weather on the way between these servers."""
+        """Return the *usual* weather adjusted for the distance between the servers."""
         if not self.distance:
             return usual
         return replace(
@@ -209,6 +216,13 @@ class Variety:
             words += [f"without {name}" for name in strategies if name in server.without]
             words += [f"starts at {server.starts_at:g} s"] if server.starts_at else []
             yield f"server {uid}: {', '.join(words) or 'as usual'}"
+        yield from self._describe_surroundings()
+
+    def _describe_surroundings(self) -> Iterator[str]:
+        if self.tempo > 1:
+            yield f"tempo: faults come and go {self.tempo} times as fast"
+        if self.straggler_seconds:
+            yield f"stragglers: up to {self.straggler_seconds:g} s late, or ahead of lookalikes"
         if self.entries:
             yield f"entries: a dictionary has {self.entries} more from the beginning"
         if self.patience < 1:
@@ -227,101 +241,82 @@ def draw_variety(number: int, uids: Sequence[PeerID], strategies: Sequence[str])
     """
     Return the variety of that *number*, for servers *uids* with *strategies*.
 
-    What is drawn for one server does not depend on how many there are.
+    Every trait is drawn by name, so one more server, strategy, limit, setting or moment changes
+    nothing else.
     """
-    rng = Random(f"{number}/variety")
-    tightness, share = rng.choice(TIGHTNESS), rng.choice(SHARES)
-    limits = {n: rng.choice(bounds) for n, bounds in LIMITS.items() if _happens(rng, tightness)}
-    are_alike = _happens(rng, 0.5)
-    has_late = _happens(rng, 0.3)
-    echoes = rng.choice((0.0, 0.1, 0.5))
-    has_listeners = _happens(rng, 0.5)
-    common = _draw_server(rng, strategies, share=share, has_late=False)
-    distance = Random(f"{number}/distance").choice(DISTANCES)
-    are_hasty = distance > 0 and _happens(Random(f"{number}/haste"), HASTE)
-    servers = {
-        uid: _draw_server(
-            Random(f"{number}/variety/{uid}"),
-            strategies,
-            share=share,
-            has_late=has_late,
-            is_plain=_happens(Random(f"{number}/plain/{uid}"), PLAIN),
-            like=common if are_alike else None,
+    dice = Dice(f"{number}/variety")
+    tightness, share = dice.choice("tightness", TIGHTNESS), dice.choice("share", SHARES)
+    are_alike, has_late = dice.happens("alike", 0.5), dice.happens("late", 0.3)
+    servers = {}
+    for uid in uids:
+        own = dice.of(uid)
+        traits = dice.of("all") if are_alike else own
+        is_plain = not are_alike and own.happens("plain", PLAIN)
+        is_late = has_late and own.happens("late", 0.4)
+        servers[uid] = ServerVariety(
+            settings=_draw_settings(traits.of("settings")),
+            without=_draw_missing(traits.of("without"), strategies, share=share, is_plain=is_plain),
+            starts_at=round(20.0 * own.fraction("start"), 1) if is_late else 0.0,
         )
-        for uid in uids
-    }
+    distance = dice.choice("distance", DISTANCES)
     return Variety(
-        limits=limits,
-        shifted=rng.choice(SHIFTS),
+        limits={n: dice.choice(n, LIMITS[n]) for n in LIMITS if dice.happens(n, tightness)},
+        shifted=dice.choice("shift", SHIFTS),
         servers=servers,
-        aimed=tuple(_draw_aimed(Random(f"{number}/aims"))),
-        echoes=echoes,
-        has_listeners=has_listeners,
+        aimed=tuple(_draw_aimed(dice.of("aims"))),
+        echoes=dice.choice("echoes", (0.0, 0.1, 0.5)),
+        has_listeners=dice.happens("listeners", 0.5),
         distance=distance,
-        are_hasty=are_hasty,
-        entries=Random(f"{number}/entries").choice(ENTRIES),
-        patience=Random(f"{number}/patience").choice(PATIENCE),
+        are_hasty=distance > 0 and dice.happens("haste", HASTE),
+        entries=dice.choice("entries", ENTRIES),
+        patience=dice.choice("patience", PATIENCE),
+        straggler_seconds=dice.choice("stragglers", STRAGGLERS),
+        tempo=dice.choice("tempo", TEMPOS),
     )
 
 
-def _draw_server(
-    rng: Random,
-    strategies: Sequence[str],
-    *,
-    share: float,
-    has_late: bool,
-    is_plain: bool = False,
-    like: ServerVariety | None = None,
-) -> ServerVariety:
-    is_late, late = has_late and _happens(rng, 0.4), round(rng.uniform(0.0, 20.0), 1)
-    starts_at = late if is_late else 0.0
-    if like is not None:
-        return replace(like, starts_at=starts_at)
-    # The lane goes with any of the others.
+def _draw_missing(
+    dice: Dice, strategies: Sequence[str], *, share: float, is_plain: bool
+) -> frozenset[str]:
+    # The express lane extends the other strategies, so it is dropped along with any of them.
     strategies = [name for name in strategies if name != "express"]
-    missable = [name for name in strategies if name not in (*INDISPENSABLE, *LIVELY)]
-    lacks = {name for name in missable if _happens(rng, share)}
+    optional = [name for name in strategies if name not in (*INDISPENSABLE, *LIVELY)]
+    missing = {name for name in optional if dice.happens(name, share)}
     if is_plain:
-        lacks.update(name for name in NOT_PLAIN if name in strategies)
-    if _happens(rng, share / 2):
-        # One that was started without --master, among others that were started with it.
-        lacks.update(name for name in MASTER_ONLY if name in strategies)
+        missing.update(name for name in NOT_PLAIN if name in strategies)
+    if dice.happens("--elect-master", share / 2):
+        missing.update(name for name in MASTER_ONLY if name in strategies)
     for name in strategies:
-        if name not in lacks:
-            lacks.difference_update(needs_of(name))
-    return ServerVariety(
-        settings=_draw_settings(rng), without=frozenset(lacks), starts_at=starts_at
-    )
+        if name not in missing:
+            missing.difference_update(needs_of(name))
+    return frozenset(missing)
 
 
-def _draw_settings(rng: Random) -> dict[str, float]:
-    drawn = {name: rng.choice(times) for name, times in SETTINGS.items() if _happens(rng, 0.3)}
-    if _happens(rng, 0.6):
-        drawn["lease_seconds"], drawn["renewal_head_start_seconds"] = rng.choice(LEASES)
+def _draw_settings(dice: Dice) -> dict[str, float]:
+    drawn = {n: dice.choice(n, SETTINGS[n]) for n in SETTINGS if dice.happens(n, 0.3)}
+    if dice.happens("lease", 0.6):
+        drawn["lease_seconds"], drawn["renewal_head_start_seconds"] = dice.choice("lease", LEASES)
     return drawn
 
 
-def _draw_aimed(rng: Random) -> Iterator[Fault]:
-    kinds, share = rng.sample(tuple(FaultKind), 4), rng.choice(AIMED)
+def _draw_aimed(dice: Dice) -> Iterator[Fault]:
+    kinds, share = sorted(FaultKind, key=dice.fraction)[:4], dice.choice("share", AIMED)
     # Most of these moments never come in a run, and then nothing happens.
-    moments = [moment for moment in Moment if _happens(rng, share)]
+    moments = [moment for moment in Moment if dice.happens(moment.name, share)]
     for number, moment in enumerate(moments):
-        outage_seconds_max = rng.choice(OUTAGES)
+        own = dice.of(moment.name)
+        outage_seconds_max = own.choice("outage", OUTAGES)
         aim = Aim(
             moment,
-            count=rng.choice(COUNTS),
-            hits=_happens(rng, 0.7),
+            count=own.choice("count", COUNTS),
+            hits=own.happens("hits", 0.7),
             again=outage_seconds_max <= BRIEF_SECONDS,
         )
         yield draw_fault(
-            rng,
+            own.stream("fault"),
             number=AIMED_FROM + number,
-            at=rng.choice(DELAYS),
-            kind=rng.choice(kinds),
+            at=own.choice("delay", DELAYS),
+            kind=own.choice("kind", kinds),
             outage_seconds_max=outage_seconds_max,
             aim=aim,
         )
-
-
-def _happens(rng: Random, chance: float) -> bool:
-    return rng.random() < chance

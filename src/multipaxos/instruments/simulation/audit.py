@@ -1,0 +1,63 @@
+"""
+Checks that catch a wrong state when it arises, before it does harm.
+
+Most wrong states pass without consequence: a miscounted vote completes no quorum, a corrupt
+transfer is abandoned, a lease is renewed in time. Random runs would need luck twice, so they are
+audited. Scripted runs are not, because their purpose is to show the harm.
+"""
+
+from collections.abc import Mapping
+
+from typing_extensions import override
+
+from composable_paxos import Accepted, PaxosInstance, PeerID, Resolution
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.invariants.cluster import Invariants
+from multipaxos.instruments.invariants.leases import check_respected
+from multipaxos.instruments.invariants.transfers import check_transfer
+from multipaxos.instruments.simulation.server import SimulatedServer
+
+
+class Audit:
+    """Compares the learners, transfers and lease timers of *servers* with what is true."""
+
+    def __init__(self, invariants: Invariants, servers: Mapping[PeerID, SimulatedServer]) -> None:
+        """Take the truth from *invariants*."""
+        self._invariants = invariants
+        self._servers = servers
+
+    def watch_learner(self, replica: BaseReplicatedValue) -> None:
+        """I2: check each acceptance that *replica* counts, in this instance and all later ones."""
+        votes = self._invariants.votes
+
+        class Checked(PaxosInstance):
+            @override
+            def receive_accepted(self, message: Accepted) -> Resolution | None:
+                votes.counted(replica.instance, message, self.uid)
+                return super().receive_accepted(message)
+
+        replica.roles = replica.paxos.__class__ = type("Audited", (Checked, replica.roles), {})
+
+    def sent(self, envelope: Envelope) -> None:
+        """I7, I9: check the links or the state that *envelope* carries."""
+        check_transfer(envelope, self._invariants.applied)
+
+    def after_event(self, server: SimulatedServer) -> None:
+        """I10: check that *server* will respect the lease it knows of until that lease ends."""
+        bid = None if server.driver is None else server.driver.replica.snapshot.master
+        if bid is None or bid.uid == server.uid:
+            return
+        master = self._servers[bid.uid]
+        # A stalled server is in the middle of an event, and has not set its timers yet.
+        if master.driver is None or master.stalled:
+            return
+        replica = master.driver.replica
+        if replica.lease is not None and replica.snapshot.master == bid:
+            check_respected(
+                master=master.uid,
+                trusted_seconds=master.true_seconds_left(replica.lease),
+                follower=server.uid,
+                respected_seconds=server.true_seconds_left(Timer.FOREIGN_LEASE),
+            )
