@@ -210,3 +210,14 @@ def test_prometheus_understands_the_dashboard(tmp_path: Path) -> None:
     path.write_text(yaml.safe_dump({"groups": [{"name": "dashboard", "rules": rules}]}))
 
     run_promtool("check", "rules", path)
+
+
+@needs_promtool
+def test_the_dashboard_shows_zeros_when_all_servers_are_down(tmp_path: Path) -> None:
+    """The two figures at its top must not go blank when no server reports anything."""
+    zero = [{"labels": "{}", "value": 0}]
+    cases = [{"expr": expr, "eval_time": "1m", "exp_samples": zero} for expr in queries()[:2]]
+    path = tmp_path / "outage.yml"
+    path.write_text(yaml.safe_dump({"tests": [{"interval": "1m", "promql_expr_test": cases}]}))
+
+    run_promtool("test", "rules", path)
