@@ -6,7 +6,7 @@ looked at once, however many states hold it.
 """
 
 from collections import deque
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import fields
 from enum import Enum
 from functools import cache
@@ -87,7 +87,14 @@ class Contents:
 
     def of_fields(self, value: Any) -> Hashable:
         """Return what the fields of a dataclass hold."""
-        return type(value), *[self.of(getattr(value, field.name)) for field in fields(value)]
+        kind: type = type(value)
+        return kind, *self.of_each([getattr(value, name) for name in _field_names(kind)])
+
+    def of_each(self, values: Iterable[Any]) -> list[Hashable]:
+        """Return the content of each of *values*."""
+        ways = _WAYS
+        # Most values are text, numbers and the like, which need no call.
+        return [v if (way := ways[type(v)]) is _itself else way(v, self) for v in values]
 
 
 class WholeContents(Contents):
@@ -123,9 +130,11 @@ def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
     if issubclass(kind, BaseReplicatedValue | PaxosInstance):
         return _of_attributes
     if issubclass(kind, Mapping):
-        return lambda value, contents: tuple([(k, contents.of(v)) for k, v in value.items()])
+        return lambda value, contents: (
+            tuple([(k, contents.of(v)) for k, v in value.items()]) if value else ()
+        )
     if kind in (tuple, list, deque):
-        return lambda value, contents: tuple(map(contents.of, value)) if value else ()
+        return lambda value, contents: tuple(contents.of_each(value)) if value else ()
     if kind in (set, frozenset):
         return lambda value, contents: frozenset(map(contents.of, value))
     if is_frozen(kind):
@@ -144,13 +153,8 @@ def _itself(value: Any, _contents: Contents) -> Hashable:
 def _of_attributes(value: Any, contents: Contents) -> Hashable:
     attributes = vars(value)
     names = _relevant(tuple(attributes))
-    ways = _WAYS
     try:
-        return names, *[
-            # Most attributes are text, numbers and the like, which need no call.
-            item if (way := ways[type(item)]) is _itself else way(item, contents)
-            for item in map(attributes.__getitem__, names)
-        ]
+        return names, *contents.of_each(map(attributes.__getitem__, names))
     except UncopiableError as error:
         if error.attribute:
             raise
@@ -164,6 +168,11 @@ def _first_uncopiable(attributes: Mapping[str, Any], contents: Contents) -> str:
         except UncopiableError:
             return name
     raise AssertionError("one of them could not be told from others")
+
+
+@cache
+def _field_names(kind: type) -> tuple[str, ...]:
+    return tuple(field.name for field in fields(kind))
 
 
 @cache

@@ -72,7 +72,7 @@ def _echoes(
         found = False
         for envelope in tuple(network.sent.values()):
             n = uids.index(envelope.receiver)
-            if processes[n].reads or processes[n].halted:
+            if not processes[n].is_listening:
                 continue
             played = model.servers[n].stage.play(processes[n], Receive(envelope))
             if played.process.key() != processes[n].key() or played.turns:

@@ -1,7 +1,7 @@
 """What can happen to one server, and what its driver makes of it."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from multipaxos.chain.effects import Outbox, Timer
@@ -115,13 +115,16 @@ class Stage:
         self.bounds = bounds
         self.replica_class = replica_class
         self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
+        self.settings = bounds.settings
+        self.chance = Chance(server)
 
     def start(self, disk: DurableState, *, life: int = 0, losses: int = 0) -> Played:
         """Start the server's process on *disk*."""
-        chance = Chance(server=self.server, life=life, drawn=(0, 0))
+        chance = self.chance
+        chance.life, chance.drawn, chance.owner = life, (0, 0), None
         replica = self.replica_class(
             membership=self.membership,
-            settings=self.bounds.settings,
+            settings=self.settings,
             machine=Register(),
             state=disk,
             rng=chance,
@@ -138,10 +141,9 @@ class Stage:
         if isinstance(event, Forget):
             return self._forget(process)
         replica = copy_of(process.replica)
-        chance = Chance(server=self.server, life=process.life, drawn=process.drawn)
-        chance.owner = replica
-        replica.rng = chance
-        played = Played(replace(process, replica=replica))
+        chance = replica.rng = self.chance
+        chance.life, chance.drawn, chance.owner = process.life, process.drawn, replica
+        played = Played(process._replace(replica=replica))
         match event:
             case Receive(envelope):
                 self._perform(played, lambda: replica.receive(envelope))
@@ -151,7 +153,7 @@ class Stage:
                 self._perform(played, lambda: replica.propose_update(request_id, command, since))
             case Look(runs):
                 self._look(played, runs=runs)
-        played.process = replace(played.process, drawn=chance.drawn)
+        played.process = played.process._replace(drawn=chance.drawn)
         return played
 
     def _restart(self, process: Process, restart: Restart) -> Played:
@@ -179,7 +181,7 @@ class Stage:
     def _look(self, played: Played, *, runs: bool) -> None:
         # What the driver does with a LocalRead, as its docstring says it.
         read, *others = played.process.reads
-        played.process = replace(played.process, reads=tuple(others))
+        played.process = played.process._replace(reads=tuple(others))
         replica = played.process.replica
         if runs:
             self._perform(played, lambda: replica.release_read(read))
@@ -189,7 +191,7 @@ class Stage:
         self._perform(played, lambda: replica.retry_read(read))
 
     def _fire(self, played: Played, timer: Timer) -> None:
-        played.process = replace(played.process, timers=played.process.timers - {timer})
+        played.process = played.process._replace(timers=played.process.timers - {timer})
         played.turns.append(Turned(timer, Turn.FIRED))
         self._perform(played, lambda: played.process.replica.timeout(timer))
 

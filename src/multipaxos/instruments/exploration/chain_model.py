@@ -5,6 +5,8 @@ The servers are real objects of composed classes, or of such that are wrong on p
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import reduce
+from operator import or_
 from typing import TypeAlias
 
 from typing_extensions import override
@@ -80,6 +82,8 @@ class ChainModel(Model[State, Action]):
         self._call_of = {call.request_id: n for n, (_, call) in enumerate(self.calls)}
         self.prologue: list[Action] = []
         self.pasts: list[Past] = []
+        self._open_calls: list[list[list[Call]]] = []
+        """For each past and each server, the calls that clients may still make there."""
         self._past_numbers: dict[Past, int] = {}
         self._violations: dict[int, InvariantViolation] = {}
         self.verdicts = Verdicts(bounds, self.servers, self.founding)
@@ -141,23 +145,24 @@ class ChainModel(Model[State, Action]):
         if past.violation:
             return
         dry = ~self.clocks.sand[state[self.bounds.servers]]
-        shown = self.verdicts.shown_in(state)
+        shown_by = self.verdicts.shown_in(state)
+        shown_by_all = reduce(or_, shown_by)
         may_crash = past.crashes < self.bounds.crashes
         used_up: set[type] = set() if may_crash else {Restart}
         if past.losses >= self.bounds.losses:
             used_up.add(Forget)
         for n, server in enumerate(self.servers):
-            for outcome in server.outcomes(state[n]):
+            shown = shown_by[n], shown_by_all
+            for outcome, local in server.outcomes(state[n]):
                 event = outcome.event
                 if outcome.needs_sand & dry or type(event) in used_up:
                     continue
                 if not may_fire and type(event) is Fire and event.timer not in UNCOUNTED:
                     continue
-                yield (n, event), self._after(state, n, outcome, shown)
-            for number, (first, call) in enumerate(self.calls):
-                if past.may_call(number, n, self.bounds, first):
-                    for called in server.called(state[n], call, may_crash=may_crash):
-                        yield (n, called.event), self._after(state, n, called, shown)
+                yield (n, event), self._after(state, n, outcome, local, shown)
+            for call in self._open_calls[state[-1]][n]:
+                for outcome, local in server.called(state[n], call, may_crash=may_crash):
+                    yield (n, outcome.event), self._after(state, n, outcome, local, shown)
 
     @override
     def violation(self, state: State) -> InvariantViolation | None:
@@ -236,12 +241,18 @@ class ChainModel(Model[State, Action]):
 
     # -- after an event ----------------------------------------------------------------------------
 
-    def _after(self, state: State, n: int, outcome: Outcome, shown: int) -> State:
-        """Return the *state* after the *outcome* for the server *n*; all servers have *shown*."""
+    def _after(
+        self, state: State, n: int, outcome: Outcome, local: int, shown: tuple[int, int]
+    ) -> State:
+        """
+        Return the successor of *state* in which *outcome* takes server *n* to *local*.
+
+        *shown* are the votes that this server shows in *state*, and those that all servers show.
+        """
         count = self.bounds.servers
         step = outcome.step
         now = list(state)
-        now[n] = outcome.local
+        now[n] = local
         changed = [n]
         for receiver, mail in step.mail:
             now[receiver] = self.servers[receiver].receive(now[receiver], mail)
@@ -249,7 +260,7 @@ class ChainModel(Model[State, Action]):
         self._echo(now, changed)
         if step.move:
             now[count] = self.clocks.after(state[count], step.move)
-        seen = shown & self.verdicts.bits_about(outcome.links) if step.concerns_all else 0
+        seen = shown[step.concerns_all] & self.verdicts.bits_about(outcome.links)
         past = outcome.pasts.get((state[-1], seen))
         if past is None:
             past = outcome.pasts[state[-1], seen] = self._judged(state, n, outcome, seen)
@@ -257,17 +268,23 @@ class ChainModel(Model[State, Action]):
         return tuple(now)
 
     def _echo(self, now: list[int], changed: list[int]) -> None:
+        servers = self.servers
         while changed:
             n = changed.pop()
-            for receiver, mail in self.servers[n].echo(now[n]):
-                local = self.servers[receiver].receive(now[receiver], mail)
-                if local != now[receiver]:
-                    now[receiver] = local
-                    changed.append(receiver)
+            sender = servers[n].locals[now[n]]
+            for receiver, mail in servers[n].echo(sender) if sender.echo is None else sender.echo:
+                server, before = servers[receiver], now[receiver]
+                if mail & ~server.locals[before].inbox:
+                    now[receiver] = server.receive(before, mail)
+                    if now[receiver] != before:
+                        changed.append(receiver)
 
     def _judged(self, state: State, n: int, outcome: Outcome, seen: int) -> int:
         past = self.pasts[state[-1]]
-        violation, chosen = self.verdicts.judge(state, n, outcome, past, seen)
+        violation, chosen = self.verdicts.judge(n, outcome, past, seen)
+        is_free = isinstance(outcome.event, Receive) and not outcome.step.answers
+        if is_free and violation is None and not chosen:
+            return state[-1]
         after = self._past_number(
             self._told(self._used(past, n, outcome.event), outcome.step, chosen, violation)
         )
@@ -304,11 +321,19 @@ class ChainModel(Model[State, Action]):
             past = past.replaced(violation=str(violation))
         return past
 
+    def _calls_at(self, server: int, past: Past) -> list[Call]:
+        return [
+            call
+            for number, (first, call) in enumerate(self.calls)
+            if past.may_call(number, server, self.bounds, first)
+        ]
+
     def _past_number(self, past: Past) -> int:
         number = self._past_numbers.get(past)
         if number is None:
             number = self._past_numbers[past] = len(self.pasts)
             self.pasts.append(past)
+            self._open_calls.append([self._calls_at(n, past) for n in range(self.bounds.servers)])
             wrong = check_calls(past, self.bounds)
             if wrong is not None:
                 self._violations[number] = wrong

@@ -9,9 +9,8 @@ another, and hide violations.
 
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass, replace
 from random import Random
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from typing_extensions import override
 
@@ -54,12 +53,13 @@ class Chance(Random):
     64 random bits, and the same whatever happened elsewhere before.
     """
 
-    def __init__(self, *, server: int, life: int, drawn: tuple[int, int]) -> None:
-        """Go on after the draws of the *life* so far: *drawn* is the last one's link and count."""
+    def __init__(self, server: int) -> None:
+        """Serve all processes of *server*; set *life*, *drawn* and *owner* before each event."""
         super().__init__(0)
         self.server = server
-        self.life = life
-        self.drawn = drawn
+        self.life = 0
+        self.drawn = (0, 0)
+        """The link of the last draw, and the number of draws in that link."""
         self.owner: BaseReplicatedValue | None = None
 
     @override
@@ -89,8 +89,7 @@ class Chance(Random):
         return (self.server + 1) << 48 | self.life << 32 | instance << 16 | self.drawn[1]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Process:
+class Process(NamedTuple):
     """
     One server between two events.
 
@@ -108,6 +107,11 @@ class Process:
     drawn: tuple[int, int] = (0, 0)
     halted: bool = False
     losses: int = 0
+
+    @property
+    def is_listening(self) -> bool:
+        """Whether it takes messages and calls: it has not halted, and no read is pending."""
+        return not (self.reads or self.halted)
 
     def key(self, contents: Contents = WHOLE) -> Hashable:
         """Return what tells this process from others, by its *contents*."""
@@ -129,8 +133,7 @@ class Process:
             timers.discard(timer)
             if seconds is not None and timer not in NEEDLESS:
                 timers.add(timer)
-        return replace(
-            self,
+        return self._replace(
             disk=self.disk if outbox.save is None else outbox.save.state,
             timers=frozenset(timers),
             reads=outbox.reads + self.reads,
@@ -164,7 +167,7 @@ def _how_to_copy(kind: type) -> Callable[[Any], Any]:
     if kind is Outbox:
         return lambda _: Outbox()  # Between two events it is empty.
     if kind in (dict, Counter):
-        return lambda value: kind({key: copy_of(item) for key, item in value.items()})
+        return lambda value: kind({k: copy_of(v) for k, v in value.items()}) if value else kind()
     if kind is set:
         return set
     if kind in (list, tuple, deque):
@@ -178,10 +181,9 @@ def _how_to_copy(kind: type) -> Callable[[Any], Any]:
 
 def _copy_of_attributes(value: Any) -> Any:
     twin = object.__new__(type(value))
-    attributes = vars(twin)
-    attributes.update(vars(value))
+    attributes = twin.__dict__ = vars(value).copy()
     for name, item in vars(value).items():
-        # Most attributes are text, numbers and the like: they need not even be asked how.
+        # Most attributes are immutable and need no call.
         if name not in SHARED and (copy := _COPIES[type(item)]) is not _itself:
             attributes[name] = copy(item)
     return twin

@@ -29,7 +29,15 @@ from multipaxos.instruments.exploration.chain_events import (
 )
 from multipaxos.instruments.exploration.chain_judge import told_by
 from multipaxos.instruments.exploration.chain_process import Process
-from multipaxos.instruments.exploration.chain_step import Local, Mail, Outcome, Step
+from multipaxos.instruments.exploration.chain_step import (
+    Local,
+    Mail,
+    Outboxes,
+    Outcome,
+    Reactions,
+    Step,
+)
+from multipaxos.instruments.exploration.role_network import single_bits
 from multipaxos.instruments.invariants.names import NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -67,9 +75,9 @@ class ChainServer:
         self.process_numbers: dict[object, int] = {}
         self._mail_bits: dict[object, int] = {}
         self._local_numbers: dict[tuple[int, int], int] = {}
-        self._steps: dict[tuple[int, object], Step | None] = {}
+        self._reactions: dict[int, Reactions] = {}
         self._live: list[int] = [0] * (bounds.links + 2)
-        self._told: dict[object, int] = {}
+        self._told: dict[object, tuple[int, Outboxes]] = {}
         """What steps tell the checkers, each known by a number."""
 
     def local(self, process: int, inbox: int) -> int:
@@ -99,67 +107,93 @@ class ChainServer:
 
     # -- what can happen ---------------------------------------------------------------------------
 
-    def outcomes(self, local: int) -> tuple[Outcome, ...]:
-        """Return what can happen to the state *local*, and changes something; but for calls."""
+    def outcomes(self, local: int) -> Iterator[tuple[Outcome, int]]:
+        """Yield each outcome that changes something, except calls, with the next local state."""
         before = self.locals[local]
         if before.outcomes is None:
-            before.outcomes, before.echo = self._explore(before)
-        return before.outcomes
+            reactions = self._reactions_of(before)
+            outcomes = reactions.own
+            for bit in sorted(reactions.deliveries):
+                if bit & before.inbox:
+                    outcomes += reactions.deliveries[bit]
+            before.outcomes = outcomes
+            before.targets = tuple([self.local(o.step.process, before.inbox) for o in outcomes])
+        return zip(before.outcomes, before.targets, strict=True)
 
-    def echo(self, local: int) -> Mail:
+    def echo(self, local: Local) -> Mail:
         """
-        Return the mail that the state *local* sends for mail in its inbox, and stays the same.
+        Return the replies to those messages in the inbox that leave *local* unchanged.
 
-        It is sent at once. The network keeps it, so nothing that could happen without it cannot
-        happen with it.
+        The model sends them at once. That rules out no run, because the network may delay them.
         """
-        before = self.locals[local]
-        if before.outcomes is None:
-            before.outcomes, before.echo = self._explore(before)
-        return before.echo
+        if local.echo is None:
+            echo: dict[int, int] = {}
+            for bit, replies in sorted(self._reactions_of(local).echoes.items()):
+                if bit & local.inbox:
+                    for receiver, mail in replies:
+                        echo[receiver] = echo.get(receiver, 0) | mail
+            local.echo = tuple(echo.items())
+        return local.echo
 
-    def called(self, local: int, call: Call, *, may_crash: bool) -> Iterator[Outcome]:
-        """Yield what *call* makes of the state *local*, within the bounds: whole, or cut short."""
+    def called(self, local: int, call: Call, *, may_crash: bool) -> Iterator[tuple[Outcome, int]]:
+        """Yield the outcomes of *call*, complete or interrupted, each with the next local state."""
         before = self.locals[local]
-        process = self.processes[before.process]
-        if process.reads or process.halted:
-            return
-        if call not in before.calls:
-            before.calls[call] = self._outcome(before, call)
-        whole = before.calls[call]
+        calls = self._reactions_of(before).calls
+        outcomes = calls.get((call, may_crash))
+        if outcomes is None:
+            is_listening = self.processes[before.process].is_listening
+            whole = self._outcome(before.process, call) if is_listening else None
+            outcomes = () if whole is None else (whole,)
+            if whole is not None and may_crash:
+                outcomes += self._interrupted(before.process, whole)
+            calls[call, may_crash] = outcomes
+        for outcome in outcomes:
+            yield outcome, self.local(outcome.step.process, before.inbox)
+
+    def _reactions_of(self, local: Local) -> Reactions:
+        """Return the reactions of the process of *local*, after trying its whole inbox on it."""
+        process = local.process
+        reactions = self._reactions.get(process)
+        if reactions is None:
+            reactions = self._reactions[process] = Reactions(tuple(self._own_outcomes(process)))
+        untried = local.inbox & ~reactions.tried
+        if untried and self.processes[process].is_listening:
+            reactions.tried |= untried
+            for bit in single_bits(untried):
+                self._try_message(process, bit, reactions)
+        return reactions
+
+    def _try_message(self, process: int, bit: int, reactions: Reactions) -> None:
+        whole = self._outcome(process, Receive(self.mail[bit.bit_length() - 1]))
         if whole is None:
             return
-        yield whole
-        if may_crash and _can_be_interrupted(whole.step):
-            interrupted = self._outcome(before, Restart(during=call))
-            assert interrupted is not None, "it sends no more than the whole event"
-            yield interrupted
+        outcomes = self._interrupted(process, whole)
+        if not _only_sends(whole.step, process):
+            outcomes += (whole,)
+        elif whole.step.mail:
+            reactions.echoes[bit] = whole.step.mail
+        if outcomes:
+            reactions.deliveries[bit] = outcomes
 
-    def _explore(self, before: Local) -> tuple[tuple[Outcome, ...], Mail]:
-        outcomes = []
-        echo: dict[int, int] = {}
-        for event in self._events(before):
-            outcome = self._outcome(before, event)
-            if outcome is None:
-                continue
-            step = outcome.step
-            if self.bounds.crashes and _can_be_interrupted(step):
-                assert isinstance(event, Receive | Fire)
-                interrupted = self._outcome(before, Restart(during=event))
-                assert interrupted is not None, "it sends no more than the whole event"
-                outcomes.append(interrupted)
-            stays = step.process == before.process and not (step.move or step.answers or step.votes)
-            if not stays or isinstance(event, Restart | Forget):
-                outcomes.append(outcome)
-            elif isinstance(event, Receive):
-                for receiver, mail in step.mail:
-                    echo[receiver] = echo.get(receiver, 0) | mail
-            elif step.mail:
-                outcomes.append(outcome)
-        return tuple(outcomes), tuple(echo.items())
+    def _own_outcomes(self, process: int) -> Iterator[Outcome]:
+        for event in self._own_events(self.processes[process]):
+            whole = self._outcome(process, event)
+            if whole is not None:
+                yield from self._interrupted(process, whole)
+                is_crash = isinstance(event, Restart | Forget)
+                if is_crash or whole.step.mail or not _only_sends(whole.step, process):
+                    yield whole
 
-    def _events(self, before: Local) -> Iterator[Event]:
-        process = self.processes[before.process]
+    def _interrupted(self, process: int, whole: Outcome) -> tuple[Outcome, ...]:
+        """Return the outcome of a crash during *whole*, unless it equals a crash before it."""
+        if not (self.bounds.crashes and _can_be_interrupted(whole.step)):
+            return ()
+        assert isinstance(whole.event, Receive | Fire | Call)
+        interrupted = self._outcome(process, Restart(during=whole.event))
+        assert interrupted is not None, "it sends no more than the whole event"
+        return (interrupted,)
+
+    def _own_events(self, process: Process) -> Iterator[Event]:
         if process.halted:
             return
         if self.bounds.crashes:
@@ -175,42 +209,21 @@ class ChainServer:
         for timer in sorted(process.timers):
             if acts or timer in UNCOUNTED:
                 yield Fire(timer)
-        for envelope in self.letters(before.inbox):
-            yield Receive(envelope)
 
-    def shown_in(self, mail: int) -> Iterator[tuple[Envelope, int]]:
-        """Yield the messages of *mail*, each with its sender's losses of memory until then."""
-        while mail:
-            low = mail & -mail
-            place = low.bit_length() - 1
-            yield self.mail[place], self.sent_after[place]
-            mail ^= low
-
-    def letters(self, mail: int) -> Iterator[Envelope]:
-        """Yield the messages that the bits of *mail* stand for."""
-        return (envelope for envelope, _ in self.shown_in(mail))
-
-    def _outcome(self, before: Local, event: Event) -> Outcome | None:
-        step = self._step(before.process, event)
+    def _outcome(self, process: int, event: Event) -> Outcome | None:
+        before = self.processes[process]
+        try:
+            step = self._step_of(self.stage.play(before, event))
+        except AssertionError as error:
+            step = self._failed(process, error)
         if step is None:
             return None
         needs_sand = 0
-        if event == Look(runs=True):
-            needs_sand = sand_of(self.index, self.processes[before.process].reads[0].lease)
-        local = self.local(step.process, before.inbox)
-        first = self.processes[before.process].replica.instance
+        if isinstance(event, Look) and event.runs:
+            needs_sand = sand_of(self.index, before.reads[0].lease)
+        first = before.replica.instance
         last = max(first, self.processes[step.process].replica.instance)
-        return Outcome(event, local, step, range(first, last + 1), needs_sand)
-
-    def _step(self, process: int, event: Event) -> Step | None:
-        known_as = _known_as(event)
-        if (process, known_as) not in self._steps:
-            before = self.processes[process]
-            try:
-                self._steps[process, known_as] = self._step_of(self.stage.play(before, event))
-            except AssertionError as error:
-                self._steps[process, known_as] = self._failed(process, error)
-        return self._steps[process, known_as]
+        return Outcome(event, step, tuple(range(first, last + 1)), needs_sand)
 
     def _step_of(self, played: Played) -> Step | None:
         """Return what was played as a step; None if it is out of bounds."""
@@ -220,8 +233,12 @@ class ChainServer:
         outboxes = tuple(played.outboxes)
         first, last = outboxes[0][0], played.process.disk
         told = self.contents.of(tuple(told_by(outbox, disk) for disk, outbox in outboxes))
+        # Steps that look the same to the checkers share their outboxes, which saves much memory.
+        number, outboxes = self._told.setdefault(
+            (told, played.process.losses), (len(self._told), outboxes)
+        )
         return Step(
-            told=self._told.setdefault((told, played.process.losses), len(self._told)),
+            told=number,
             process=self._process_number(played.process),
             mail=self._mail_of(
                 (e for e in sent if not self._is_lost(e)), losses=played.process.losses
@@ -271,13 +288,16 @@ class ChainServer:
 
     def _process_number(self, process: Process) -> int:
         key = process.key(self.contents)
-        number = self.process_numbers.get(key)
-        if number is None:
-            number = self.process_numbers[key] = len(self.processes)
+        number = self.process_numbers.setdefault(key, len(self.processes))
+        if number == len(self.processes):
             self.processes.append(process)
         return number
 
     # -- mail --------------------------------------------------------------------------------------
+
+    def letters(self, mail: int) -> Iterator[Envelope]:
+        """Yield the messages that the bits of *mail* stand for."""
+        return (self.mail[bit.bit_length() - 1] for bit in single_bits(mail))
 
     def _mail_of(self, sent: Iterable[Envelope], *, losses: int) -> Mail:
         mail: dict[int, int] = {}
@@ -321,15 +341,9 @@ class ChainServer:
         return not is_help or envelope.instance > instance
 
 
-def _known_as(event: Event) -> object:
-    """Return what tells *event* from others at one server; an envelope is compared by identity."""
-    match event:
-        case Receive(envelope):
-            return id(envelope)
-        case Restart(during=Receive(envelope)):
-            return Restart, id(envelope)
-        case _:
-            return event
+def _only_sends(step: Step, process: int) -> bool:
+    """Tell whether *step* leaves *process*, the clocks, the clients and the votes unchanged."""
+    return step.process == process and not (step.move or step.answers or step.votes)
 
 
 def _can_be_interrupted(step: Step) -> bool:

@@ -11,6 +11,9 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 Mail: TypeAlias = tuple[tuple[int, int], ...]
 """Receivers, by position, each with the messages to it, by bits."""
 
+Outboxes: TypeAlias = tuple[tuple[DurableState, Outbox], ...]
+"""The outboxes of one event, each with the state on disk before it."""
+
 
 @dataclass(slots=True)
 class Step:
@@ -29,7 +32,7 @@ class Step:
     mail: Mail
     move: int
     answers: tuple[Answer, ...]
-    outboxes: tuple[tuple[DurableState, Outbox], ...]
+    outboxes: Outboxes
     votes: bool
     failure: InvariantViolation | None = None
     losses: int = 0
@@ -46,38 +49,53 @@ class Step:
 @dataclass(slots=True)
 class Outcome:
     """
-    What an event makes of a server's state.
+    An *event* of a process and its *step*, shared by all local states with that process.
 
-    *local* is the new state's number. *links* are those in progress before it, after it, and
-    between. *needs_sand* is the hourglass that the event needs to run. *pasts* are the numbers of
-    the pasts that it led to so far, by all that they depend on.
+    *links* are those in progress before, during and after the step. *needs_sand* is the hourglass
+    that must still run for the event to happen. *pasts* caches the number of the next past, keyed
+    by the previous past and the votes that the step was checked against.
     """
 
     event: Event
-    local: int
     step: Step
-    links: range
+    links: tuple[int, ...]
     needs_sand: int = 0
     pasts: dict[tuple[int, int], int] = field(default_factory=dict)
 
 
+@dataclass(slots=True)
+class Reactions:
+    """
+    How one process reacts to the events that were tried on it.
+
+    *own* are the outcomes of events that need no message, and *calls* those of clients' calls.
+    *tried* has a bit for each message that was tried. A message that changes the process is in
+    *deliveries*, and one that only causes a reply is in *echoes*, both keyed by that bit.
+    """
+
+    own: tuple[Outcome, ...]
+    tried: int = 0
+    deliveries: dict[int, tuple[Outcome, ...]] = field(default_factory=dict)
+    echoes: dict[int, Mail] = field(default_factory=dict)
+    calls: dict[tuple[Call, bool], tuple[Outcome, ...]] = field(default_factory=dict)
+
+
+@dataclass(slots=True)
 class Local:
     """
-    A server's state: a *process* and an *inbox*, with what is known of it.
+    The local state of a server: a *process* and an *inbox*.
 
-    *believes* is the hourglass of the lease that it would answer reads alone under, 0 if none.
-    *shown* is what it shows of votes, in bits: see :mod:`.chain_verdicts`.
+    *believes* is the hourglass of the lease under which it would answer reads alone, or 0. The
+    other fields are caches: the *outcomes* of its events and the local states that they lead to
+    (*targets*), its *echo*, the state after it has *received* some mail, and the votes that it has
+    *shown* (see :mod:`.chain_verdicts`).
     """
 
-    __slots__ = ("believes", "calls", "echo", "inbox", "outcomes", "process", "received", "shown")
-
-    def __init__(self, process: int, inbox: int, believes: int) -> None:
-        """Know nothing yet of what can happen."""
-        self.process = process
-        self.inbox = inbox
-        self.believes = believes
-        self.outcomes: tuple[Outcome, ...] | None = None
-        self.echo: Mail = ()
-        self.calls: dict[Call, Outcome | None] = {}
-        self.received: dict[int, int] = {}
-        self.shown: int | None = None
+    process: int
+    inbox: int
+    believes: int
+    outcomes: tuple[Outcome, ...] | None = None
+    targets: tuple[int, ...] = ()
+    echo: Mail | None = None
+    received: dict[int, int] = field(default_factory=dict)
+    shown: int | None = None

@@ -17,6 +17,7 @@ from multipaxos.instruments.exploration.chain_judge import Fact, Hearing, facts_
 from multipaxos.instruments.exploration.chain_past import Past
 from multipaxos.instruments.exploration.chain_server import ChainServer
 from multipaxos.instruments.exploration.chain_step import Local, Outcome
+from multipaxos.instruments.exploration.role_network import single_bits
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -46,13 +47,17 @@ class Verdicts:
         self._facts: list[Fact] = []
         self._bits: dict[Fact, int] = {}
         self._about: dict[int, int] = {}
+        self._in_mail: list[list[int]] = [[] for _ in servers]
+        """For each server, the facts in each message to it."""
 
-    def shown_in(self, state: Sequence[int]) -> int:
-        """Return what all servers show in *state*, in bits."""
-        shown = 0
-        for server, number in zip(self.servers, state, strict=False):
-            local = server.locals[number]
-            shown |= self._shown_by(server, local) if local.shown is None else local.shown
+    def shown_in(self, state: Sequence[int]) -> list[int]:
+        """Return the facts that each server shows in *state*, as bits."""
+        shown = []
+        for server in self.servers:
+            local = server.locals[state[server.index]]
+            if local.shown is None:
+                local.shown = self._shown_by(server, local)
+            shown.append(local.shown)
         return shown
 
     def bits_about(self, links: Iterable[int]) -> int:
@@ -62,23 +67,11 @@ class Verdicts:
             bits |= self._about.get(link, 0)
         return bits
 
-    def judge(
-        self, state: Sequence[int], n: int, outcome: Outcome, past: Past, shown: int
-    ) -> Verdict:
-        """
-        Return the verdict on the *outcome* for the server *n* in *state*, with *past* behind.
-
-        If it concerns all, they have *shown* this of its links, in bits.
-        """
+    def judge(self, n: int, outcome: Outcome, past: Past, shown: int) -> Verdict:
+        """Return the verdict on *outcome* at server *n*, given *past* and the facts *shown*."""
         step = outcome.step
         if step.failure is not None:
             return step.failure, ()
-        # The disk may be at an earlier link: what is decided is saved with the next vote. And one
-        # message may both tell what was decided, and ask for a vote on the next link.
-        if not step.concerns_all:
-            server = self.servers[n]
-            shown = self._shown_by(server, server.locals[state[n]])
-            shown &= self.bits_about(outcome.links)
         key = (n, step.told, shown, past.chosen, past.calls if step.answers else ())
         verdict = self._verdicts.get(key)
         if verdict is None:
@@ -93,6 +86,8 @@ class Verdicts:
             for (_, request_id, _), so_far in zip(self.bounds.requests, past.calls, strict=True)
         }
         try:
+            # A step may span several links: a decision is saved with the next vote, and one
+            # message may both report a decision and ask for a vote on the next link.
             for link in outcome.links:
                 hearing.tell(link, self._facts_of(shown & self.bits_about((link,))))
             hearing.judge(self.bounds.uids[n], outcome.step, self._commands, earlier)
@@ -103,13 +98,14 @@ class Verdicts:
     # -- facts as bits -----------------------------------------------------------------------------
 
     def _shown_by(self, server: ChainServer, local: Local) -> int:
-        if local.shown is None:
-            process = server.processes[local.process]
-            uid = server.stage.membership.uid
-            local.shown = self._bits_of(facts_on(process.disk, uid, process.losses))
-            for envelope, losses in server.shown_in(local.inbox):
-                local.shown |= self._bits_of(facts_in(envelope, losses))
-        return local.shown
+        process = server.processes[local.process]
+        shown = self._bits_of(facts_on(process.disk, server.stage.membership.uid, process.losses))
+        in_mail = self._in_mail[server.index]
+        for place in range(len(in_mail), len(server.mail)):
+            in_mail.append(self._bits_of(facts_in(server.mail[place], server.sent_after[place])))
+        for bit in single_bits(local.inbox):
+            shown |= in_mail[bit.bit_length() - 1]
+        return shown
 
     def _bits_of(self, facts: Iterable[Fact]) -> int:
         bits = 0

@@ -12,10 +12,15 @@ from dataclasses import fields, is_dataclass
 from functools import cache
 from typing import Any, TypeVar
 
+from composable_paxos import ProposalID
+
 T = TypeVar("T")
 
 ATOMS = (str, bytes, int, float, bool, type(None), frozenset)
 """Nobody can change them: a copy may share them."""
+
+PLAIN = frozenset({*ATOMS, ProposalID})
+"""The types of most attributes: immutable and hashable, so they need no closer look."""
 
 
 def copy_of(original: T) -> T:
@@ -26,7 +31,7 @@ def copy_of(original: T) -> T:
     """
     new = object.__new__(type(original))
     for name, value in vars(original).items():
-        setattr(new, name, _copied(value))
+        setattr(new, name, value if type(value) in PLAIN else _copied(value))
     return new
 
 
@@ -36,7 +41,8 @@ def frozen(original: object) -> tuple[tuple[str, Hashable], ...]:
 
     The order of sets and dictionaries is no part of it: no role depends on it.
     """
-    return tuple((name, _frozen(value)) for name, value in sorted(vars(original).items()))
+    attributes = sorted(vars(original).items())
+    return tuple([(name, v if type(v) in PLAIN else _frozen(v)) for name, v in attributes])
 
 
 def _copied(value: Any) -> Any:

@@ -12,7 +12,12 @@ from typing import Generic
 
 from multipaxos.instruments.exploration.model import Action, Model, State
 from multipaxos.instruments.exploration.result import Exploration, OnProgress, Progress
-from multipaxos.instruments.exploration.store import NO_PARENT, Store, path_through
+from multipaxos.instruments.exploration.store import (
+    NO_PARENT,
+    Store,
+    path_through,
+    rare_collections,
+)
 from multipaxos.instruments.exploration.workers import explore_with_workers
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -39,7 +44,8 @@ def explore(
         return explore_with_workers(
             model, jobs=jobs, states_max=states_max, on_progress=on_progress
         )
-    return _Search(model, states_max=states_max, on_progress=on_progress).run()
+    with rare_collections():
+        return _Search(model, states_max=states_max, on_progress=on_progress).run()
 
 
 class _Search(Generic[State, Action]):

@@ -1,8 +1,10 @@
 """The states that were seen, and the way back from each to the first."""
 
+import gc
 import sys
 from array import array
 from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import islice, pairwise
 from typing import Generic
 
@@ -12,6 +14,8 @@ SAMPLE, SAMPLE_QUICK = 5_000, 100
 """How many states are measured to know the size of all: in the end, and on the way."""
 
 NO_PARENT = 2**64 - 1
+
+OBJECTS_PER_COLLECTION = 1_000_000
 
 
 class Store(Generic[State]):
@@ -61,6 +65,17 @@ class Store(Generic[State]):
         else:
             sample = list(islice(self.index, 0, None, -(-count // SAMPLE) or 1))
         return containers + sum(_sizes(sample)) * count // max(1, len(sample))
+
+
+@contextmanager
+def rare_collections() -> Iterator[None]:
+    """Run the garbage collector rarely: a search keeps nearly all that it would scan."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(OBJECTS_PER_COLLECTION, *thresholds[1:])
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
 
 
 def path_through(model: Model[State, Action], states: Sequence[State]) -> tuple[Action, ...]:

@@ -20,7 +20,12 @@ from typing import Any, Generic
 
 from multipaxos.instruments.exploration.model import Action, Model, State
 from multipaxos.instruments.exploration.result import Exploration, OnProgress, Progress
-from multipaxos.instruments.exploration.store import NO_PARENT, Store, path_through
+from multipaxos.instruments.exploration.store import (
+    NO_PARENT,
+    Store,
+    path_through,
+    rare_collections,
+)
 
 EXPANSIONS_PER_ROUND = 4_000
 """So many states each process expands in a round: few rounds, and batches of a few megabytes."""
@@ -223,8 +228,8 @@ class _Search(Generic[State, Action]):
 def _work(model: Model[Any, Any], number: int, jobs: int, connection: Connection) -> None:
     # A Ctrl+C reaches all processes of the terminal; the one that was asked for the search ends us.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    with suppress(EOFError, ConnectionError):
-        # It was killed: nobody is left to work for.
+    # The connection breaks if the coordinator is killed.
+    with suppress(EOFError, ConnectionError), rare_collections():
         _serve(model, number, jobs, connection)
 
 
