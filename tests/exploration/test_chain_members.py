@@ -3,7 +3,7 @@
 import pytest
 from tests.exploration.disasters import case_of, disaster_of
 
-from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names
+from multipaxos.composition import NEEDLESS_IN_EXPLORATION, STRATEGIES, compose, strategy_names
 from multipaxos.instruments.exploration.chain_bounds import ChainBounds
 from multipaxos.instruments.exploration.chain_model import ChainModel
 from multipaxos.instruments.exploration.engine import explore
@@ -42,6 +42,45 @@ def test_changes_of_the_members_are_safe(
     assert (found.states, found.transitions, found.depth) == (states, transitions, depth)
 
 
+def master_is_removed(**bounds: int) -> ChainModel:
+    """Return a model in which link 1 has elected a master, and an operator removes it."""
+    quick = ("batching", "brevity", "group-commit")
+    strategies = strategy_names(master=True, without=(*NEEDLESS_IN_EXPLORATION, *quick))
+    limits = ChainBounds(master=True, elected=1, firings=0, leaves=1, **bounds)
+    return ChainModel(limits, compose(strategies))
+
+
+@pytest.mark.parametrize(
+    "bounds, counts",
+    [
+        pytest.param({"reads": 1}, (2_146, 6_824, 15), id="while somebody reads"),
+        pytest.param({"crashes": 1}, (2_021, 6_981, 15), id="with a crash in any step"),
+    ],
+)
+def test_a_master_that_is_removed_harms_nobody(
+    bounds: dict[str, int], counts: tuple[int, int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It gives up its lease before it proposes its removal, or two servers would hold one."""
+    found = explore(master_is_removed(servers=2, links=3, **bounds))
+    monkeypatch.setattr(STRATEGIES["master"], "_removes_us", lambda *_: False)
+    if_it_kept_its_lease = explore(master_is_removed(servers=2, links=3, **bounds))
+
+    assert found.violation is None
+    assert found.complete
+    assert found.missing == ()
+    assert (found.states, found.transitions, found.depth) == counts
+    assert if_it_kept_its_lease.violation is not None
+    assert if_it_kept_its_lease.violation.name == "I10 OneReader"
+
+
+def test_the_search_ends_though_a_sole_master_needs_no_message_to_renew_its_lease() -> None:
+    """The bound on links also holds for what a server decides alone."""
+    strategies = strategy_names(master=True, without=NEEDLESS_IN_EXPLORATION)
+    model = ChainModel(ChainBounds(servers=1, master=True, reads=1), compose(strategies))
+
+    assert explore(model, states_max=1_000).complete
+
+
 @pytest.mark.parametrize(
     "bounds, states, transitions, depth",
     [
@@ -49,16 +88,11 @@ def test_changes_of_the_members_are_safe(
         pytest.param({"crashes": 1}, 49_722, 412_332, 16, id="with a crash in any step"),
     ],
 )
-def test_a_master_that_is_removed_harms_nobody(
+def test_three_servers_agree_on_the_removal_of_their_master(
     bounds: dict[str, int], states: int, transitions: int, depth: int
 ) -> None:
-    """Its lease is over before the link that removes it is asked for."""
-    led = {"servers": 3, "master": True, "elected": 1, "firings": 0, "links": 2, "leaves": 1}
-    quick = ("batching", "brevity", "group-commit")
-    strategies = strategy_names(master=True, without=(*NEEDLESS_IN_EXPLORATION, *quick))
-    limits = ChainBounds(**led, **bounds)  # type: ignore[arg-type]
-
-    found = explore(ChainModel(limits, compose(strategies)))
+    """The search ends with that link, before a successor is elected."""
+    found = explore(master_is_removed(servers=3, links=2, **bounds))
 
     assert found.complete
     assert found.violation is None

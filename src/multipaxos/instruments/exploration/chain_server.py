@@ -223,6 +223,9 @@ class ChainServer:
             needs_sand = sand_of(self.index, before.reads[0].lease)
         first = before.replica.instance
         last = max(first, self.processes[step.process].replica.instance)
+        if isinstance(event, Fire | Look) and last > max(first, self.bounds.links + 1):
+            # A sole member decides without messages, and would renew its lease for ever.
+            return None
         return Outcome(event, step, tuple(range(first, last + 1)), needs_sand)
 
     def _step_of(self, played: Played) -> Step | None:
