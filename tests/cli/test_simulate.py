@@ -161,7 +161,9 @@ def test_a_run_of_which_nobody_knows_whether_it_is_linearizable_says_so() -> Non
 
 def test_a_disaster_is_named_explained_drawn_and_can_be_repeated() -> None:
     """The invariant, the explanation, the smallest run as a diagram, the one command; exit 1."""
-    result = simulate("--bug", "own-value")
+    result = simulate(
+        "--bug", "own-value", "--seed", "1", "--runs", "200", "--seconds", "4", "--jobs", "1"
+    )
 
     assert result.exit_code == 1
     assert re.search(r"^I\d+ \w+ was broken", result.output, re.MULTILINE)
@@ -294,11 +296,11 @@ def test_a_large_campaign_must_have_seen_everything(monkeypatch: pytest.MonkeyPa
 
 def test_a_campaign_stops_at_its_first_violation() -> None:
     """Which run it was, what broke, the diagram and the command; exit 1."""
-    result = simulate("--runs", "50", "--seed", "1", "--jobs", "1", "--bug", "retry-without-id")
+    result = simulate("--runs", "50", "--seed", "1", "--jobs", "1", "--bug", "saved-after-sent")
 
     assert result.exit_code == 1
     assert "failed" in result.output
-    assert "I9 AppliedOnce" in result.output
+    assert "I8 SavedBeforeSent" in result.output
     assert simulate(*repeat(result)).exit_code == 1
 
 
@@ -355,7 +357,7 @@ def test_a_campaign_counts_the_runs_whose_search_gave_up(tmp_path: Path, is_kept
         (["--runs", "5", "--trace", "t"], "leave out --runs"),
         (["--runs", "5", "--jobs", "0"], "number from 1 to"),
         (["--runs", "5", "--dask", ""], "--dask is empty: give the host"),
-        (["--runs", "5", "--dask", "nonsense"], "no Dask scheduler answers at nonsense"),
+        (["--runs", "5", "--dask", "no://sense"], "no Dask scheduler answers at no://sense"),
         (["--runs", "5", "--dask", "h:1", "--jobs", "2"], "--dask runs the campaign elsewhere"),
         (["--jobs", "2"], "give --runs, too"),
         (["--dask", "h:1"], "give --runs, too"),

@@ -62,7 +62,9 @@ def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
 
 def test_a_campaign_leaves_out_nothing_that_is_needed() -> None:
     """Its stacks, and its varieties, keep what an added strategy needs."""
-    result = run("simulate", "--runs", "24", "--jobs", "1", "--seed", "1", "--with", "fixed-order")
+    campaign = ("--runs", "24", "--seconds", "1", "--jobs", "1", "--seed", "1")
+
+    result = run("simulate", *campaign, "--with", "fixed-order")
 
     assert result.exit_code == 0, result.output
     assert "no reads" in result.output

@@ -20,19 +20,16 @@ ELSEWHERE = (
 
 
 def module_names() -> list[str]:
-    """Return the names of all modules."""
+    """Return the names of all modules that have an example."""
     return [
         found.name
         for package in (composable_paxos, multipaxos)
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
-        if not found.name.startswith(ELSEWHERE)
+        if not found.name.startswith(ELSEWHERE) and ">>>" in getsource(import_module(found.name))
     ]
 
 
 @pytest.mark.parametrize("name", module_names())
 def test_examples_hold(name: str) -> None:
     """Each is run as it stands."""
-    module = import_module(name)
-
-    # To go through the docstrings takes much longer than to see that there is no example.
-    assert ">>>" not in getsource(module) or doctest.testmod(module).failed == 0
+    assert doctest.testmod(import_module(name)).failed == 0

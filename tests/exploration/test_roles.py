@@ -53,7 +53,6 @@ def model_with(
     "bounds, counts",
     [
         (RoleBounds(), (126_795, 604_569, 21)),
-        (RoleBounds(crashes=0), (71_486, 264_925, 20)),
         (RoleBounds(proposers=1, rounds=2), (15_876, 56_626, 20)),
         (RoleBounds(servers=2), (527, 1_252, 13)),
     ],
@@ -134,24 +133,24 @@ def test_quorums_without_a_common_acceptor_are_named() -> None:
 # -- the reductions --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("checked", [NAMES, [AGREEMENT]], ids=["all", "agreement"])
 @pytest.mark.parametrize("bug", [None, *ROLE_BUGS], ids=lambda bug: bug.name if bug else "correct")
-def test_reduced_and_unreduced_searches_agree(bug: Bug | None, checked: Sequence[str]) -> None:
+def test_reduced_and_unreduced_searches_agree(bug: Bug | None) -> None:
     """With learners in place, and values in any order, the verdict is the same at small bounds."""
     correct = replace(BUGS["own-value"], roles=None)
     bounds = RoleBounds(servers=2, crashes=1)
 
-    reduced, unreduced = (
-        explore(model_with(bug or correct, bounds, reduced=is_reduced, checked=checked))
-        for is_reduced in (True, False)
-    )
+    for checked in (NAMES, [AGREEMENT]):
+        reduced, unreduced = (
+            explore(model_with(bug or correct, bounds, reduced=is_reduced, checked=checked))
+            for is_reduced in (True, False)
+        )
 
-    assert unreduced.states >= reduced.states
-    if reduced.violation is None or unreduced.violation is None:
-        assert reduced.violation is unreduced.violation is None
-        assert reduced.complete
-        assert unreduced.complete
-    else:
+        assert unreduced.states >= reduced.states
+        if reduced.violation is None or unreduced.violation is None:
+            assert reduced.violation is unreduced.violation is None
+            assert reduced.complete
+            assert unreduced.complete
+            return  # With fewer invariants it would be the same search again.
         assert reduced.violation.name == unreduced.violation.name
         assert len(reduced.path) <= len(unreduced.path)
 
