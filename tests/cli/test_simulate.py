@@ -357,7 +357,6 @@ def test_a_campaign_counts_the_runs_whose_search_gave_up(tmp_path: Path, is_kept
         (["--runs", "5", "--trace", "t"], "leave out --runs"),
         (["--runs", "5", "--jobs", "0"], "number from 1 to"),
         (["--runs", "5", "--dask", ""], "--dask is empty: give the host"),
-        (["--runs", "5", "--dask", "no://sense"], "no Dask scheduler answers at no://sense"),
         (["--runs", "5", "--dask", "h:1", "--jobs", "2"], "--dask runs the campaign elsewhere"),
         (["--jobs", "2"], "give --runs, too"),
         (["--dask", "h:1"], "give --runs, too"),

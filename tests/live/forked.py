@@ -16,6 +16,7 @@ import json
 import os
 import pkgutil
 import select
+import signal
 import socket
 import subprocess
 import sys
@@ -36,8 +37,15 @@ from typing_extensions import override
 from multipaxos.instruments.cli import processes
 
 PROGRAM = [sys.executable, "-m", "multipaxos"]
-HAS_REACTOR = "multipaxos.runtime.process"
-"""It makes Twisted's reactor when it is imported, and each process needs its own."""
+PACKAGES = ("multipaxos.cli", "multipaxos.client", "multipaxos.runtime")
+MODULES = (
+    "encodings.ascii",
+    "encodings.idna",
+    "twisted.internet.default",
+    "twisted.internet.epollreactor",
+    *(f"multipaxos.instruments.cli.{name}" for name in ("cluster", "conform", "simulate_campaign")),
+)
+"""What the source imports. The reactor is not among them: each process needs its own."""
 
 
 class ForkedPopen(subprocess.Popen[Any]):
@@ -52,7 +60,7 @@ class ForkedPopen(subprocess.Popen[Any]):
         asked = signature(start).bind(*arguments).arguments
         words = asked["args"]
         # Whoever asks for more than a process gets it from the system.
-        is_special = asked["preexec_fn"] or asked["pass_fds"] or asked["start_new_session"]
+        is_special = asked["preexec_fn"] or asked["pass_fds"]
         if is_special or not isinstance(words, list) or words[:3] != PROGRAM:
             start(*arguments)
             return
@@ -61,6 +69,8 @@ class ForkedPopen(subprocess.Popen[Any]):
             "environment": dict(os.environ if asked["env"] is None else asked["env"]),
             "directory": os.fspath(asked["cwd"] or Path.cwd()),
             "process_group": asked["process_group"],
+            "new_session": asked["start_new_session"],
+            "ignores_hangup": signal.getsignal(signal.SIGHUP) is signal.SIG_IGN,
         }
         streams = [asked["p2cread"], asked["c2pwrite"], asked["errwrite"]]
         self._source = socket.socket(socket.AF_UNIX)
@@ -122,6 +132,16 @@ def running_source(*modules: str) -> Iterator[None]:
             source.communicate()
 
 
+@contextmanager
+def hangup(handling: signal.Handlers) -> Iterator[None]:
+    """Let the processes that start meanwhile inherit this *handling* of SIGHUP, as nohup does."""
+    before = signal.signal(signal.SIGHUP, handling)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, before)
+
+
 def _number(message: bytes) -> int:
     assert len(message) == 8, "the source has ended"
     return int.from_bytes(message, signed=True)
@@ -135,13 +155,11 @@ def _message(number: int) -> bytes:
 
 
 def _import_everything(modules: Sequence[str]) -> None:
-    for name in ("multipaxos.cli", "multipaxos.client", "multipaxos.runtime"):
+    for name in PACKAGES:
         package = import_module(name)
         for module in pkgutil.walk_packages(package.__path__, f"{name}."):
-            if module.name != HAS_REACTOR:
-                import_module(module.name)
-    # The first is what a reactor is made of, without one.
-    for name in ("twisted.internet.epollreactor", *modules):
+            import_module(module.name)
+    for name in (*MODULES, *modules):
         import_module(name)
     assert "twisted.internet.reactor" not in sys.modules, "each process needs its own"
     # What the collector does not touch stays shared.
@@ -196,6 +214,9 @@ def _dress(request: dict[str, Any], streams: list[int]) -> None:
     sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace", closefd=False)
     if request["process_group"] not in (None, -1):
         os.setpgid(0, request["process_group"])
+    if request["new_session"]:
+        os.setsid()
+    signal.signal(signal.SIGHUP, signal.SIG_IGN if request["ignores_hangup"] else signal.SIG_DFL)
     os.environ.clear()
     os.environ.update(request["environment"])
     os.chdir(request["directory"])

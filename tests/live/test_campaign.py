@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -18,7 +19,8 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 CAMPAIGN = ("simulate", "--seed", "4", "--seconds", "1", "--runs", "32")
 """From run 29 on, runs take after others: that, too, must be the same whoever plays them."""
-WAIT_SECONDS_MAX = 60.0
+BUG = ("simulate", "--runs", "100", "--seed", "3", "--bug", "gullible-acceptor")
+WAIT_SECONDS_MAX = 300.0
 
 
 def command(*arguments: str) -> list[str]:
@@ -49,6 +51,15 @@ def table() -> str:
     return without_speed(alone.stdout)
 
 
+@pytest.fixture(scope="module")
+def violation() -> str:
+    """Return what is printed when one process plays a campaign with a bug."""
+    alone = run(*BUG, "--jobs", "1")
+    assert alone.returncode == 1
+    assert "I3 PromiseKept was broken" in alone.stdout
+    return alone.stdout
+
+
 def test_several_processes_come_to_the_same_table(table: str) -> None:
     """However many processes play a campaign, it is the same one."""
     three = run(*CAMPAIGN, "--jobs", "3")
@@ -57,14 +68,11 @@ def test_several_processes_come_to_the_same_table(table: str) -> None:
     assert without_speed(three.stdout) == table
 
 
-def test_several_processes_tell_the_same_first_violation() -> None:
+def test_several_processes_tell_the_same_first_violation(violation: str) -> None:
     """The violation of the run with the lowest number is told, though another came earlier."""
-    bug = ("simulate", "--runs", "100", "--seed", "3", "--bug", "gullible-acceptor")
-    one, three = run(*bug, "--jobs", "1"), run(*bug, "--jobs", "3")
+    three = run(*BUG, "--jobs", "3")
 
-    assert (one.returncode, three.returncode) == (1, 1)
-    assert one.stdout == three.stdout
-    assert "I3 PromiseKept was broken" in one.stdout
+    assert (three.returncode, three.stdout) == (1, violation)
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])
@@ -99,7 +107,7 @@ def test_a_process_that_is_killed_is_told_with_its_run() -> None:
         stderr=subprocess.PIPE,
         text=True,
     )
-    wait_for(lambda: len(children(process.pid)) >= 2)
+    wait_for(lambda: len(workers(process.pid)) == 2)
     time.sleep(1.0)
     victim, *others = workers(process.pid)
     os.kill(victim, signal.SIGKILL)
@@ -191,20 +199,23 @@ def test_a_dask_cluster_plays_a_strategy_of_somebody_s_own(dask_address: str) ->
     assert "No invariant broke in 4 runs." in result.stdout, result
 
 
-def test_a_dask_cluster_finds_the_same_violation(dask_address: str) -> None:
+def test_a_dask_cluster_finds_the_same_violation(violation: str, dask_address: str) -> None:
     """A violation travels back whole: the diagram and the command are the same."""
-    bug = ("simulate", "--runs", "20", "--seed", "3", "--bug", "gullible-acceptor")
-    here, there = run(*bug, "--jobs", "1"), run(*bug, "--dask", dask_address)
+    there = run(*BUG, "--dask", dask_address)
 
-    assert (here.returncode, there.returncode) == (1, 1), there.stderr
-    assert there.stdout == here.stdout
+    assert (there.returncode, there.stdout) == (1, violation), there.stderr
 
 
 @pytest.mark.usefixtures("_dask_is_imported")
-def test_a_dask_cluster_that_does_not_answer_is_told() -> None:
+@pytest.mark.parametrize("form", ["127.0.0.1:{port}", "nonsense://127.0.0.1:{port}"])
+def test_a_dask_cluster_that_does_not_answer_is_told(form: str) -> None:
     """A sentence with the address, and exit 2; nothing was run."""
-    result = run(*CAMPAIGN, "--dask", "127.0.0.1:1")
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        address = form.format(port=not_listening.getsockname()[1])
+
+        result = run(*CAMPAIGN, "--dask", address)
 
     assert result.returncode == 2
-    assert "Error: No Dask scheduler answers at 127.0.0.1:1" in result.stderr
+    assert f"Error: No Dask scheduler answers at {address}" in result.stderr
     assert "Traceback" not in result.stderr

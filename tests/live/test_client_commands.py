@@ -132,7 +132,6 @@ class Program:
             stderr=subprocess.STDOUT,
             text=True,
             # Who is run in the background ignores SIGINT, and so would its child.
-            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
         )
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.live.forked import hangup
 
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
 from multipaxos.runtime.config import Config
@@ -26,15 +27,14 @@ LINK = re.compile(r"(http://127\.0\.0\.1:\d+)/\?token=(\S+)")
 class Lab:
     """A cluster that was started with ``--lab``, and what its page can ask for."""
 
-    def __init__(self, directory: Path, *starter: str) -> None:
-        """Start three servers on free ports, by *starter* if it is given; wait for the link."""
+    def __init__(self, directory: Path) -> None:
+        """Start three servers on free ports, and wait for the link."""
         config = Config(cluster="lab", servers=loopback_servers("ABC"))
         path = directory / "cluster.toml"
         write_config(path, config)
         self.output = (directory / "output").open("w+")
         self.process = subprocess.Popen(
             [
-                *starter,
                 sys.executable,
                 *("-m", "multipaxos", "cluster", "--lab", "--port", "0", "--no-browser"),
                 *("--config", str(path), "--data", str(directory / "state"), "--quiet"),
@@ -214,7 +214,8 @@ def test_ctrl_c_ends_the_servers_too_even_one_that_stands_still(lab: Lab) -> Non
 
 def test_a_lab_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
     """As a cluster without a page does."""
-    lab = Lab(tmp_path, "nohup")
+    with hangup(signal.SIG_IGN):
+        lab = Lab(tmp_path)
     try:
         lab.process.send_signal(signal.SIGHUP)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
+from tests.live.forked import hangup
 
 from multipaxos.instruments.cli.processes import wait_until, write_config
 
@@ -201,14 +202,13 @@ def test_demo_passes() -> None:
 
 def test_closed_terminal_leaves_nothing_of_the_demo(tmp_path: Path) -> None:
     """SIGHUP ends the demo as Ctrl+C does: its servers end, and its directory is removed."""
-    demo = subprocess.Popen(
-        [sys.executable, "-m", "multipaxos", "demo"],
-        env={**os.environ, "TMPDIR": str(tmp_path)},
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.PIPE,
-        # Who runs the tests under nohup ignores SIGHUP, and so would its child.
-        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),  # noqa: PLW1509
-    )
+    with hangup(signal.SIG_DFL):  # The tests themselves may run under nohup.
+        demo = subprocess.Popen(
+            [sys.executable, "-m", "multipaxos", "demo"],
+            env={**os.environ, "TMPDIR": str(tmp_path)},
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.PIPE,
+        )
     try:
         assert wait_until(
             lambda: len(list(tmp_path.glob("multipaxos-demo-*/state/*.lock"))) == 3,
