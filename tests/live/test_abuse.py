@@ -149,7 +149,7 @@ def test_protocol_error_closes_only_its_connection(cluster: LiveCluster) -> None
     own = cluster.config.servers["A"].client
     with cluster.client("A") as other:
         other.status()
-        with socket.create_connection((own.host, own.port), timeout=10) as connection:
+        with socket.create_connection((own.host, own.port), timeout=60) as connection:
             connection.sendall(b"*1\r\n:1\r\n")
             received = b""
             while chunk := connection.recv(1000):

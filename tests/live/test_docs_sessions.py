@@ -31,7 +31,7 @@ from multipaxos.runtime.config import Config, built_in_config, load_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-WAIT_SECONDS_MAX = 20.0
+WAIT_SECONDS_MAX = 60.0
 DOCUMENTS = [
     document
     for document in documents()

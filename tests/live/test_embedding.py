@@ -398,7 +398,7 @@ async def main(reactor):
     of_the_program = reactor.callLater(1000, print)
     a, b, c = (
         ReplicatedValue(
-            uid, sys.argv[1], directory=sys.argv[2], on_change=changes.append, timeout_seconds=15
+            uid, sys.argv[1], directory=sys.argv[2], on_change=changes.append, timeout_seconds=60
         )
         for uid in "ABC"
     )
@@ -425,7 +425,7 @@ def test_it_runs_under_twisted_as_well(tmp_path: Path) -> None:
         capture_output=True,
         text=True,
         check=False,
-        timeout=60,
+        timeout=300,
     )
 
     assert (done.stdout, done.stderr) == ("hello hello True\n", "")

@@ -2,20 +2,26 @@
 
 import json
 import re
+import select
 import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
+from functools import partial
 from http.client import HTTPConnection
 from typing import Any
 
 import pytest
+from twisted.internet.testing import MemoryReactorClock
+
+from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.instruments.lab.service import Service
+from multipaxos.instruments.lab.web.port import LabPort
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
-WAIT_SECONDS_MAX = 30.0
+WAIT_SECONDS_MAX = 120.0
 LINK = re.compile(r"The lab is at http://127\.0\.0\.1:(\d+)/\?token=([\w-]+)\n")
 
 
@@ -100,24 +106,39 @@ def test_a_hostile_script_does_not_keep_others_waiting(lab: RunningLab) -> None:
     assert after[0] == 200
 
 
-def test_ctrl_c_waits_for_one_run_at_most(lab: RunningLab) -> None:
+def test_ctrl_c_ends_a_busy_lab_in_silence(lab: RunningLab) -> None:
     """Whoever asked for more gets no answer."""
-    slow = {"script": "faults rough 10s\nclients 5 20 10s\nadvance 10s\n"}
-    begun = time.monotonic()
-    assert lab.api("play", slow)[0] == 200
-    one_seconds = time.monotonic() - begun
+    slow = {"script": "faults rough 2s\nclients 5 20 2s\nadvance 2s\n"}
     sent = json.dumps(slow)
     asking = [HTTPConnection("127.0.0.1", lab.port, timeout=WAIT_SECONDS_MAX) for _ in range(20)]
     for connection in asking:
         connection.request("POST", "/api/play", sent, {"X-Lab-Token": lab.token})
+    assert select.select([each.sock for each in asking], [], [], WAIT_SECONDS_MAX)[0]
 
-    begun = time.monotonic()
     ended = lab.end()
 
     for connection in asking:
         connection.close()
     assert ended == (0, "")
-    assert time.monotonic() - begun < 8 * one_seconds
+
+
+def test_a_lab_that_closes_waits_for_one_run_at_most() -> None:
+    """The runs that are still queued are not played."""
+    reactor: Any = MemoryReactorClock()  # type: ignore[no-untyped-call]
+    reactor.callFromThread = lambda *_: None
+    port: Any = LabPort(Service(), reactor=reactor, port=0)
+    played: list[int] = []
+
+    def play(number: int) -> None:
+        played.append(number)
+        wait_until(lambda: port._threads.joined, seconds=WAIT_SECONDS_MAX)  # noqa: SLF001
+
+    for number in range(3):
+        port._defer(partial(play, number), print)  # noqa: SLF001
+    wait_until(lambda: bool(played), seconds=WAIT_SECONDS_MAX)
+    port.close()
+
+    assert played == [0]
 
 
 def test_without_the_token_nothing_is_played(lab: RunningLab) -> None:

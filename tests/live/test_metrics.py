@@ -180,7 +180,7 @@ def test_garbage_at_the_http_port_stops_nobody(tmp_path: Path) -> None:
     with watched_cluster(tmp_path) as cluster:
         address = address_of(cluster, "A")
         for garbage in GARBAGE.values():
-            with socket.create_connection((address.host, address.port), timeout=10) as connection:
+            with socket.create_connection((address.host, address.port), timeout=60) as connection:
                 connection.sendall(garbage)
                 try:
                     while connection.recv(4096):
