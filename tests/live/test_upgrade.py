@@ -41,7 +41,9 @@ def old_program(tmp_path: Path) -> tuple[str, ...]:
     if archive.returncode:
         pytest.skip("needs the history of the project: clone it with git, and whole")
     with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        files.extractall(tmp_path / "old", filter="data")
+        # Python has the filter since 3.11.4; Debian 12 ships 3.11.2.
+        files.extraction_filter = getattr(tarfile, "data_filter", None)
+        files.extractall(tmp_path / "old")  # noqa: S202 - our own archive
     program = tmp_path / "old.py"
     program.write_text(OLD_PROGRAM.format(source=str(tmp_path / "old" / "src")))
     return sys.executable, str(program)

@@ -21,7 +21,9 @@ STATES = Path(__file__).parent.parent / "live" / "states"
 def directory(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """Unpack the states of three servers."""
     with tarfile.open(STATES / f"d8cd3fa-{request.param}.tar.xz") as states:
-        states.extractall(tmp_path, filter="data")
+        # Python has the filter since 3.11.4; Debian 12 ships 3.11.2.
+        states.extraction_filter = getattr(tarfile, "data_filter", None)
+        states.extractall(tmp_path)  # noqa: S202 - our own archive
     return tmp_path
 
 
