@@ -44,7 +44,7 @@ check: format-check lint layers  ## run all checks below; the first faults come 
 	@# Tests of real servers wait more than they work: one more than there are cores runs beside them.
 	@# The shortest come last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
-		$(MAKE) --no-print-directory --jobs=3 --output-sync=target live attacks simulated others browser coverage types
+		$(MAKE) --no-print-directory --jobs=3 --output-sync=target live browser others simulated attacks coverage types
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
 format: test-venv  ## format the code and mend what the linter can mend

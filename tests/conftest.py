@@ -21,6 +21,10 @@ settings.register_profile(
 )
 settings.load_profile("multipaxos")
 
+IN_MEMORY = "/dev/shm"  # noqa: S108 - pytest makes a private directory there
+"""Where ``tmp_path`` is, unless TMPDIR is set: no test cuts the power, so none waits for a disk."""
+FREE_BYTES_MIN = 2 * 2**30
+
 
 def pytest_configure(config: pytest.Config) -> None:
     """
@@ -37,6 +41,17 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     sys.dont_write_bytecode = False
+    if "TMPDIR" not in os.environ and _has_room(IN_MEMORY):
+        os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", IN_MEMORY)
+
+
+def _has_room(directory: str) -> bool:
+    """Tell whether the tests can keep their files in *directory*, and run programs from there."""
+    if not os.access(directory, os.W_OK):
+        return False
+    system = os.statvfs(directory)
+    may_execute = not system.f_flag & getattr(os, "ST_NOEXEC", 0)
+    return may_execute and system.f_bavail * system.f_frsize >= FREE_BYTES_MIN
 
 
 def pytest_collection_finish() -> None:
