@@ -35,6 +35,7 @@ def test_different_bytes_are_different_texts(one: bytes, other: bytes) -> None:
 
 
 @given(st.text())
+@pytest.mark.uncounted
 def test_text_stands_for_itself(text: str) -> None:
     """All but the 128 characters that nobody uses."""
     plain = "".join(character for character in text if character < "\U0010ff80")

@@ -50,6 +50,7 @@ def test_survivor_goes_on_with_all_that_it_has(survived: SimulatedCluster) -> No
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.uncounted
 def test_survivor_goes_on_in_the_midst_of_a_round(seed: int) -> None:
     """It was, or was not, master, and asks others in vain when it is told that they are gone."""
     cluster = SimulatedCluster("ABC", strategies=strategy_names(master=True), seed=seed)

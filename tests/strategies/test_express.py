@@ -31,6 +31,8 @@ OWN = {"_stands_for_all", "_has_begun", "_complete", "take_outbox"}
 """What the twin lacks, the last of them because it is replaced here."""
 CACHED = {"_durable", "rng", "outbox"}
 """What may differ between events, and shows in what comes of them."""
+PARTS = (PaxosInstance, IncomingSnapshot, OutgoingSnapshot)
+MUTABLE = (dict, set, list, deque, Random, Outbox)
 
 
 def twin_of(replica: BaseReplicatedValue) -> BaseReplicatedValue:
@@ -44,10 +46,10 @@ def copied(thing: object) -> dict[str, Any]:
     """Return what *thing* knows, with copies of all that it may change in place."""
     copies: dict[str, Any] = {}
     for name, value in vars(thing).items():
-        if isinstance(value, PaxosInstance | IncomingSnapshot | OutgoingSnapshot):
+        if isinstance(value, PARTS):
             copies[name] = copy(value)
             vars(copies[name]).update(copied(value))
-        elif isinstance(value, dict | set | list | deque | Random | Outbox):
+        elif isinstance(value, MUTABLE):
             copies[name] = copy(value)
         elif name not in OWN:
             copies[name] = value
@@ -70,7 +72,7 @@ def class_without_lane(server: type[BaseReplicatedValue]) -> type[BaseReplicated
 
 def told(value: object) -> object:
     """Return what is to be compared of *value*: order counts in a dict, too."""
-    if isinstance(value, PaxosInstance | IncomingSnapshot | OutgoingSnapshot):
+    if isinstance(value, PARTS):
         return {name: told(item) for name, item in vars(value).items()}
     return list(value.items()) if isinstance(value, dict) else value
 
@@ -135,7 +137,7 @@ class TwinDriver(Driver):
         knows, should = vars(self.replica), vars(self.twin)
         assert knows.keys() - OWN == should.keys() - OWN
         for name in should.keys() - OWN - CACHED:
-            assert told(knows[name]) == told(should[name]), name
+            assert knows[name] is should[name] or told(knows[name]) == told(should[name]), name
         assert self.replica.durable == self.twin.durable
         # The next event finds both with the same objects: somebody may ask for identity.
         self.twin = twin_of(self.replica)
