@@ -2,6 +2,7 @@
 
 import csv
 import json
+import re
 import signal
 import socket
 import subprocess
@@ -145,6 +146,11 @@ def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+def complaints(stderr: str) -> str:
+    """Return *stderr* without the warning that the tests' directory is not on a disk."""
+    return re.sub(r"\A.* is in memory, where saves cost nothing.*\n", "", stderr)
+
+
 class Measured(NamedTuple):
     """What a run of the benchmark printed and plotted; where its figures are, and its state was."""
 
@@ -179,7 +185,7 @@ def measured(tmp_path_factory: pytest.TempPathFactory) -> Measured:
         # Ctrl+C stays with the tests.
         patch.setattr(bench_run, "interrupt_once", lambda: None)
         done = CliRunner().invoke(main, ["bench", *arguments])
-    assert (done.exit_code, done.stderr) == (0, ""), done
+    assert (done.exit_code, complaints(done.stderr)) == (0, ""), done
     return Measured(done.stdout, output, data, plotted)
 
 
@@ -244,7 +250,7 @@ def test_who_interrupts_leaves_nothing_behind(tmp_path: Path) -> None:
     running.send_signal(signal.SIGINT)
     _, told = running.communicate(timeout=WAIT_SECONDS_MAX)
 
-    assert (running.returncode, told) == (130, "")
+    assert (running.returncode, complaints(told)) == (130, "")
     assert list(data.iterdir()) == []
 
 
