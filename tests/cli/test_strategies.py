@@ -88,7 +88,7 @@ def test_a_chain_is_explored_with_them() -> None:
     [
         ("Hoarder", "The explorer cannot tell a object from others: servers may keep text"),
         ("Hoarder", "(attribute '"),
-        ("Gambling", "The explorer follows no chance but that of a timer's time"),
+        ("Gambling", "The explorer supports randomness only in timer delays"),
     ],
 )
 def test_what_the_explorer_cannot_follow_is_said(name: str, sentence: str) -> None:

@@ -1,7 +1,7 @@
 """
-Exhaustive exploration: every order of events of a small run, the shortest disaster first.
+Exhaustive exploration: every order of events in a small cluster, shortest counterexample first.
 
-Read it in this order: model, engine, store, result, workers, which know nothing of Paxos; roles and
-the ``role_`` modules, for one decision; chain_model, chain_server and the other ``chain_`` modules,
-for whole servers.
+Read it in this order: model, engine, store, result and workers, which know nothing of Paxos; roles
+and the ``role_`` modules, for one decision; chain_model, chain_server and the other ``chain_``
+modules, for whole servers.
 """

@@ -1,4 +1,4 @@
-"""An exploration as a command asks for it: which model, what of it, and how its end is told."""
+"""An exploration as a command requests it: the model, its bounds, and how to report the result."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from multipaxos.trace import TraceEvent
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broken:
-    """An invariant that breaks on the way: at the *step*, counted from 1, as *violation* says."""
+    """A *violation* along a path, at *step* (counted from 1)."""
 
     step: int
     violation: InvariantViolation
@@ -21,11 +21,11 @@ class Broken:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
     """
-    A *model* to explore within *bounds*, which stand under their names, in words of what is in it.
+    A *model* to explore, with a *title* and its *bounds* by name.
 
-    *warning* says why it will take long, if it will. *tell* makes a trace of a path to a violation,
-    and *on_the_way* lists the invariants that broke on it before, each once. *jobs_max* processes
-    can share its states, None: any number.
+    *warning* says why the search will be slow, if it will. *tell* turns a counterexample into a
+    trace, and *on_the_way* lists each invariant that breaks along it. *jobs_max* limits the number
+    of processes (None: no limit).
     """
 
     model: Model[Any, Any]

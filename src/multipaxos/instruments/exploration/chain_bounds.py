@@ -1,4 +1,4 @@
-"""How small the explored chain is: every bound is a number that a person may raise."""
+"""The bounds of the chain model."""
 
 from dataclasses import dataclass
 
@@ -21,30 +21,29 @@ CRASHES_MAX = 15
 FIRINGS_MAX = 99
 
 UNCOUNTED = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
-"""Timers that are no acts of a server's own accord."""
+"""Timers that end a lease or finish deferred work. They do not count as *firings*."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChainBounds:
     """
-    What may happen at most in a run; whatever fits within it is explored.
+    Upper limits for a run. Every run within them is explored.
 
-    The *servers* keep a chain that was founded before, and decide *links* more links; what they
-    propose beyond these is lost. Number 1 of a link is the master's; *rounds* higher ones are used
-    at most. Clients write *writes* values, read *reads* times, set *swaps* more values only if
-    there is none, and ask again, through another server, *retries* times in all. The chain
-    remembers *sessions* clients (None: all), and clients then say how old their requests are. There
-    are *crashes*, each with a restart. The first *proposers* servers act of their own accord (0:
-    all), when a timer of theirs fires, *firings* times in all (None: as often as they like). That a
-    lease ends, one's own or another's, is no such act; nor is what an event put off, for a moment
-    or for the next event: a save, a word of what was decided, the own vote. With *master* the
-    servers seek mastership and use it; where one is *elected*, the first link has made it the first
-    server, and a run begins when all have learned that.
+    The *servers* start with a founded chain and decide *links* more links. Proposals beyond those
+    are lost. Proposal number 1 is the master's, and at most *rounds* higher numbers are used. Each
+    of the *crashes* includes a restart.
 
-    The last servers, as many as there are *joins*, are no members at first: an operator adds them,
-    each in a link of its own. With *leaves*, the first server is removed; with both, the last one
-    takes its place. There are *losses* of memory: such a server has learned link 0 again, and
-    nothing else.
+    Clients make *writes*, *reads* and *swaps* (writes that succeed only if there is no value), and
+    *retries* in total through another server. If the chain remembers only *sessions* clients (None:
+    all), they state the age of their requests.
+
+    Timers fire at the first *proposers* servers (0: all), *firings* times in total (None: no
+    limit). Neither limit applies to :data:`UNCOUNTED`. With *master*, the servers elect a master.
+    With *elected*, all servers know from the start that link 1 has elected the first one.
+
+    An operator adds the last *joins* servers, one per link. *leaves* removes the first server; with
+    both, the last server replaces it. After each of the *losses* of memory, a server knows only
+    link 0.
     """
 
     servers: int = 2
@@ -65,7 +64,7 @@ class ChainBounds:
     master: bool = False
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be explored: BoundsError."""
+        """Raise BoundsError if the bounds cannot be explored."""
         for name, (least, most) in self._limits().items():
             number = getattr(self, name)
             if number is not None and not least <= number <= most:
@@ -105,7 +104,7 @@ class ChainBounds:
 
     @property
     def acting(self) -> int:
-        """How many servers, the first ones, act of their own accord."""
+        """The number of servers whose timers fire, counted from the first."""
         return self.proposers or self.servers
 
     @property
@@ -120,7 +119,7 @@ class ChainBounds:
 
     @property
     def changes(self) -> tuple[Command, ...]:
-        """What the operator asks for; of two changes at once, the chain refuses the second."""
+        """The operator's commands. The chain refuses the second of two concurrent changes."""
         first, last = self.uids[0], self.uids[-1]
         if self.joins and self.leaves:
             return (_change("REPLACE", first, last, *_addresses_of(last)),)
@@ -132,10 +131,10 @@ class ChainBounds:
     @property
     def requests(self) -> tuple[tuple[int, RequestID, Command], ...]:
         """
-        The clients' requests, each with the server (by position) that gets it first.
+        The clients' requests, each with the position of the server that gets it first.
 
-        Reads and swaps go to the first server, then the second; writes to the last, then the one
-        before: who writes past a master that reads is what leases are about.
+        Reads and swaps are dealt out from the first server, and writes from the last. That tests
+        leases: a write may bypass a master that reads.
         """
         writes = tuple(
             (

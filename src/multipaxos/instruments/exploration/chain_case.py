@@ -1,4 +1,4 @@
-"""The exploration of the chain, as a command asks for it."""
+"""Builds an exploration of the chain from a command's options."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -15,7 +15,7 @@ from multipaxos.trace import TraceEvent
 
 SERVERS_AT_EASE = 2
 OF_MEMBERS = ("joins", "leaves", "losses")
-"""Bounds that are told only where the members change."""
+"""Bounds that are printed only if they are not zero."""
 
 PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
     {
@@ -49,7 +49,7 @@ PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
         },
     }
 )
-"""What is explored where nobody asks for bounds: all at once would be far too many states."""
+"""The default explorations. Combining their bounds would give far too many states."""
 
 
 def chain_parts(*, without: Sequence[str] = (), extra: Sequence[str] = ()) -> Sequence[Case]:
@@ -71,10 +71,10 @@ def chain_case(
     extra: Sequence[str] = (),
 ) -> Case:
     """
-    Return the exploration of a chain within *bounds*, with *bug* or without. Raises BoundsError.
+    Return the exploration of a chain within *bounds*. Raises BoundsError.
 
-    What *bounds* do not say, the bug does. There, *master* and *elected* are 1 or left out. The
-    servers are *without* some of the usual strategies, and have *extra* ones.
+    A *bug* supplies defaults for the bounds, in which *master* and *elected* are 1 or absent.
+    *without* removes strategies, and *extra* adds some.
     """
     usual: Mapping[str, int] = {"writes": 1}
     if bug is not None:
@@ -102,7 +102,7 @@ def chain_case(
 
 
 def _in_words(without: Sequence[str], extra: Sequence[str]) -> str:
-    """Return what the servers lack and have beside the usual strategies: `` with thrifty``."""
+    """Describe the added and removed strategies, as in `` with thrifty``."""
     words = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
     return ",".join(words)
 
@@ -111,14 +111,14 @@ def _warning(bounds: ChainBounds) -> str:
     if bounds.servers <= SERVERS_AT_EASE:
         return ""
     return (
-        "Three servers have a great many states: it may take minutes and gigabytes. Few links, "
-        "firings and proposers keep it small."
+        "With three or more servers, the search may take minutes and gigabytes. Use few links, "
+        "firings and proposers to keep it small."
     )
 
 
 @dataclass(frozen=True, slots=True)
 class _Told:
-    """What a path means, within *bounds* and with *bug*, at servers of these strategies."""
+    """Builds the model for these bounds, bug and strategies, and explains its paths."""
 
     bounds: ChainBounds
     bug: Bug | None

@@ -1,14 +1,14 @@
 """
-Time as an order: which hourglasses still have sand, and which respect outlives them.
+Time as a partial order: which lease timers still run, and which must end before which.
 
-Whatever is set may fire at any moment, before or after anything, but for one thing that clocks
-within their error do: respect for a lease outlives an hourglass that was turned before it began, if
-it was set for long enough. Both are judged by when the servers set them, and for how long: nothing
-here takes their word for it that leases are respected.
+A master times its lease with an hourglass, which has *sand* while it runs. The other servers time
+their respect for that lease. Any timer may fire at any moment, with one exception that bounded
+clock error guarantees: a respect that is long enough outlasts an hourglass that started before it.
+The model derives this from the timers that the servers really set.
 
-That sand runs out is no event of its own. Nobody notices it before a server looks, its timer fires,
-or a respect ends that was to outlive it; so it runs out right then. Whatever happens earlier could
-happen with the sand still running as well, and with more belief in the lease.
+Running out is no separate event. It happens at the last possible moment: when the master checks its
+clock, when its timer fires, or when a respect ends that must outlast it. That is the worst case,
+because the master trusts its lease for longest.
 """
 
 from collections.abc import Iterable, Sequence
@@ -25,9 +25,9 @@ ROUNDING = 1e-9
 
 class Reading(NamedTuple):
     """
-    What runs: the *sand*, a bit for each hourglass, which was set for so many *seconds*.
+    The running hourglasses: *sand* has a bit for each, and *seconds* holds their durations.
 
-    *outlived* is for each server the sand that its respect outlives.
+    *outlived* has, for each server, the hourglasses that its respect outlasts.
     """
 
     sand: int
@@ -36,7 +36,7 @@ class Reading(NamedTuple):
 
 
 class Turn(Enum):
-    """What happens to a timer: set anew, cancelled, or fired."""
+    """What happens to a timer."""
 
     SET = "set"
     CANCELLED = "cancelled"
@@ -44,7 +44,7 @@ class Turn(Enum):
 
 
 class Turned(NamedTuple):
-    """What happened to a *timer*; it was set for so many *seconds*, if it was."""
+    """A change of a *timer*, with its duration in *seconds* if it was set."""
 
     timer: Timer
     turn: Turn
@@ -52,7 +52,7 @@ class Turned(NamedTuple):
 
 
 Move: TypeAlias = tuple[int, tuple[Turned, ...]]
-"""What an event of a server, by position, does to its timers that measure leases, in order."""
+"""A server's position, and the changes that one event makes to its lease timers, in order."""
 
 
 def sand_of(server: int, hourglass: Timer) -> int:
@@ -61,7 +61,7 @@ def sand_of(server: int, hourglass: Timer) -> int:
 
 
 def turn_of(timer: Timer, seconds: float | None) -> Turned:
-    """Return what it does to set *timer* for so many *seconds*, or to stop it (None)."""
+    """Return the change that sets *timer* to *seconds*, or cancels it (None)."""
     if seconds is None:
         return Turned(timer, Turn.CANCELLED)
     return Turned(timer, Turn.SET, seconds)
@@ -69,14 +69,14 @@ def turn_of(timer: Timer, seconds: float | None) -> Turned:
 
 class Clocks:
     """
-    The clocks of all *servers* together, each within *rate_error* of true time.
+    The clocks of all *servers*, each within *rate_error* of true time.
 
-    State: the readings and moves that were met, each known by its number, and what a move makes of
-    a reading. Number 0 is the reading in which nothing runs, and the move that changes nothing.
+    State: the known readings and moves by number, and the reading after each move. In reading 0
+    nothing runs, and move 0 changes nothing.
     """
 
     def __init__(self, servers: int, *, rate_error: float) -> None:
-        """Begin with no sand anywhere."""
+        """Begin with no hourglass running."""
         self._slowest_to_fastest = (1 - rate_error) / (1 + rate_error)
         self.readings: list[Reading] = []
         self.sand: list[int] = []
@@ -115,7 +115,7 @@ class Clocks:
             if timer is not Timer.FOREIGN_LEASE:
                 bit = sand_of(server, timer)
                 lengths[bit.bit_length() - 1] = seconds
-                # Turned anew, it is another hourglass, which nobody's earlier respect outlives.
+                # An earlier respect need not outlast a restarted hourglass.
                 outlived = [mask & ~bit for mask in outlived]
                 sand = sand | bit if turn is Turn.SET else sand & ~bit
                 continue
@@ -129,7 +129,7 @@ class Clocks:
         )
 
     def _shorter(self, lengths: Sequence[float], seconds: float) -> int:
-        """Return the hourglasses that run out within *seconds* on another clock, whichever."""
+        """Return the hourglasses that surely run out within *seconds* on any other clock."""
         longest = seconds * self._slowest_to_fastest + ROUNDING
         return sum(1 << place for place, length in enumerate(lengths) if length <= longest)
 

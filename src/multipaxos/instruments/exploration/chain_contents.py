@@ -1,8 +1,8 @@
 """
-What real servers hold, told apart by its content.
+Hashable keys for the content of real servers.
 
-A server's state has some fifty parts, most of which an event leaves alone. What cannot change is
-looked at once, however many states hold it.
+A server has some fifty attributes, and an event changes few of them. Each immutable object is
+examined once, however many states hold it.
 """
 
 from collections import deque
@@ -19,7 +19,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.errors import MultipaxosError
 
 SHARED = frozenset({"membership", "settings", "machine", "newest_machine", "quorums", "rng"})
-"""Attributes that are given to every object of a server and never changed, or set anew by us."""
+"""Attributes that all copies of a server share: constant, or reset before each event."""
 
 IRRELEVANT = SHARED | {
     "_durable",  # a copy of what stands in other attributes, kept to compare faster
@@ -27,7 +27,7 @@ IRRELEVANT = SHARED | {
     "outbox",  # empty between two events
     "backoff_seconds",  # how long a timer runs: here each may fire at any moment
     "asked",  # whether a Sync is on its way: see NEEDLESS
-    "rivals",  # questions to take later: the network keeps each message, and may bring it again
+    "rivals",  # deferred requests: the network can deliver each of them again
 }
 """Attributes that make no difference to what a server does next in this model."""
 
@@ -37,48 +37,48 @@ COPIED = "servers may keep text, numbers, lists, tuples, sets, dictionaries and 
 
 
 class UncopiableError(MultipaxosError, TypeError):
-    """A server keeps something that cannot be copied here; the message says what, and where."""
+    """A server holds an object that the explorer cannot copy."""
 
     def __init__(self, text: str, attribute: str = "") -> None:
-        """Say *text*, and in which *attribute* of the server it is, once that is known."""
+        """Report *text*, and the server's *attribute* if it is known."""
         super().__init__(f"{text} (attribute {attribute!r})" if attribute else text)
         self.attribute = attribute
 
 
 class UnexploredChanceError(MultipaxosError, NotImplementedError):
-    """A strategy draws what the explorer cannot follow; the message says what to do instead."""
+    """A strategy uses randomness that the explorer cannot follow."""
 
     def __init__(self) -> None:
-        """Say what may be drawn."""
+        """Say what to do instead."""
         super().__init__(
-            "the explorer follows no chance but that of a timer's time: let a strategy decide by "
-            "the link or the proposal's number"
+            "the explorer supports randomness only in timer delays: let the strategy decide by "
+            "the link or the proposal number"
         )
 
 
 class Contents:
     """
-    Tells the contents of objects apart, and looks at each frozen object only once.
+    Computes keys for the content of objects, examining each frozen object only once.
 
-    State: a token for each content of a frozen object that was met; and the objects that were met,
-    by identity, each with its token. They are kept, so that no other object takes their identity.
+    State: a token for each distinct frozen content, and the token of each frozen object by its id.
+    The objects are kept alive so that their ids are not reused.
     """
 
     def __init__(self) -> None:
-        """Begin with nothing met."""
+        """Begin with empty caches."""
         self._tokens: dict[Hashable, object] = {}
         self._met: dict[int, tuple[object, object]] = {}
 
     def of(self, value: Any) -> Hashable:
         """
-        Return what is equal for equal contents, hashable, and not changed with *value*.
+        Return an immutable key that is equal for values with equal content.
 
-        The order of a dictionary is part of it: the queue's is that of the proposals to come.
+        The order of a dictionary counts, because the queue's order decides what is proposed next.
         """
         return _WAYS[type(value)](value, self)
 
     def of_frozen(self, value: Any) -> Hashable:
-        """Return the token of a frozen dataclass: compare it with those of this object only."""
+        """Return the token of a frozen dataclass. It is valid only within this instance."""
         met = self._met.get(id(value))
         if met is None:
             token = self._tokens.setdefault(self.of_fields(value), object())
@@ -98,7 +98,7 @@ class Contents:
 
 
 class WholeContents(Contents):
-    """Looks at frozen objects each time: what it returns can be compared with anything."""
+    """Uses no tokens, so its keys can be compared across searches."""
 
     @override
     def of_frozen(self, value: Any) -> Hashable:
@@ -116,7 +116,7 @@ def is_frozen(kind: type) -> bool:
 
 
 class _Ways(dict[type, Callable[[Any, Contents], Hashable]]):
-    """How objects of a kind are told apart: found out once for each kind."""
+    """A cache of the key function for each type."""
 
     def __missing__(self, kind: type) -> Callable[[Any, Contents], Hashable]:
         way = self[kind] = _how_to_tell(kind)
@@ -140,7 +140,7 @@ def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
     if is_frozen(kind):
         return lambda value, contents: contents.of_frozen(value)
     if issubclass(kind, ATOMS) or kind.__hash__ not in (None, object.__hash__):
-        # Text, numbers and the like, but also a date in a message, tell themselves apart.
+        # A hashable value, such as a string or a date, is its own key.
         return _itself
     raise UncopiableError(f"the explorer cannot tell a {kind.__name__} from others: {COPIED}")
 

@@ -1,8 +1,8 @@
 """
-What a path leaves out: messages that are answered without anything else happening.
+Restores the echoes that a path omits: deliveries whose only effect is a reply.
 
-The model lets such answers be sent at once, as the network keeps them anyway. A person who reads
-the path wants to see those that are delivered later, and no other.
+The model sends such replies at once, without a step. A reader needs to see the ones that are
+delivered later, and no others.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,7 +22,7 @@ class Network:
         self.sent: dict[object, Envelope] = {}
 
     def take(self, envelopes: Iterable[Envelope]) -> list[object]:
-        """Take *envelopes*, and return what is known of those that are new."""
+        """Add *envelopes*, and return the keys of the new ones."""
         new = []
         for envelope in envelopes:
             key = WHOLE.of(envelope)
@@ -33,7 +33,7 @@ class Network:
 
 
 def with_echoes(model: ChainModel, path: Sequence[Action]) -> list[Action]:
-    """Return the prologue and *path*, with the answers between the steps that these need."""
+    """Return the prologue and *path*, with the echoes that their steps depend on."""
     told: list[tuple[Action, list[object] | None]] = []
     network = Network()
     processes: list[Process] = []
@@ -65,7 +65,7 @@ def _needed(told: Sequence[tuple[Action, list[object] | None]]) -> list[Action]:
 def _echoes(
     model: ChainModel, processes: Sequence[Process], network: Network
 ) -> Iterator[tuple[Action, list[object]]]:
-    """Yield deliveries that only send something new, each with what is known of that."""
+    """Yield the deliveries that only send new messages, each with the keys of those messages."""
     uids = model.bounds.uids
     found = True
     while found:

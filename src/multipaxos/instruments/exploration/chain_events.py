@@ -1,4 +1,4 @@
-"""What can happen to one server, and what its driver makes of it."""
+"""The events that can happen to one server, and a driver that plays them."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -19,7 +19,7 @@ from multipaxos.machines.state_machine import Command
 CLUSTER = "explored"
 
 OVER = tuple(Turned(timer, Turn.CANCELLED) for timer in (*HOURGLASSES, Timer.FOREIGN_LEASE))
-"""What the end of a process does to its timers that measure leases."""
+"""A crash cancels all lease timers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """The driver looks at the clock for a read that waits: its lease *runs* still, or is over."""
+    """The driver checks the clock for a pending read, and finds whether its lease still *runs*."""
 
     runs: bool
 
@@ -55,11 +55,10 @@ class Look:
 @dataclass(frozen=True, slots=True)
 class Restart:
     """
-    The server crashes, and starts again from its disk.
+    The server crashes and restarts from its disk.
 
-    One step: a server that is down for a while is one to which nothing happens for a while. It
-    crashes between two events, or in the midst of one, *during*: what need not wait for the save
-    has left then, and nothing is saved.
+    This is one step, because being down equals receiving nothing for a while. If the crash comes
+    *during* an event, the early messages have left and nothing is saved.
     """
 
     during: "Interruptible | None" = None
@@ -68,9 +67,9 @@ class Restart:
 @dataclass(frozen=True, slots=True)
 class Forget:
     """
-    The server loses its disk, starts without memory, and learns link 0 from another: one step.
+    The server loses its disk, restarts, and learns link 0 from a peer, all in one step.
 
-    Whatever it learns or does next, it could do with more of the chain as well, later.
+    It can learn more of the chain in later steps.
     """
 
 
@@ -81,9 +80,9 @@ Event: TypeAlias = Interruptible | Look | Restart | Forget
 @dataclass(slots=True)
 class Played:
     """
-    What an event did: the *process* after it, the *outboxes* in order, the timers' *turns*.
+    The result of an event: the next *process*, the *outboxes* in order, and the timers' *turns*.
 
-    Of an event that was a crash, the outboxes *before_crash* are those of the life that ended.
+    After a crash, the first *before_crash* outboxes belong to the life that ended.
     """
 
     process: Process
@@ -97,7 +96,7 @@ class Played:
         return (e for _, outbox in self.outboxes for part in outbox.parts for e in part.send)
 
     def interrupted(self) -> tuple[DurableState, Outbox] | None:
-        """Return what had left when a crash came before the save, and the disk; None: nothing."""
+        """Return the disk and the effects that leave before the save, or None if none do."""
         for disk, outbox in self.outboxes:
             if outbox.save is not None:
                 return None if outbox.early is None else (disk, outbox.early)
@@ -135,7 +134,7 @@ class Stage:
         return played
 
     def play(self, process: Process, event: Event) -> Played:
-        """Return what *event* makes of *process*, which stays as it is."""
+        """Play *event* on a copy of *process*."""
         if isinstance(event, Restart):
             return self._restart(process, event)
         if isinstance(event, Forget):
@@ -179,7 +178,7 @@ class Stage:
         return played
 
     def _look(self, played: Played, *, runs: bool) -> None:
-        # What the driver does with a LocalRead, as its docstring says it.
+        # Follows the driver's duties in the docstring of LocalRead.
         read, *others = played.process.reads
         played.process = played.process._replace(reads=tuple(others))
         replica = played.process.replica

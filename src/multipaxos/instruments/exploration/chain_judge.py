@@ -1,10 +1,9 @@
 """
-The verdict on a step of a server, with what all servers and messages show: I1 to I9.
+Checks one step of a server against I1 to I9.
 
-The checkers are those that watch the simulator. A simulated run tells them what happened, event by
-event; here there is no run, only a state, so they are told what the state shows: what is on the
-disks, and what the messages that may still be delivered say of promises and acceptances. What is
-closed for all servers is in the past's list of chosen links.
+The checkers are the simulator's, which normally watch a run event by event. Here there is only a
+state, so they are fed the votes that it shows: on the disks, and in the messages that can still be
+delivered. Links that all servers have closed come from the past's list of chosen links.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -35,9 +34,9 @@ class ShownDisk:
 @dataclass(frozen=True, slots=True)
 class HasAccepted:
     """
-    On *link*, *uid* accepted the proposal, in that *life* of its disk.
+    Server *uid* accepted a proposal on *link*, in the given *life* of its disk.
 
-    Its *value* is None where only the number is told.
+    *value* is None if the message carries only the proposal's number.
     """
 
     link: int
@@ -70,7 +69,7 @@ Fact: TypeAlias = HasAccepted | HasPromised | WasAsked
 
 
 def facts_on(disk: DurableState, uid: PeerID, life: int) -> Iterator[Fact]:
-    """Yield what the *disk* of *uid*, in that *life* of it, shows of votes."""
+    """Yield the votes on the *disk* of *uid*, which is in the given *life*."""
     acceptor = disk.acceptor
     yield HasPromised(disk.instance, acceptor.promised_id, uid, life)
     if acceptor.accepted_id > LOWEST:
@@ -78,7 +77,7 @@ def facts_on(disk: DurableState, uid: PeerID, life: int) -> Iterator[Fact]:
 
 
 def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
-    """Yield what *envelope* shows of votes; its sender's disk was in that *life*."""
+    """Yield the votes that *envelope* shows. *life* is that of its sender's disk."""
     link = envelope.instance
     match envelope.message:
         case Prepare(proposal_id=proposal_id):
@@ -95,7 +94,7 @@ def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
 
 
 def told_by(outbox: Outbox, disk: DurableState) -> tuple[object, ...]:
-    """Return all that the checkers are told of *outbox*, before which the *disk* was so."""
+    """Return all that the checkers see of *outbox* and of the *disk* before it."""
     votes = tuple(event for event in outbox.events if event.kind in VOTES)
     left = tuple((part.send, part.answers) for part in outbox.parts)
     return disk, outbox.save, votes, left
@@ -103,9 +102,9 @@ def told_by(outbox: Outbox, disk: DurableState) -> tuple[object, ...]:
 
 class Hearing:
     """
-    One step, held against everything else.
+    The check of one step.
 
-    State: the checkers, told what was before; and what the step itself has *chosen*.
+    State: the checkers, fed with the earlier votes, and the links *newly_chosen* by the step.
     """
 
     def __init__(
@@ -131,13 +130,12 @@ class Hearing:
             self.cluster.take_as_chosen(link, value)
 
     def tell(self, link: int, facts: Collection[Fact]) -> None:
-        """Tell the checkers what was there before the step: all *facts* on a *link*."""
+        """Feed the checkers all *facts* about *link* from before the step."""
         votes = self.cluster.votes
         accepted = [fact for fact in facts if isinstance(fact, HasAccepted)]
         asked = [(fact.proposal_id, fact.value) for fact in facts if isinstance(fact, WasAsked)]
-        # Of an acceptance that is told by number alone, an Accept, or the disk of another acceptor,
-        # tells the value. Where nothing does, all who were asked have closed the link: what was
-        # chosen there is in the past.
+        # If an acceptance carries no value, an Accept or another acceptor's disk supplies it. If
+        # neither does, all receivers have closed the link, and the past holds its chosen value.
         known = dict(asked)
         known.update((vote.proposal_id, vote.value) for vote in accepted if vote.value is not None)
         for proposal_id, value in sorted((*asked, *known.items()), key=itemgetter(0)):
@@ -160,7 +158,7 @@ class Hearing:
         requests: dict[RequestID, Command],
         earlier: dict[RequestID, Outcome | None],
     ) -> None:
-        """Hold *step* of *uid* against what was told. Raises InvariantViolation."""
+        """Check *step* of server *uid*. Raises InvariantViolation."""
         disk = self.disks[uid]
         disk.state, disk.life = step.outboxes[0][0], step.losses
         check = ServerCheck(self.cluster, uid, disk)

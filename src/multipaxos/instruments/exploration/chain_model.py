@@ -1,7 +1,7 @@
 """
-The chain model: every order of events among a few servers that keep a chain, with a master or not.
+The chain model: every order of events among a few servers, with or without a master.
 
-The servers are real objects of composed classes, or of such that are wrong on purpose.
+The servers are real instances of composed classes, which may have a planted bug.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -39,7 +39,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.register import Register
 
 State: TypeAlias = tuple[int, ...]
-"""For each server the number of its state, then the clocks' reading, then the past."""
+"""The numbers of each server's local state, of the clocks' reading, and of the past."""
 
 Action: TypeAlias = tuple[int, Event]
 """A server, by position, and what happens to it."""
@@ -51,8 +51,8 @@ class ChainModel(Model[State, Action]):
     """
     Servers of *replica_class* within *bounds*.
 
-    State: all that was met so far, each thing known by its number; the *prologue*, what happened
-    before a run begins; and what is expected to happen in some run, *sometimes*.
+    State: the local states and pasts discovered so far, by number; the *prologue* of events before
+    the initial state; and the properties that must hold *sometimes*.
     """
 
     def __init__(self, bounds: ChainBounds, replica_class: type[BaseReplicatedValue]) -> None:
@@ -73,7 +73,7 @@ class ChainModel(Model[State, Action]):
             founders=founders,
             rules=rules_in(replica_class, bounds.founders, bounds.settings, Register()),
         )
-        # Where the chain forgets clients, they must say that they have heard of no link yet.
+        # If the chain forgets clients, they must state that they have seen no link yet.
         since = None if bounds.sessions is None else 1
         self.calls = [
             (where, Call(request_id, command, since))
@@ -90,7 +90,7 @@ class ChainModel(Model[State, Action]):
         self.sometimes = dict(self._expectations())
 
     def disk(self, server: int) -> DurableState:
-        """Return what is on the *server*'s disk at first: a founded chain, link 1 in progress."""
+        """Return the initial disk of *server*: a founded chain with link 1 in progress."""
         uid = self.bounds.uids[server]
         return DurableState(
             birth=f"birth-of-{uid}",
@@ -121,7 +121,7 @@ class ChainModel(Model[State, Action]):
         return [state]
 
     def _elected(self, state: State) -> State:
-        """Return the state after the first server was elected, and all that was sent arrived."""
+        """Elect the first server, deliver all messages, and return the resulting state."""
         (state,) = [s for a, s in self._may_happen(state) if a == (0, Fire(Timer.ELECTION))]
         self.prologue = [(0, Fire(Timer.ELECTION))]
         while arrivals := [
@@ -166,7 +166,7 @@ class ChainModel(Model[State, Action]):
 
     @override
     def violation(self, state: State) -> InvariantViolation | None:
-        """Return what is wrong with the step that led here, or that two trust a lease (I10)."""
+        """Return the violation of the last step, or of I10 if two servers trust a lease."""
         believed = self._believed(state)
         if believed & (believed - 1):
             believers = [uid for n, uid in enumerate(self.bounds.uids) if believed >> 2 * n & 3]
@@ -233,7 +233,7 @@ class ChainModel(Model[State, Action]):
         ]
 
     def _believed(self, state: State) -> int:
-        """Return the hourglasses that have sand and are believed in, each a bit."""
+        """Return the bit set of the hourglasses that still run and that their server trusts."""
         believed = 0
         for server, local in zip(self.servers, state, strict=False):
             believed |= server.locals[local].believes

@@ -1,4 +1,4 @@
-"""What has happened so far, as far as it matters for what may happen still, or for a verdict."""
+"""The part of a run's history that affects the bounds or a verdict."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -16,10 +16,10 @@ from multipaxos.machines.charter import MULTIPAXOS
 @dataclass(frozen=True, slots=True)
 class CallSoFar:
     """
-    A client's call: *after* which calls (by position) had returned it was made.
+    A client's call, made *after* the calls at these positions had returned.
 
-    *asked* are the servers, by bits, that were asked; 0: it was not made yet. *outcome* is None
-    until it returns. That is all there is to the order of calls and returns in time.
+    *asked* is the bit set of the servers that were asked, and 0 before the call is made. *outcome*
+    is None until it returns. Linearizability needs no more of the timing than this.
     """
 
     after: frozenset[int] = frozenset()
@@ -71,9 +71,9 @@ class Past:
 
 def history_of(past: Past, bounds: ChainBounds) -> list[Operation]:
     """
-    Return what the clients saw, with times made up that fit the order in which it happened.
+    Return the clients' history, with invented times that preserve its order.
 
-    The calls after which others had returned grow with time, so their number is a clock.
+    The number of calls that have returned only grows, so it serves as the clock.
     """
     latest = len(past.calls) + 0.5
     return [
@@ -98,7 +98,7 @@ def history_of(past: Past, bounds: ChainBounds) -> list[Operation]:
 
 
 def check_calls(past: Past, bounds: ChainBounds) -> InvariantViolation | None:
-    """I11: return what is wrong with what the clients saw."""
+    """Return the violation of I11 if the clients' history is not linearizable."""
     try:
         check_linearizable(history_of(past, bounds))
     except InvariantViolation as violation:

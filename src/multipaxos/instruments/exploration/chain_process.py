@@ -1,10 +1,9 @@
 """
-A real server's process as a value: copied before it is touched, and told apart by all it holds.
+A server process as a value: copied before each event, and identified by its content.
 
-Exploration goes back and forth between thousands of states of one server. Each is a real object of
-a composed class, built once; an event runs on a copy. The copy shares what cannot change, and
-nothing else: an object that two states shared would carry news from one branch of time into
-another, and hide violations.
+The explorer moves between thousands of states of one server, each a real instance of a composed
+class. An event runs on a copy that shares only immutable objects. A shared mutable object would
+leak changes from one branch of the search into another, and hide violations.
 """
 
 from collections import Counter, deque
@@ -33,12 +32,11 @@ T = TypeVar("T")
 
 NEEDLESS = frozenset({Timer.SYNC, Timer.CATCH_UP, Timer.REJOIN})
 """
-Timers that serve nothing but the question who is behind, which is always asked here.
+Timers that only serve to find out who is behind, which the model covers without them.
 
-Each server greets all others when it starts, and the network keeps that greeting for ever. So a
-server at a later link can answer it at any moment with what the links so far amount to. Any other
-Sync gets the same answer, and has no other effect; that it is sent, when, and by whom makes no
-difference to what can happen. Nor does it that a server asks once more to be named a member.
+Each server sends a Sync to all others at its start, and the network keeps it for ever. A server at
+a later link can therefore answer with its state at any moment. Any further Sync gets the same
+answer and has no other effect. Nor does a repeated request to become a member add anything.
 """
 
 NAME_BITS = 64
@@ -46,11 +44,11 @@ NAME_BITS = 64
 
 class Chance(Random):
     """
-    The chance that a process is given: without surprise, and part of its state.
+    A deterministic stand-in for the random generator of a server.
 
-    Delays make no difference, as a timer may fire at any moment. A name is built from the server,
-    the life and the link in which it is drawn, and how many were drawn there before: as unique as
-    64 random bits, and the same whatever happened elsewhere before.
+    Delays do not matter, because a timer may fire at any moment. A name is built from the server,
+    its life, the link and a counter. That is as unique as 64 random bits, and independent of what
+    happened elsewhere.
     """
 
     def __init__(self, server: int) -> None:
@@ -69,7 +67,7 @@ class Chance(Random):
 
     @override
     def choice(self, seq: Any) -> Any:
-        """Refuse: a choice would have to be explored, and the only one there is serves SYNC."""
+        """Refuse: each option would need exploring. Only SYNC chooses, and it is left out."""
         raise UnexploredChanceError
 
     @override
@@ -93,10 +91,9 @@ class Process(NamedTuple):
     """
     One server between two events.
 
-    *replica* is the protocol's object; whoever calls it works on a :func:`copy_of`. The *disk* is
-    what was saved last, *timers* are those that run, *reads* wait for a look at the clock, *life*
-    counts the restarts, *losses* those without memory, *drawn* is the newest draw of a name;
-    *halted* once the server stopped.
+    *replica* is the protocol object; call it only on a :func:`copy_of`. *disk* is the last saved
+    state, *timers* are running, and *reads* wait for a check of the clock. *life* counts the
+    restarts, and *losses* those without memory. *drawn* is the state of :class:`Chance`.
     """
 
     replica: BaseReplicatedValue
@@ -114,7 +111,7 @@ class Process(NamedTuple):
         return not (self.reads or self.halted)
 
     def key(self, contents: Contents = WHOLE) -> Hashable:
-        """Return what tells this process from others, by its *contents*."""
+        """Return a hashable key that is equal for processes with equal content."""
         return (
             contents.of(self.replica),
             contents.of(self.disk),
@@ -143,17 +140,16 @@ class Process(NamedTuple):
 
 def copy_of(value: T) -> T:
     """
-    Return *value* as a copy that shares only what cannot change.
+    Return a copy of *value* that shares only immutable objects.
 
-    Raises UncopiableError for a kind of object that is not known here, rather than share it in
-    silence.
+    Raises UncopiableError for an unknown type, rather than share it silently.
     """
     copy: T = _COPIES[type(value)](value)
     return copy
 
 
 class _Copies(dict[type, Callable[[Any], Any]]):
-    """How objects of a kind are copied: found out once for each kind."""
+    """A cache of the copy function for each type."""
 
     def __missing__(self, kind: type) -> Callable[[Any], Any]:
         copy = self[kind] = _how_to_copy(kind)

@@ -1,8 +1,8 @@
 """
-One server of the model: the states that it was met in, and what each event makes of them.
+One server of the chain model: its local states, and the effect of each event on them.
 
-A state of a server is its process and its inbox: all messages to it that may still matter. What can
-happen to the server depends on nothing else, so it is found out once and remembered.
+A local state is a process and an inbox, which holds all messages to it that may still matter. An
+event's effect depends only on the process, so it is computed once and cached.
 """
 
 from collections.abc import Iterable, Iterator
@@ -46,10 +46,10 @@ PAXOS = (Prepare, Promise, Accept, Accepted, Nack)
 
 class ChainServer:
     """
-    Everything that was met of the server with the position *index*.
+    All that has been discovered about the server at position *index*.
 
-    State: its processes, its mail (messages to it, each known by a bit), its local states, and what
-    events make of processes.
+    State: its processes, its mail (one bit for each message to it), its local states, and the
+    reactions of each process.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class ChainServer:
         clocks: Clocks,
         contents: Contents,
     ) -> None:
-        """Begin with nothing met."""
+        """Begin with no state discovered."""
         self.index = index
         self.bounds = bounds
         self.clocks = clocks
@@ -78,7 +78,7 @@ class ChainServer:
         self._reactions: dict[int, Reactions] = {}
         self._live: list[int] = [0] * (bounds.links + 2)
         self._told: dict[object, tuple[int, Outboxes]] = {}
-        """What steps tell the checkers, each known by a number."""
+        """The number and the outboxes of each kind of step that the checkers can tell apart."""
 
     def local(self, process: int, inbox: int) -> int:
         """Return the number of the state with *process* and what still matters of *inbox*."""
@@ -92,7 +92,7 @@ class ChainServer:
         return number
 
     def started(self, played: Played) -> tuple[int, Step]:
-        """Return the state of a server that just started, and the step that this was."""
+        """Return the local state of a server that has just started, and the step of starting."""
         step = self._step_of(played)
         assert step is not None, "nothing is proposed at the start"
         return self.local(step.process, 0), step
@@ -201,7 +201,7 @@ class ChainServer:
         if self.bounds.losses:
             yield Forget()
         if process.reads:
-            # The process stands between reading the value and looking at the clock.
+            # The process has read the value, and has yet to check the clock.
             yield Look(runs=True)
             yield Look(runs=False)
             return
@@ -229,7 +229,7 @@ class ChainServer:
         return Outcome(event, step, tuple(range(first, last + 1)), needs_sand)
 
     def _step_of(self, played: Played) -> Step | None:
-        """Return what was played as a step; None if it is out of bounds."""
+        """Turn *played* into a step, or return None if it exceeds the bounds."""
         sent = tuple(played.sent)
         if any(self._is_too_high(envelope) for envelope in sent):
             return None
@@ -259,7 +259,7 @@ class ChainServer:
         )
 
     def _failed(self, process: int, error: AssertionError) -> Step:
-        """Return the step in which the server itself found that an invariant does not hold."""
+        """Return a step that reports a failed assertion of the server."""
         rule, _, explanation = str(error).partition(": ")
         name = next((name for name in NAMES if name.endswith(f" {rule}")), rule)
         before = self.processes[process]
@@ -284,7 +284,7 @@ class ChainServer:
         )
 
     def _is_lost(self, envelope: Envelope) -> bool:
-        """Tell what is not carried: proposals beyond the last link, and needless greetings."""
+        """Tell whether *envelope* is dropped: it is beyond the last link, or a redundant Sync."""
         if isinstance(envelope.message, Sync):
             return envelope.instance > 1 and envelope.decided_by is None
         return isinstance(envelope.message, PAXOS) and envelope.instance > self.bounds.links
@@ -312,11 +312,11 @@ class ChainServer:
 
     def bit_of(self, envelope: Envelope, *, losses: int) -> int:
         """
-        Return the bit that stands for *envelope*, which is addressed to this server.
+        Return the bit of *envelope*, which is addressed to this server.
 
-        Its sender had so many *losses* of memory: the votes of two lives are not the same.
+        *losses* counts the sender's losses of memory: votes before and after a loss are distinct.
         """
-        # Where the sender of these two was makes no difference to who receives them.
+        # The receiver of these two ignores which link the sender was at.
         anywhere = isinstance(envelope.message, Forward | Answered)
         same = self.contents.of(replace(envelope, instance=0) if anywhere else envelope)
         key = (same, losses) if isinstance(envelope.message, PAXOS) else same
@@ -332,11 +332,10 @@ class ChainServer:
 
     def _matters(self, envelope: Envelope, instance: int) -> bool:
         """
-        Tell whether *envelope* can still make a difference to a receiver that is at *instance*.
+        Tell whether *envelope* can still affect a receiver that is at link *instance*.
 
-        Votes on a closed link count no more. A request about one is answered with what the links so
-        far amount to; so is the greeting that each server sent at its start, and that is always
-        there.
+        Votes on a closed link no longer count. A request about a closed link only triggers a
+        catch-up, as does the initial Sync of each server, which is always deliverable.
         """
         if isinstance(envelope.message, PAXOS):
             return envelope.instance >= instance
@@ -350,6 +349,6 @@ def _only_sends(step: Step, process: int) -> bool:
 
 
 def _can_be_interrupted(step: Step) -> bool:
-    """Tell whether a crash in the midst of *step* differs from one before it."""
+    """Tell whether a crash during *step* differs from a crash before it."""
     saving = next((outbox for _, outbox in step.outboxes if outbox.save is not None), None)
     return saving is not None and saving.early is not None

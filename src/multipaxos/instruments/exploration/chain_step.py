@@ -1,4 +1,4 @@
-"""What an event makes of one server: of its process, and of what the model knows of the server."""
+"""The local states of one server in the chain model, and the steps between them."""
 
 from dataclasses import dataclass, field
 from typing import TypeAlias
@@ -9,7 +9,7 @@ from multipaxos.instruments.exploration.chain_events import Call, Event
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
 Mail: TypeAlias = tuple[tuple[int, int], ...]
-"""Receivers, by position, each with the messages to it, by bits."""
+"""Pairs of a receiver's position and a bit set of the messages to it."""
 
 Outboxes: TypeAlias = tuple[tuple[DurableState, Outbox], ...]
 """The outboxes of one event, each with the state on disk before it."""
@@ -18,13 +18,12 @@ Outboxes: TypeAlias = tuple[tuple[DurableState, Outbox], ...]
 @dataclass(slots=True)
 class Step:
     """
-    What an event makes of a process.
+    The effect of an event on a process.
 
-    Steps that have *told* the checkers the same have the same number there. *process* is the number
-    of the new one; *mail* is what it sent, by bits, for each receiver. *outboxes* come with the
-    disk before each. A step that *votes* accepts, asks to accept, resolves or catches up. In a
-    *failure* an assertion of the server did not hold. The server had so many *losses* of memory
-    until then.
+    *told* is equal for steps that look the same to the checkers. *process* is the number of the
+    next process, and *mail* is what was sent. *votes* is true if the step accepts, sends an Accept,
+    resolves or catches up. *failure* is a failed assertion of the server. *losses* counts how often
+    the server has lost its memory.
     """
 
     told: int
@@ -38,11 +37,11 @@ class Step:
     losses: int = 0
 
     concerns_all: bool = field(init=False)
-    """Whether it must be judged with what all servers know, not with what its own has done."""
+    """Whether the step must be checked against the votes of all servers, not only its own."""
 
     def __post_init__(self) -> None:
         """Find out whom the step concerns."""
-        # What a server has forgotten, only others can tell.
+        # Only the other servers still show the votes that this one has lost.
         self.concerns_all = self.votes or bool(self.answers) or self.losses > 0
 
 

@@ -37,11 +37,11 @@ CLAIMS = {
     EventKind.LEASE_BEGAN.value: None,
     EventKind.FOREIGN_LEASE.value: Timer.FOREIGN_LEASE.value,
 }
-"""Which events tell of a lease that is believed in, and the timer that ends it, if it is fixed."""
+"""The events that claim a lease, each with the timer that ends it (None: the event names it)."""
 
 
 class Watcher(TraceObserver):
-    """Tells of one server; each transmission has the id under which it stands in *ids*."""
+    """Traces one server, numbering its messages through the shared *ids*."""
 
     ids: dict[object, int]
 
@@ -53,10 +53,10 @@ class Watcher(TraceObserver):
 
 class ChainStory:
     """
-    Plays a path once more, and tells what happens.
+    Replays a path and records its trace.
 
-    State: the *events* so far, the number of the *step*, each server's process, who *accepted*
-    what, which links are *chosen*, what the *chain* is with them, and what *arrived*.
+    State: the *events* so far, the current *step*, each server's process, who *accepted* what, the
+    *chosen* links, the resulting *chain*, and the messages that *arrived*.
     """
 
     def __init__(self, model: ChainModel, about: Mapping[str, object]) -> None:
@@ -89,14 +89,14 @@ class ChainStory:
             self.processes.append(played.process)
 
     def write(self, event: TraceEvent) -> None:
-        """Take *event* of one of the watchers."""
+        """Record an *event* from one of the watchers."""
         self.events.append(event)
 
     def close(self) -> None:
         """Do nothing: the events are in memory."""
 
     def play(self, path: Sequence[Action]) -> None:
-        """Tell the steps of *path*, and of what it leaves out since it can happen at any time."""
+        """Trace the steps of *path*, including the echoes that it omits."""
         tuple(self.model.initial())  # plays the prologue
         for n, event in with_echoes(self.model, path):
             self.step += 1

@@ -1,9 +1,9 @@
 """
-Verdicts on steps, each found once.
+A cache of verdicts on steps.
 
-What a step votes is held against all that the state shows of the votes on its links. Each fact that
-was ever shown has a bit, so that what several servers show together is found without looking at it.
-Many states show the same: a verdict is looked up far more often than it is found.
+A step is checked against the votes that the state shows for its links. Each such fact has a bit, so
+combining the facts of several servers is a bitwise OR. Many states show the same facts, and most
+verdicts come from the cache.
 """
 
 from collections.abc import Iterable, Sequence
@@ -22,14 +22,14 @@ from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
 Verdict: TypeAlias = tuple[InvariantViolation | None, tuple[tuple[int, Link], ...]]
-"""What is wrong with a step, None if nothing is; and the links for which it completed a choice."""
+"""A step's violation or None, and the links that became chosen in the step."""
 
 
 class Verdicts:
     """
     The verdicts on the steps of *servers*.
 
-    State: the verdicts so far, the facts that were met, and the bits of those *about* each link.
+    State: the cached verdicts, the known facts, and the bit set of the facts about each link.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Verdicts:
         return shown
 
     def bits_about(self, links: Iterable[int]) -> int:
-        """Return all that was ever shown of *links*, in bits."""
+        """Return the bit set of all known facts about *links*."""
         bits = 0
         for link in links:
             bits |= self._about.get(link, 0)

@@ -1,9 +1,8 @@
 """
-Copies and frozen contents of real objects, so that each state of an exploration has its own.
+Copies and hashable snapshots of the roles, so that explored states share nothing mutable.
 
-Two explored states that shared an object would tell each other what has happened: violations would
-hide, and others appear. So an event runs on a copy, and what a state is known by is all that its
-object holds.
+A shared object would leak changes from one state into another, hiding some violations and inventing
+others. So each event runs on a copy, and a state is identified by its object's whole content.
 """
 
 import copy
@@ -17,7 +16,7 @@ from composable_paxos import ProposalID
 T = TypeVar("T")
 
 ATOMS = (str, bytes, int, float, bool, type(None), frozenset)
-"""Nobody can change them: a copy may share them."""
+"""Immutable types, which a copy may share."""
 
 PLAIN = frozenset({*ATOMS, ProposalID})
 """The types of most attributes: immutable and hashable, so they need no closer look."""
@@ -37,9 +36,9 @@ def copy_of(original: T) -> T:
 
 def frozen(original: object) -> tuple[tuple[str, Hashable], ...]:
     """
-    Return the content of *original*: two objects with the same one behave in the same way.
+    Return a hashable snapshot of *original*. Objects with equal snapshots behave alike.
 
-    The order of sets and dictionaries is no part of it: no role depends on it.
+    It ignores the order of sets and dictionaries, on which no role depends.
     """
     attributes = sorted(vars(original).items())
     return tuple([(name, v if type(v) in PLAIN else _frozen(v)) for name, v in attributes])
@@ -72,14 +71,14 @@ def _frozen(value: Any) -> Hashable:
         case dict():
             return ("dict", frozenset((key, _frozen(part)) for key, part in value.items()))
         case _:
-            # What cannot be hashed is not understood, and raises TypeError here.
+            # Raises TypeError for an unknown mutable type.
             hash(value)
             content: Hashable = value
             return content
 
 
 def canonical(content: object) -> str:
-    """Return *content* as text that is the same in each process: no set has an order."""
+    """Return *content* as text that is the same in every process, with sets sorted."""
     match content:
         case frozenset():
             return f"{{{','.join(sorted(map(canonical, content)))}}}"
@@ -93,6 +92,6 @@ def canonical(content: object) -> str:
 
 @cache
 def _is_shared(kind: type) -> bool:
-    """Tell whether a copy may share what is of this *kind*, because nobody can change it."""
+    """Tell whether objects of this *kind* are immutable, so that a copy may share them."""
     parameters = getattr(kind, "__dataclass_params__", None)
     return issubclass(kind, ATOMS) or (parameters is not None and parameters.frozen)

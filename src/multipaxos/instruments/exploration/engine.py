@@ -1,9 +1,8 @@
 """
-The explorer: every reachable state of a model, breadth first, the shortest disaster first.
+The explorer: a breadth-first search of every reachable state of a model.
 
-Breadth first means that a state is discovered on one of the shortest paths that lead to it. So the
-first violation that is found has no shorter run; and the counts do not depend on the order in which
-a model lists its successors.
+Each state is discovered on a shortest path, so the first violation comes with a shortest
+counterexample. The counts of a complete search do not depend on the order of the successors.
 """
 
 import time
@@ -23,7 +22,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 
 PROGRESS_SECONDS = 0.2
 EXPANSIONS_PER_LOOK = 256
-"""So many states are expanded between two looks at the clock and at the bounds."""
+"""States to expand between checks of the clock and the state limit."""
 
 
 def explore(
@@ -34,11 +33,10 @@ def explore(
     on_progress: OnProgress | None = None,
 ) -> Exploration[State, Action]:
     """
-    Explore *model*, until all is seen, an invariant breaks, or *states_max* states are stored.
+    Explore *model* until no state is left, an invariant breaks, or *states_max* is reached.
 
-    *jobs* processes share the states; the counts of a complete exploration and the length of the
-    shortest path to a violation do not depend on how many. A KeyboardInterrupt ends the search, and
-    what was covered so far is returned.
+    *jobs* is the number of processes. It affects neither the counts of a complete search nor the
+    length of a counterexample. A KeyboardInterrupt ends the search with a partial result.
     """
     if jobs > 1:
         return explore_with_workers(
@@ -50,11 +48,10 @@ def explore(
 
 class _Search(Generic[State, Action]):
     """
-    A search in this process.
+    A search in a single process.
 
-    State: the states so far; the *levels* that were expanded, the newest perhaps in part; the
-    *frontier*, which is the level that is discovered now; and what was found: a violation, and the
-    index of the state that breaks it.
+    State: the visited states, the number of *levels* begun, the *frontier* (the next level), and
+    the violation *found*, with the index of its state.
     """
 
     def __init__(
@@ -118,7 +115,7 @@ class _Search(Generic[State, Action]):
         return not self._is_found()
 
     def _expand(self, states: Sequence[State], first: int) -> None:
-        """Discover the successors of *states*, of which the one in front has the index *first*."""
+        """Discover the successors of *states*, whose indexes start at *first*."""
         index, successors = self.store.index, self.model.successors
         for position, state in enumerate(states, first):
             leads_on = False
@@ -166,7 +163,7 @@ class _Search(Generic[State, Action]):
         )
 
     def _depth(self) -> int:
-        # The level that is discovered now counts from its first state on.
+        # The next level counts as soon as it has a state.
         return self.levels + bool(self.frontier)
 
     def _memory_bytes(self) -> int:

@@ -1,4 +1,4 @@
-"""What the explorer can explore: a model, given by its states and what may happen in each."""
+"""The interface of a model: its states, and the actions that are possible in each."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
@@ -12,19 +12,19 @@ Action = TypeVar("Action")
 
 class Model(ABC, Generic[State, Action]):
     """
-    A system of states and actions, that the engine explores.
+    A system of states and actions for the engine to explore.
 
-    A state is hashable, compact (best an int, bytes, or a tuple of small ints), and never changed.
-    Equal states must have equal successors: what a model remembers beside its states may save work
-    only.
+    A state is hashable, immutable and compact: ideally an int, bytes or a tuple of small ints.
+    Equal states must have equal successors, so anything else that a model stores may only be a
+    cache.
 
-    To be explored by several processes, a model must be picklable, and two copies of it must agree
-    on what a state means. Where they do not (a model that numbers what it meets, in the order in
-    which it meets it), it overrides :meth:`fingerprint`, :meth:`portable` and :meth:`resident`.
+    A parallel search needs a picklable model whose copies agree on what a state means. A model that
+    numbers things in the order of their discovery must therefore override :meth:`fingerprint`,
+    :meth:`portable` and :meth:`resident`.
     """
 
     sometimes: Mapping[str, Callable[[State], bool]] = {}
-    """What must be true of some state, by name: or the search proves less than it seems to."""
+    """Named properties that some state must have, or the search passes vacuously."""
 
     @abstractmethod
     def initial(self) -> Iterable[State]:
@@ -32,30 +32,30 @@ class Model(ABC, Generic[State, Action]):
 
     @abstractmethod
     def successors(self, state: State) -> Iterable[tuple[Action, State]]:
-        """Return what may happen in *state*, and what it leads to; in the same order each time."""
+        """Return each possible action with its next state, always in the same order."""
 
     @abstractmethod
     def violation(self, state: State) -> InvariantViolation | None:
         """Return the invariant that *state* breaks, None if it breaks none."""
 
     def dead_end(self, state: State) -> InvariantViolation | None:
-        """Return what is wrong with *state*, which nothing leads out of. Here: nothing."""
+        """Check a *state* that has no successor but itself. Finds no violation by default."""
         del state
         return None
 
     def fingerprint(self, state: State) -> int:
         """
-        Return a number that decides which process keeps *state*; the same in each process.
+        Return a number that assigns *state* to a worker. All processes must agree on it.
 
-        The hash is, if *state* is made of ints alone; that of text differs between processes.
+        The default suits states made of ints. The hash of a string differs between processes.
         """
         return hash(state)
 
     def portable(self, states: Sequence[State]) -> Any:
-        """Return what stands for *states* in another process: something that can be pickled."""
+        """Return *states* in a picklable form that another process can read."""
         return states
 
     def resident(self, portable: Any) -> Sequence[State]:
-        """Return the states of this copy of the model that *portable* stands for, in its order."""
+        """Translate the result of :meth:`portable` into this copy's states, in the same order."""
         states: Sequence[State] = portable
         return states

@@ -1,4 +1,4 @@
-"""What an exploration has covered: while it runs, and in the end."""
+"""The progress and the result of an exploration."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -11,10 +11,10 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
     """
-    How far an exploration has come.
+    The progress of a running exploration.
 
-    *depth* counts the states on a path, the first one included, as TLC does; *memory_bytes* is what
-    the visited states, the way back to the first one, and the frontier take.
+    *depth* counts the states on a path including the first, as TLC does. *memory_bytes* covers the
+    visited states, their parents and the frontier.
     """
 
     states: int
@@ -36,13 +36,12 @@ OnProgress: TypeAlias = Callable[[Progress], None]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exploration(Generic[State, Action]):
     """
-    What was found, and how much was looked at.
+    The result of an exploration.
 
-    *states* are distinct; *transitions* counts each successor of each expanded state, new or not;
-    *depth* counts the states on the longest of the shortest paths, the first one included, as TLC
-    does. It is *complete* if every reachable state was seen and expanded. A *violation* comes with
-    the *path* of actions that leads to it: no shorter one does. *missing* names the "sometimes"
-    properties that no state had: the search went past what it should have shown.
+    *states* counts distinct states. *transitions* counts every successor of every expanded state.
+    *depth* counts the states on the longest of the shortest paths including the first, as TLC does.
+    The search is *complete* if it expanded every reachable state. A *violation* comes with a
+    shortest *path* of actions to it. *missing* names the "sometimes" properties that no state had.
     """
 
     states: int

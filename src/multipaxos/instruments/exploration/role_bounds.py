@@ -1,4 +1,4 @@
-"""How small the explored cluster is: every bound is a number that a person may raise."""
+"""The bounds of the roles model."""
 
 from dataclasses import asdict, dataclass
 
@@ -12,17 +12,16 @@ SERVERS_QUICK = 3
 
 
 class BoundsError(ValueError):
-    """The bounds of an exploration make no sense; the message says why, in a sentence."""
+    """The bounds of an exploration are invalid."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoleBounds:
     """
-    What may happen at most in a run; whatever fits within it is explored.
+    Upper limits for a run. Every run within them is explored.
 
-    Of the *servers*, the first *proposers* propose; clients ask them for any of *values* values.
-    Each proposer begins at most *rounds* rounds in all its lives, and there are *crashes* in all,
-    each with a restart.
+    The first *proposers* of the *servers* propose one of *values* values. Each begins at most
+    *rounds* rounds, counted across restarts. *crashes* is the total, and each includes a restart.
     """
 
     servers: int = 3
@@ -32,7 +31,7 @@ class RoleBounds:
     crashes: int = 1
 
     def __post_init__(self) -> None:
-        """Refuse what cannot be explored: BoundsError."""
+        """Raise BoundsError if the bounds cannot be explored."""
         limits = {
             "servers": (1, len(SERVERS)),
             "proposers": (1, self.servers),
@@ -47,11 +46,10 @@ class RoleBounds:
 
     @property
     def warning(self) -> str:
-        """Why it will take long, in a sentence; empty if it will not."""
+        """A warning if the search will be slow, or else the empty string."""
         if self.proposers * self.rounds > ROUNDS_QUICK or self.servers > SERVERS_QUICK:
             return (
-                "These bounds have many millions of states, each of which takes some 100 bytes of "
-                "memory. Ctrl+C ends the search, and --states-max ends it by itself; what was "
-                "covered is told in either case."
+                "These bounds have many millions of states, at about 100 bytes each. End the "
+                "search with Ctrl+C or limit it with --states-max; both report what was covered."
             )
         return ""

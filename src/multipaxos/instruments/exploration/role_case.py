@@ -1,4 +1,4 @@
-"""The exploration of the roles, as a command asks for it."""
+"""Builds an exploration of the roles from a command's options."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
@@ -17,10 +17,10 @@ from multipaxos.trace import TraceEvent
 
 def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> Case:
     """
-    Return the exploration of the roles within *bounds*, with *bug* or without. Raises BoundsError.
+    Return the exploration of the roles within *bounds*. Raises BoundsError.
 
-    With a bug that breaks agreement, the search goes on to two chosen values; which other
-    invariants break on the way is told afterwards. What *bounds* do not say, the bug does.
+    A *bug* supplies defaults for the bounds. If it breaks agreement, the search continues until two
+    values are chosen, and the invariants that broke earlier are reported afterwards.
     """
     # Without a crash there is less to search, and most bugs need none.
     usual = {} if bug is None else {"crashes": 0, **bug.bounds}
@@ -40,13 +40,13 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> Case:
 
 @dataclass(frozen=True, slots=True)
 class _Told:
-    """What a path means, within *bounds* and with *bug*."""
+    """Builds the model for *bounds* and *bug*, and explains its paths."""
 
     bounds: RoleBounds
     bug: Bug | None
 
     def model(self, checked: Sequence[str]) -> RolesModel:
-        """Return a model that is held against the invariants *checked*."""
+        """Return a model that checks the invariants *checked*."""
         roles: type[PaxosInstance] = PaxosInstance
         quorums: Any = Quorums.majority
         if self.bug is not None:
@@ -80,7 +80,7 @@ class _Told:
             for step, state in enumerate(states):
                 violation = model.violation(state)
                 if violation is None or (
-                    # A value that was safe when it was sent: it is a promise that was not kept.
+                    # The value was safe when it was sent, so the fault is a broken promise.
                     name == VALUE_IS_SAFE and not model.is_request_new(states[step - 1], state)
                 ):
                     continue

@@ -1,4 +1,4 @@
-"""What one step of one server can break: its votes, held against the invariants of any cluster."""
+"""Checks the votes in one step of one server against the invariants."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
@@ -42,10 +42,10 @@ def broken_by(
     assertion: AssertionError | None = None,
 ) -> Broken | None:
     """
-    Return the first of the *checked* invariants that a step broke, and how; None if it broke none.
+    Return the first of the *checked* invariants that a step broke, or None.
 
-    In the step, *uid* went from *before* to *after* on its disk, and *sent* messages then; or an
-    *assertion* of the roles themselves failed.
+    In the step, the disk of *uid* changed from *before* to *after*, and then it *sent* messages.
+    *assertion* is a failed assertion of the roles, if any.
     """
     return first_broken(_checks(before, after, sent, uid, assertion), checked)
 

@@ -1,10 +1,9 @@
 """
-The judge of the roles model: holds what was sent and what is on disk against the invariants.
+Checks the messages and disks of the roles model against the invariants.
 
-What each of them demands, :mod:`multipaxos.instruments.invariants` says, as for whole clusters.
-There the votes are watched as they are cast; a state here tells of votes and not of their order, so
-each rule is asked of all of them. Only what a learner may come to believe is judged here alone: no
-server has resolved that yet.
+The rules come from :mod:`multipaxos.instruments.invariants`, which normally sees votes as they are
+cast. A state here has no order of votes, so each rule is applied to all of them. Only the check of
+what a learner could resolve is specific to this module.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -23,16 +22,16 @@ from multipaxos.instruments.invariants.safety import check_safe
 from multipaxos.instruments.invariants.votes import check_agreement, check_one_value
 
 View: TypeAlias = tuple[ProposalID, tuple[ProposalID, Value] | None]
-"""What is looked at of one server: what it has promised, on disk, and what it resolved."""
+"""What the checks need of one server: its saved promise and its resolution."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
     """
-    What there is to say of some proposals and views.
+    The verdict on some proposals and views.
 
-    *broken* is the first broken rule, *chosen* what was chosen, and *beliefs* those of learners, if
-    they are what is wrong.
+    *broken* is the first broken rule, and *chosen* lists the chosen proposals. *beliefs* are the
+    learners' wrong resolutions, if those broke the rule.
     """
 
     broken: Broken | None
@@ -41,7 +40,7 @@ class Verdict:
 
 
 class Judge:
-    """Judges by the rules *checked*, in the order in which one leads to the next."""
+    """Applies the rules *checked*, causes before their consequences."""
 
     def __init__(self, uids: tuple[PeerID, ...], quorums: Quorums, checked: frozenset[str]) -> None:
         """Judge servers *uids* that count with *quorums*."""
@@ -60,7 +59,7 @@ class Judge:
         """
         Return the verdict on a state with these *proposals* and *views*.
 
-        With *learners*, they say what a learner may come to believe; without, the views do.
+        The resolutions come from *learners* if given, and otherwise from the views.
         """
         accepted = [message for message in proposals if isinstance(message, Accepted)]
         chosen = choices(accepted, self.quorums)
@@ -102,7 +101,7 @@ class Judge:
 
 
 def choices(accepted: Iterable[Accepted], quorums: Quorums) -> list[ChosenLink]:
-    """Return the proposals of which a quorum has sent an acceptance, with all who did."""
+    """Return the proposals that a quorum has accepted, each with its acceptors."""
     votes: dict[tuple[ProposalID, Value], set[PeerID]] = {}
     for message in accepted:
         votes.setdefault((message.proposal_id, message.value), set()).add(message.acceptor)

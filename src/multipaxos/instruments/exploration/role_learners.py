@@ -1,4 +1,4 @@
-"""Learners on their own: what one of them may come to believe, for each set of acceptances."""
+"""Separate learners: what one can resolve from each set of acceptances."""
 
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
@@ -24,7 +24,7 @@ class Learners:
 
     def __init__(self, new_instance: Callable[[], PaxosInstance], quorums: Quorums) -> None:
         """Begin with a learner as *new_instance* makes it."""
-        # What belongs to the learner; the instance's other parts must not move when it learns.
+        # The learner's attributes. Learning must change no others.
         self.own = frozenset(vars(Learner(quorums)))
         self.instances = [new_instance()]
         self.contents = [frozen(self.instances[0])]
@@ -32,7 +32,7 @@ class Learners:
         self.steps: dict[tuple[int, Accepted], int] = {}
 
     def beliefs(self, acceptances: Iterable[Accepted]) -> list[Belief]:
-        """Return what a learner may resolve that hears of some of *acceptances*, in any order."""
+        """Return all that a learner can resolve from any subset of *acceptances*, in any order."""
         messages = list(acceptances)
         found: list[Belief] = []
         ways: dict[int, tuple[Accepted, ...]] = {0: ()}
@@ -40,7 +40,7 @@ class Learners:
         for number in queue:
             resolution = self.instances[number].resolution
             if resolution is not None:
-                # A learner that has resolved looks at nothing more: see Learner.receive_accepted.
+                # A learner ignores all messages once it has resolved.
                 found.append(Belief(resolution.proposal_id, resolution.value, ways[number]))
                 continue
             for message in messages:

@@ -1,4 +1,4 @@
-"""The local states of one server of the roles model, by number, and what events make of them."""
+"""The numbered local states of one server of the roles model, and the effects of events on them."""
 
 import pickle
 from collections.abc import Iterator, Sequence
@@ -28,11 +28,11 @@ Effect: TypeAlias = tuple[Event, int, int]
 
 class Entry:
     """
-    What is known of one local state of one server.
+    One local state of one server, with its cached effects.
 
-    *known* has the bits of the messages that were tried on it, *effective* of those that do
-    something, and *effects* say what. *rounds* are the effects of what begins or repeats a round,
-    *restart* that of a crash; None before they are worked out.
+    *known* is the bit set of the messages tried on it, and *effective* of those that have
+    *effects*. *rounds* are the effects of beginning or repeating a round, and *restart* that of a
+    crash. Both are None until they are computed.
     """
 
     __slots__ = (
@@ -50,7 +50,7 @@ class Entry:
     )
 
     def __init__(self, number: int, local: Local, values: Sequence[str]) -> None:
-        """Know nothing yet of *local* but which of *values* occur in it."""
+        """Note which of *values* occur in *local*."""
         self.number = number
         self.local = local
         self.known = 0
@@ -69,7 +69,7 @@ class Entry:
 
     @property
     def fingerprint(self) -> int:
-        """A number that is the same in each process: only where there are several is it needed."""
+        """A hash that is the same in every process. Only parallel searches need it."""
         if self._fingerprint is None:
             self._fingerprint = self.local.fingerprint()
         return self._fingerprint
@@ -83,15 +83,15 @@ class Entry:
 
 class LocalStates:
     """
-    The local states in which *server* was met; they stand in a global state from bit *shift* on.
+    The known local states of *server*. A global state holds the number of one at bit *shift*.
 
-    State: the *entries*, each state's number, and the numbers of those that *break* something.
+    State: the *entries*, the number of each, and the numbers of those *breaking* an invariant.
     """
 
     def __init__(
         self, server: RoleServer, network: RoleNetwork, *, position: int, shift: int
     ) -> None:
-        """Begin with none; the server is number *position* to the *network*."""
+        """Begin empty. *position* is the server's index in the *network*."""
         self.server = server
         self.network = network
         self.position = position
@@ -105,7 +105,7 @@ class LocalStates:
         self._unpacked: dict[bytes, int] = {}
 
     def allow(self, *, values: Sequence[str], proposes: bool, crashes: bool) -> None:
-        """Say what may happen to the server without a message; *values* are all there are."""
+        """Set the events that need no message. *values* lists all values of the model."""
         uid = self.server.uid
         self.values = values
         self.crashes = crashes
@@ -113,12 +113,12 @@ class LocalStates:
             self.own_events = (*(Begin(uid, value) for value in values), Timeout(uid), Repeat(uid))
 
     def number_of(self, local: Local) -> int:
-        """Return the number of *local*, a new one if it was not met before."""
+        """Return the number of *local*, assigning one if it is new."""
         number = self._numbers.get(local)
         if number is None:
             number = self._numbers[local] = len(self.entries)
             if number > MASK:
-                raise BoundsError(f"one server alone comes into more than {MASK} states")
+                raise BoundsError(f"a single server has more than {MASK} states")
             self.entries.append(Entry(number, local, self.values))
             if local.broken is not None:
                 self.breaking.add(number)

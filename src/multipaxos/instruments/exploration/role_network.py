@@ -8,11 +8,11 @@ from multipaxos.instruments.exploration.role_server import Sent
 
 class RoleNetwork:
     """
-    Gives each message a bit when it is sent for the first time; bits begin at *lowest*.
+    Assigns each new message a bit, starting at *lowest*.
 
-    State: the *bits* and what they mean, and sets of bits: what is *deliverable* to each server,
-    the *proposals* (Accept and Accepted, which say all that the checks want to know) and those
-    *carrying* each value, refusals, and promises that report an acceptance.
+    State: the *bits* and their *messages*, and these bit sets: the messages *deliverable* to each
+    server, the *proposals* (Accept and Accepted, all that the checks need), those *carrying* each
+    value, the *refusals*, and the promises that report an acceptance.
     """
 
     def __init__(self, uids: Sequence[PeerID], *, lowest: int) -> None:
@@ -44,7 +44,7 @@ class RoleNetwork:
         return bits
 
     def messages_of(self, bits: int) -> Iterator[Sent]:
-        """Return the messages of *bits*, in the order in which they were first met."""
+        """Yield the messages of *bits* in the order of their discovery."""
         for bit in single_bits(bits):
             yield self.messages[bit]
 
@@ -64,7 +64,7 @@ class RoleNetwork:
 
 
 def single_bits(bits: int) -> Iterator[int]:
-    """Return each bit of *bits* alone, the lowest first."""
+    """Yield each set bit of *bits*, lowest first."""
     while bits:
         bit = bits & -bits
         bits ^= bit

@@ -1,9 +1,8 @@
 """
-One server of the roles model: what an event does to a real :class:`PaxosInstance`, worked out once.
+One server of the roles model: the effect of an event on a real :class:`PaxosInstance`.
 
-The same event leads from the same local state to the same result, however the rest of the cluster
-has come to where it is. So the explorer runs the real roles once for each pair of local state and
-event, and looks the result up ever after.
+The effect depends only on the local state. So the explorer runs the real roles once for each pair
+of local state and event, and caches the result.
 """
 
 import zlib
@@ -34,7 +33,7 @@ Reply: TypeAlias = Prepare | Promise | Accept | Accepted | Nack | Resolution | N
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """A *message* on its way to the *receivers*: stays there for ever, to be delivered any time."""
+    """A *message* to *receivers*. It stays in the network, and can be delivered at any time."""
 
     sender: PeerID
     receivers: tuple[PeerID, ...]
@@ -55,7 +54,7 @@ class Sent:
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """A client asks *server* for *value*: it begins its first round with this wish."""
+    """A client asks *server* for *value*, which starts its first round."""
 
     server: PeerID
     value: str
@@ -63,14 +62,14 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Timeout:
-    """*server* has waited long enough: it begins another round."""
+    """*server* times out and begins another round."""
 
     server: PeerID
 
 
 @dataclass(frozen=True, slots=True)
 class Repeat:
-    """*server* has heard nothing: it repeats what its round asks for, to itself as well."""
+    """*server* retransmits the request of its round, also to itself."""
 
     server: PeerID
 
@@ -96,10 +95,10 @@ Event: TypeAlias = Begin | Timeout | Repeat | Deliver | Restart
 @dataclass(frozen=True, slots=True)
 class Local:
     """
-    A state of one server: all that its roles hold, and how many rounds it has begun.
+    The local state of a server: the content of its roles, and the number of rounds begun.
 
-    The *instance* is never touched: events run on copies. *broken* is the invariant that the step
-    into this state broke, with what there is to say, for a step that no later state shows.
+    *instance* never changes, because events run on copies. *broken* records a violation by the step
+    into this state, which the state alone would not show.
     """
 
     rounds: int
@@ -120,10 +119,10 @@ class Local:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
     """
-    What an event leads to: the state *after*, and what was *sent*.
+    The result of an event: the state *after* it, and what was *sent*.
 
-    *handled* is for people: each message that a role took, its own server's included, in order,
-    with the answer.
+    *handled* serves the trace. It lists each message that a role received, including the server's
+    own, with the reply.
     """
 
     after: Local
@@ -135,9 +134,9 @@ class RoleServer:
     """
     Plays events on one server, as the driver and the chain would.
 
-    As in :meth:`multipaxos.chain.replicated_value.BaseReplicatedValue.take_outbox`, what a server
-    sends to itself is delivered at once, in order, before anything leaves; what is in memory then
-    is saved before anything leaves. With *learners* apart, acceptances are not delivered.
+    As in :meth:`multipaxos.chain.replicated_value.BaseReplicatedValue.take_outbox`, the server
+    first receives its own messages, then saves, then sends. With *learners_apart*, acceptances are
+    not delivered.
     """
 
     def __init__(

@@ -38,10 +38,10 @@ TIMERS = {Timeout: Timer.BACKOFF, Repeat: Timer.RETRANSMIT}
 
 class RoleStory:
     """
-    Plays a path once more, on servers that learn as well, and tells what happens.
+    Replays a path on servers that also learn, and records its trace.
 
-    State: the *events* so far, the number of the *step*, each server's *local* state, the id of
-    each transmission, those that *arrived*, all acceptances, and what was *chosen*.
+    State: the *events* so far, the current *step*, each server's *local* state, the id of each
+    transmission, those that *arrived*, all acceptances, and what was *chosen*.
     """
 
     def __init__(self, model: RolesModel, about: Mapping[str, object]) -> None:
@@ -70,15 +70,15 @@ class RoleStory:
             self._tell(uid, "started", {"memory": True})
 
     def play(self, path: Iterable[Event]) -> None:
-        """Tell the steps of *path*."""
+        """Trace the steps of *path*."""
         for event in path:
             self._play(event)
 
     def lead_astray(self, beliefs: Sequence[Belief]) -> None:
         """
-        Tell the deliveries that bring one server after the other to believe one of *beliefs*.
+        Trace the deliveries that make a different server resolve each of *beliefs*.
 
-        A server hears of its own acceptance at once, and may believe something by now.
+        A server receives its own acceptance at once, so it may have resolved a value already.
         """
         free = list(self.servers)
         for belief in beliefs:
@@ -198,7 +198,7 @@ def _believes(local: Local, belief: Belief) -> bool:
 
 
 def _said(message: Message, reply: Reply) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield what the protocol would say of itself when a role answers *message* with *reply*."""
+    """Yield the trace events for a role that answers *message* with *reply*."""
     match message, reply:
         case _, Promise():
             told = {"proposal_id": reply.proposal_id, "accepted_id": reply.accepted_id}

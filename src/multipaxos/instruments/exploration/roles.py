@@ -1,41 +1,35 @@
 """
 The roles model: every order of events among a few servers that agree on one value.
 
-The servers are real :class:`composable_paxos.PaxosInstance` objects, or variants that are wrong on
-purpose. What can happen: a client asks a proposer for a value; a proposer's patience ends, and it
-begins another round; a message reaches a receiver; a server crashes and comes back with its disk.
+The servers are real :class:`composable_paxos.PaxosInstance` objects, which may have a planted bug.
+A client may ask a proposer for a value, a proposer may time out and begin another round, a message
+may arrive, and a server may crash and restart from its disk.
 
-**The network only grows.** What was sent once may be delivered at any time from then on, to each of
-its receivers, as often as it likes, and in any order. That covers every fault of a real network. A
-message that is lost is one that is never delivered: nobody else can see the difference. Delay and
-reordering are deliveries later, or in another order. A duplicate is a second delivery. Nothing else
-is covered, and nothing more is allowed: no message is forged or altered.
+**The network only grows.** Once sent, a message may reach each of its receivers at any time, in any
+order and any number of times. That covers loss (never delivered), delay, reordering and
+duplication. No message is forged or altered.
 
-**Messages to oneself** are delivered at once, as the real
-:class:`~multipaxos.chain.voting.ChainPosition` does, so it is the program itself that
-is explored. (For Paxos as such it would be sound, too: none at all is one of the delays that a
-message may have.) **Saving** happens at the end of each event, before anything leaves; what a crash
-finds on the disk is therefore what the acceptor knew when it last sent. A crash *in* an event, or
-before its save, is a crash before the event, whose message is then delivered later, or never. A
-server that is *down* for a while is one to which nothing is delivered for a while, so that crash
-and restart are one step.
+**Messages to oneself** are delivered at once, as in the real
+:class:`~multipaxos.chain.voting.ChainPosition`. Paxos allows any delay, including none.
 
-**A refused round.** The proposer of :mod:`composable_paxos` begins a round as soon as it learns
-that the present one cannot succeed. The strategy with the backoff does so later: that is a refusal
-which arrives later.
+**Saving** happens at the end of each event, before anything is sent. A crash during an event
+therefore equals a crash before it. Being down equals receiving nothing for a while, so a crash and
+its restart are one step.
 
-Two reductions; tests hold the verdicts with and without them against each other.
+**A refused round.** The proposer of :mod:`composable_paxos` begins a new round as soon as the
+current one cannot succeed. A real server backs off first, which equals a refusal that arrives
+later.
 
-**Learners apart** (*learners_apart*). To learn changes nothing but the learner: it sends nothing,
-and neither proposer nor acceptor look at what it counted. So what a learner may come to believe
-depends only on the set of acceptances that were sent, in whichever order it hears of some of them.
-The model does not deliver acceptances to the servers of a state; for each set of acceptances that
-occurs it plays all orders of deliveries to one learner, once, and checks each resolution against
-what is chosen by then.
+There are two reductions. Tests compare the verdicts with and without them.
 
-**Values by first use** (*values_in_order*). Roles compare values for equality and never look into
-them, so renaming the values of a run gives a run. Of the values that occur nowhere yet, in no
-memory and in no message, a client therefore asks for the first one only.
+**Separate learners** (*learners_apart*). Learning sends nothing, and neither proposer nor acceptor
+reads the learner's state. What a learner can resolve thus depends only on the set of acceptances
+sent. So the model delivers no acceptances to the servers. For each set that occurs, it plays all
+orders of delivery to one learner, once, and checks each resolution against what is chosen.
+
+**Values by first use** (*values_in_order*). Roles only compare values for equality, so renaming the
+values of a run gives another run. A client therefore asks for only the first of the values that
+occur in no server and no message.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -102,7 +96,7 @@ class RolesModel(Model[int, Event]):
         self.sometimes = dict(self._expectations())
 
     def new_server(self, uid: PeerID, *, learners_apart: bool) -> RoleServer:
-        """Return what plays events on the server *uid*."""
+        """Return the player of events for server *uid*."""
         return RoleServer(
             uid,
             quorums=self.quorums,
@@ -125,7 +119,7 @@ class RolesModel(Model[int, Event]):
 
     @override
     def __reduce__(self) -> tuple[object, ...]:
-        # The copy in another process numbers what it meets for itself.
+        # A copy in another process does its own numbering.
         arguments = {
             "bounds": self.bounds,
             "roles": self.roles,
@@ -182,7 +176,7 @@ class RolesModel(Model[int, Event]):
         return None if broken is None else InvariantViolation(broken[0], LINK, broken[1])
 
     def verdict(self, state: int) -> Verdict:
-        """Return what there is to say of the proposals and the disks of *state*."""
+        """Return the verdict on the proposals and disks of *state*."""
         views = tuple([states.entries[state >> states.shift & MASK].view for states in self.locals])
         key = (state & self.network.proposals, views)
         verdict = self.verdicts.get(key)
@@ -206,7 +200,7 @@ class RolesModel(Model[int, Event]):
     # -- the reduction of values -------------------------------------------------------------------
 
     def _may_happen(self, event: Event, state: int) -> bool:
-        """Tell whether *event*, if it asks for a value, asks for one that may be asked for."""
+        """Tell whether the reduction of values allows *event*."""
         if not self.values_in_order or not isinstance(event, Begin):
             return True
         before = self.values[: self.values.index(event.value)]
@@ -226,7 +220,7 @@ class RolesModel(Model[int, Event]):
 
     @override
     def fingerprint(self, state: int) -> int:
-        # The local states tell most states apart; which messages were sent need not count.
+        # The local states spread the work well enough without the messages.
         fingerprint = state & CRASH_MASK
         for states in self.locals:
             entry = states.entries[state >> states.shift & MASK]
@@ -235,7 +229,7 @@ class RolesModel(Model[int, Event]):
 
     @override
     def portable(self, states: Sequence[int]) -> Any:
-        # The states as they are, and what their numbers and bits mean here.
+        # Send the states unchanged, with the meaning of their numbers and bits.
         used = 0
         for state in states:
             used |= state
@@ -263,7 +257,7 @@ class RolesModel(Model[int, Event]):
             for known, theirs in zip(self.locals, meanings, strict=True)
         ]
         bits = {theirs: self.network.bit_of(sent) for theirs, sent in messages.items()}
-        # The messages of many states have the same part in one slice of the bits.
+        # Translate the bits in slices, since many states have a slice in common.
         used = sum(bits)
         slices = [
             (mask, {0: 0})

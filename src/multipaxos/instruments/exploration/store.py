@@ -1,4 +1,4 @@
-"""The states that were seen, and the way back from each to the first."""
+"""The visited states, and the path back from each to an initial state."""
 
 import gc
 import sys
@@ -11,7 +11,7 @@ from typing import Generic
 from multipaxos.instruments.exploration.model import Action, Model, State
 
 SAMPLE, SAMPLE_QUICK = 5_000, 100
-"""How many states are measured to know the size of all: in the end, and on the way."""
+"""Sample sizes for estimating memory: for the result, and for progress reports."""
 
 NO_PARENT = 2**64 - 1
 
@@ -20,13 +20,11 @@ OBJECTS_PER_COLLECTION = 1_000_000
 
 class Store(Generic[State]):
     """
-    An exact set of states in the order of their discovery, and where each was discovered from.
+    An exact set of states in the order of their discovery, with the parent of each.
 
-    A dictionary without values is both the hashed set and the order: the parent of the state at
-    index *i* is ``parents[i]``, eight bytes, and no index is stored anywhere. No fingerprint stands
-    for a state: a collision would be a state that is counted as seen and was not, and an exact set
-    of states of some 40 bytes takes little more than one of fingerprints in Python, where each
-    object costs that much.
+    A dictionary without values provides both the set and the order. The parent of state *i* is
+    ``parents[i]``, which costs eight bytes. Whole states are stored because a collision of
+    fingerprints would skip a state, and in Python a fingerprint is hardly smaller.
     """
 
     def __init__(self) -> None:
@@ -35,12 +33,12 @@ class Store(Generic[State]):
         self.parents = array("Q")
 
     def add(self, state: State, parent: int) -> None:
-        """Take the new *state*, discovered from the state at the index *parent*."""
+        """Store a new *state*, discovered from the state with the index *parent*."""
         self.index[state] = None
         self.parents.append(parent)
 
     def states_to(self, position: int) -> tuple[State, ...]:
-        """Return the states on the way from the first one to the one at *position*."""
+        """Return the path from an initial state to the state at *position*."""
         positions = [position]
         while self.parents[positions[-1]] != NO_PARENT:
             positions.append(self.parents[positions[-1]])
@@ -48,15 +46,15 @@ class Store(Generic[State]):
         return tuple(found[at] for at in reversed(positions))
 
     def states_at(self, positions: Collection[int]) -> dict[int, State]:
-        """Return the states at *positions*: a walk through all, for once in a search."""
+        """Return the states at *positions*. Slow: it scans all states."""
         wanted = set(positions)
         return {at: state for at, state in enumerate(self.index) if at in wanted}
 
     def memory_bytes(self, newest: Sequence[State] = ()) -> int:
         """
-        Return what the states and the way back take: measured on a sample, rounded upwards.
+        Estimate the memory of the states and their parents from a sample, erring high.
 
-        The sample is taken from the *newest* states, where they are given: no walk through all.
+        If *newest* is given, the sample comes from there, which avoids a full scan.
         """
         containers = sys.getsizeof(self.index) + sys.getsizeof(self.parents)
         count = len(self.index)
@@ -87,8 +85,8 @@ def path_through(model: Model[State, Action], states: Sequence[State]) -> tuple[
 
 
 def _sizes(states: Iterable[Hashable]) -> Iterator[int]:
-    # What is part of several states of the sample is counted once. Sharing with states outside of
-    # the sample is not seen, so that the sum is rather too high.
+    # Objects shared within the sample count once. Sharing with other states goes unnoticed, so the
+    # sum errs high.
     known: set[int] = set()
     stack: list[object] = list(states)
     while stack:

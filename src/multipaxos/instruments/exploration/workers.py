@@ -1,10 +1,9 @@
 """
-Exploration by several processes: each keeps the states whose fingerprints are its share.
+Parallel exploration: the states are divided among worker processes by their fingerprints.
 
-The search goes level by level, in rounds. In a round each process expands some states of its share
-of the level, and hands each successor to the process that keeps it; that one knows whether it is
-new. A new state belongs to the next level, whoever discovered it and in whichever round; so the
-levels, and with them the counts and the length of the shortest path, are those of a single process.
+The search goes level by level, in rounds. In a round, each worker expands some of its states and
+sends each successor to its owner, which knows whether it is new. A new state always joins the next
+level, so the counts and the length of the shortest path match those of a single process.
 """
 
 import multiprocessing
@@ -28,11 +27,11 @@ from multipaxos.instruments.exploration.store import (
 )
 
 EXPANSIONS_PER_ROUND = 4_000
-"""So many states each process expands in a round: few rounds, and batches of a few megabytes."""
+"""States that each worker expands per round. This keeps batches at a few megabytes."""
 
 
 class WorkerLostError(RuntimeError):
-    """A process of the search ended before the search did; the message says so in a sentence."""
+    """A worker ended before the search did."""
 
 
 MIX = 0x9E3779B97F4A7C15
@@ -46,7 +45,7 @@ def explore_with_workers(
     states_max: int | None,
     on_progress: OnProgress | None,
 ) -> Exploration[State, Action]:
-    """Explore *model* with *jobs* processes; the rest is as :func:`.engine.explore` says."""
+    """Explore *model* with *jobs* processes. See :func:`.engine.explore`."""
     search = _Search(model, jobs=jobs, states_max=states_max, on_progress=on_progress)
     try:
         return search.run()
@@ -68,9 +67,9 @@ class _Standing:
 
 class _Search(Generic[State, Action]):
     """
-    The search as seen by the process that was asked for it: it relays batches, and adds up.
+    The coordinator: it relays batches between the workers and adds up their counts.
 
-    State: what each worker reported last, the *levels* begun, and where a violation was found.
+    State: the last report of each worker, and the number of *levels* begun.
     """
 
     def __init__(
@@ -104,7 +103,7 @@ class _Search(Generic[State, Action]):
         except (EOFError, ConnectionError) as error:
             raise WorkerLostError(
                 f"a process of the search ended after {self._sum('states'):,} states, perhaps for "
-                "want of memory"
+                "lack of memory"
             ) from error
         seconds = time.monotonic() - self.started
         states = () if interrupted else self._states_to_violation()
@@ -135,8 +134,7 @@ class _Search(Generic[State, Action]):
             connection.close()
 
     def _start(self) -> None:
-        # A fresh interpreter for each, on every system: what this process has open, and its
-        # threads, are not copied.
+        # Spawn on every system, so that workers inherit no open files or locks.
         context = multiprocessing.get_context("spawn")
         for number in range(self.jobs):
             here, there = context.Pipe()
@@ -226,7 +224,7 @@ class _Search(Generic[State, Action]):
 
 
 def _work(model: Model[Any, Any], number: int, jobs: int, connection: Connection) -> None:
-    # A Ctrl+C reaches all processes of the terminal; the one that was asked for the search ends us.
+    # Ctrl+C reaches the whole process group, but the coordinator ends the workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     # The connection breaks if the coordinator is killed.
     with suppress(EOFError, ConnectionError), rare_collections():
@@ -255,11 +253,11 @@ def _serve(model: Model[Any, Any], number: int, jobs: int, connection: Connectio
 
 class _Share(Generic[State, Action]):
     """
-    One process's share of the states.
+    One worker's share of the states.
 
-    State: the states kept here; the *level* that is expanded, and how far; the *frontier*, which is
-    the next level; and the batches for each process: states, and the places of their parents. The
-    place of the state at index i of process n is i * jobs + n.
+    State: its states, the current *level* and how much of it is expanded, the *frontier* (the next
+    level), and a batch for each worker, with states and the places of their parents. The place of
+    state i of worker n is i * jobs + n.
     """
 
     def __init__(self, model: Model[State, Action], number: int, jobs: int) -> None:
@@ -277,13 +275,13 @@ class _Share(Generic[State, Action]):
         self.batches: list[dict[State, int]] = [{} for _ in range(jobs)]
 
     def begin(self) -> None:
-        """Take this process's share of the first states."""
+        """Store this worker's share of the initial states."""
         for state in self.model.initial():
             if self._keeper(state) == self.number:
                 self._take(state, NO_PARENT)
 
     def begin_level(self) -> None:
-        """Go on with the states that were discovered."""
+        """Make the frontier the current level."""
         self.level_first += len(self.level)
         self.level, self.frontier = self.frontier, []
         self.expanded = 0
@@ -306,11 +304,11 @@ class _Share(Generic[State, Action]):
         return transitions
 
     def take_batches(self) -> list[bytes]:
-        """Return for each other process what it is to look at; take what stays here, forget all."""
+        """Empty all batches: store this worker's own, and return the others serialized."""
         messages = []
         for keeper, batch in enumerate(self.batches):
             if keeper == self.number:
-                # What stays here need not be made fit to travel.
+                # Our own batch needs no serializing.
                 for state, parent in batch.items():
                     self._take(state, parent)
                 messages.append(b"")
@@ -321,13 +319,13 @@ class _Share(Generic[State, Action]):
         return messages
 
     def receive(self, message: bytes) -> None:
-        """Take the new ones among the states of a batch."""
+        """Store the new states of a batch."""
         portable, parents = pickle.loads(message)  # noqa: S301 - written by our own processes
         for state, parent in zip(self.model.resident(portable), parents, strict=True):
             self._take(state, parent)
 
     def standing(self) -> _Standing:
-        """Return what is to be reported now."""
+        """Return a report for the coordinator."""
         reached, self.reached = self.reached, []
         return _Standing(
             states=len(self.store.index),
@@ -340,7 +338,7 @@ class _Share(Generic[State, Action]):
         )
 
     def state_at(self, position: int) -> tuple[Any, int]:
-        """Return the state at an index of the store, for any process, and its parent's place."""
+        """Return the state at *position* in portable form, and its parent's place."""
         state = self.store.states_at([position])[position]
         return self.model.portable([state]), self.store.parents[position]
 
