@@ -58,7 +58,7 @@ GARBAGE = {
 
 def refusals_told(cluster: LiveCluster) -> int:
     """Return how many datagrams A said that it refused, as far as that was read."""
-    return sum("refused what" in line for line in cluster.processes["A"].lines)
+    return sum("dropped traffic" in line for line in cluster.processes["A"].lines)
 
 
 def test_garbage_datagrams_are_counted_and_change_nothing(cluster: LiveCluster) -> None:
