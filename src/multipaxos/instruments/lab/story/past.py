@@ -15,7 +15,8 @@ class Past:
 
     State: the *lists* that each server has learned, by slot; the *choices*; the proposal numbers
     *asked* with, by slot; the newest *lease* that each server knows of: whose, and from when until
-    when; since when who *sleeps*; and the requests *answered* since somebody last cleared them.
+    when; since when each paused server *sleeps*; the requests *answered* since the set was last
+    cleared; and the newest slot that was *chosen_before* each request was made.
     """
 
     def __init__(self) -> None:
@@ -26,6 +27,7 @@ class Past:
         self.leases: dict[str, tuple[str, float, float]] = {}
         self.sleeps: dict[str, float] = {}
         self.answered: set[str] = set()
+        self.chosen_before: dict[str, int] = {}
 
     def see(self, event: TraceEvent) -> None:
         """Take *event* in, if it matters."""
@@ -72,6 +74,10 @@ class Past:
     def _resumed(self, event: TraceEvent, _fields: Fields) -> None:
         self.sleeps.pop(event.server, None)
 
+    def _called(self, _event: TraceEvent, fields: Fields) -> None:
+        slots = (choice["slot"] for choice in self.choices)
+        self.chosen_before.setdefault(fields["request"], max(slots, default=0))
+
     def _returned(self, _event: TraceEvent, fields: Fields) -> None:
         self.answered.add(fields["request"])
 
@@ -88,6 +94,7 @@ _SEES: Mapping[str, Callable[[Past, TraceEvent, Fields], None]] = {
     "foreign lease": Past._lease,
     "paused": Past._paused,
     "resumed": Past._resumed,
+    "called": Past._called,
     "returned": Past._returned,
 }
 # ruff: enable[SLF001]

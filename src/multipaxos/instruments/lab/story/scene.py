@@ -93,6 +93,8 @@ class Onlooker:
             if isinstance(call.outcome, Chosen):
                 result = plain(call.outcome.result)
                 order["told"] = result if isinstance(result, str) else "yes"
+                if call.outcome.link < self._past.chosen_before[str(request)]:
+                    order["stale"] = True
             elif call.answered:
                 order["told"] = "nothing"
             if not call.answered or str(request) in self._past.answered:
