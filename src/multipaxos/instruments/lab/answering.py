@@ -1,8 +1,7 @@
 """
-The service as a page asks it: JSON goes in, JSON comes out.
+The service's JSON interface.
 
-The lab's server and Python in a browser both answer with this, so the same question gets the same
-bytes.
+The lab's server and Python in the browser both use it, so the same request gets the same bytes.
 """
 
 import json
@@ -13,14 +12,14 @@ from multipaxos.instruments.lab.service import NoSuchPageError, Service
 
 
 class Answer(NamedTuple):
-    """A *body* of JSON; unless its *status* is OK, it holds a sentence called ``error``."""
+    """A JSON *body* and its *status*. Unless that is OK, the body has an ``error`` message."""
 
     body: bytes
     status: HTTPStatus = HTTPStatus.OK
 
 
 def answer_to(service: Service, name: str, body: bytes) -> Answer:
-    """Return the answer to what a page asks under *name*. Never raises."""
+    """Answer the page's request *name*. Never raises."""
     try:
         wish = json.loads(body or b"{}")
     except (ValueError, RecursionError):
@@ -40,5 +39,5 @@ def answer_to(service: Service, name: str, body: bytes) -> Answer:
 
 
 def refusal(status: HTTPStatus, sentence: str) -> Answer:
-    """Return an answer that says why there is none."""
+    """Return an error response."""
     return Answer(json.dumps({"error": sentence}).encode("ascii"), status)

@@ -1,4 +1,4 @@
-"""A run as a test: what happened in it, asserted, so that it never happens otherwise."""
+"""Turn a run into a regression test that asserts what happened."""
 
 import re
 from collections.abc import Iterable
@@ -42,7 +42,7 @@ def test_{name}() -> None:
 def source_of_test(script: str) -> str:
     """Return the source of a pytest that passes: it plays *script*. Raises ScriptError."""
     played = play(script)
-    # What the clients saw is judged by the lab, at the end: a stage alone does not do that.
+    # The lab checks linearizability at the end of a run; a bare stage does not.
     events = [
         event
         for event in played.stage.events
@@ -67,13 +67,13 @@ def source_of_test(script: str) -> str:
 
 
 def _lines(items: Iterable[object]) -> str:
-    """Write *items* one a line, for between the brackets of a list."""
+    """Format *items* as the body of a list, one per line."""
     shown = "".join(f"\n        {item!r}," for item in items)
     return f"{shown}\n    " if shown else ""
 
 
 def _sentence(title: str) -> str:
-    """Return *title* as a docstring can hold it: no quote or backslash ends that early."""
+    """Make *title* safe for a docstring: no quote or backslash may end it early."""
     kept = re.sub(r"[^\w ,:;()'-]", "", title[:TITLE_LENGTH_MAX]).strip()
     return kept or "A run of your own"
 

@@ -1,4 +1,4 @@
-"""What a run can be made of: strategies, bugs, settings, commands, as plain data for a page."""
+"""The strategies, bugs, settings and commands of a run, as plain data for the page."""
 
 from collections.abc import Mapping
 from dataclasses import fields
@@ -13,7 +13,7 @@ from multipaxos.instruments.simulation.stage import COMMANDS, SETTINGS
 
 
 def catalogue() -> dict[str, Any]:
-    """Return all that can be switched, set and commanded."""
+    """Return everything that a script can use."""
     return {
         "strategies": [_strategy(name) for name in STRATEGIES],
         "bugs": [_bug(bug) for bug in BUGS.values()],

@@ -1,9 +1,9 @@
 """
-A run as one HTML file: the whole viewer, with this run in it, for a disk without any server.
+Export a run and the viewer as one HTML file that needs no server.
 
-The page's modules are put one behind the other, each after those that it imports, in one script.
-That works because they keep some rules, which :func:`bundle` checks: imports stand at the top, name
-what they take and rename nothing, and no name is given twice at the top of any two modules.
+The page's modules are concatenated in dependency order. That relies on rules which :func:`bundle`
+checks: imports come first, list their names and rename nothing, and top-level names are unique
+across modules.
 """
 
 import json
@@ -24,15 +24,15 @@ STYLESHEET = re.compile(r'<link rel="stylesheet" href="/static/([\w-]+\.css)"\s*
 MODULE = re.compile(r'<script type="module" src="/static/([\w-]+\.js)"></script>\s*')
 
 PYTHON_MAY = " 'self' 'wasm-unsafe-eval'; connect-src 'self'"
-"""What a page may besides, if Python runs in it: load files of its own site, and WebAssembly."""
+"""Extra permissions for a page that runs Python: files of its own site, and WebAssembly."""
 
 
 class PageError(Exception):
-    """The page's files do not keep the rules that let them be put into one."""
+    """The page's files break a rule that bundling relies on."""
 
 
 class Frame(NamedTuple):
-    """The HTML file without a run in it: what stands *before* the run's JSON, and *after* it."""
+    """The HTML *before* and *after* the run's JSON."""
 
     before: str
     after: str
@@ -45,16 +45,16 @@ def page_of(run: Run) -> str:
 
 
 def data_of(held: object) -> str:
-    """Return what a page is to hold as JSON that can stand in a script element."""
-    # Only "</" could end it there, and "<!--" could hide its end: no "<" is left.
+    """Return *held* as JSON that is safe inside a script element."""
+    # "</" could end the element and "<!--" could hide its end, so escape every "<".
     return json.dumps(held, separators=(",", ":")).replace("<", "\\u003c")
 
 
 def frame(name: str = "index.html", *, holds: str = "run", wheel: str = "") -> Frame:
     """
-    Return the HTML file of the page *name*, for what it *holds*. Raises PageError.
+    Return the page *name* as one file, with room for the data it *holds*. Raises PageError.
 
-    On a site it has a *wheel*: the element that says where Python for the browser is.
+    On an exported site, *wheel* is the element that points to the Python worker.
     """
     page = _read(name)
     styles = "\n".join(_read(name) for name in STYLESHEET.findall(page))
@@ -99,7 +99,7 @@ def bundle(entry: str) -> str:
 
 
 def _check_imports(name: str, source: str) -> None:
-    """Raise PageError unless all that *source* imports is given, under that very name."""
+    """Raise PageError unless every name that *source* imports is exported."""
     for imported, module in IMPORT.findall(source):
         exported = set(EXPORTED.findall(_read(module)))
         for wanted in filter(None, map(str.strip, imported.split(","))):

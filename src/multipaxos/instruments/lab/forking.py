@@ -1,4 +1,4 @@
-"""Another future: a script is cut at an instant of its run, and goes on otherwise."""
+"""Fork a run: cut its script at an instant, and continue differently."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ TICKS_PER_SECOND = 1_000_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fork:
-    """A run that parts from another one: it is *played*, and parts after *events* events."""
+    """A *played* run that diverges from another after *events* events."""
 
     played: Played
     events: int
@@ -21,13 +21,13 @@ class Fork:
 
 def fork(script: str, *, at: int, commands: Sequence[str], keep_time: bool) -> Fork:
     """
-    Play *script* up to its step with *at* events, and then *commands*.
+    Play *script* up to the step with *at* events, then perform *commands*.
 
-    With *keep_time*, what the network carries by itself goes on as long as it did in the script.
-    Raises ScriptError.
+    With *keep_time*, a run with automatic delivery lasts as long as the original. Raises
+    ScriptError.
     """
     _check(at, commands)
-    # What the clients saw is judged at a run's end: that is no event of its beginning.
+    # Linearizability is checked at the end of a run, so its verdict is not part of a prefix.
     before = play_unjudged(script)
     beginning = cut(before.stage, at)
     kept = _lines_of(before, beginning.commands)
@@ -47,7 +47,7 @@ def _check(at: int, commands: Sequence[str]) -> None:
 
 
 def _lines_of(played: Played, commands: Sequence[str]) -> list[str]:
-    """Return the script's lines, comments included, that say *commands*, with which it begins."""
+    """Return the first lines of the script, with comments, that contain *commands*."""
     whole = 0
     for command, performed in zip(commands, played.stage.performed, strict=False):
         if command != performed:
@@ -62,7 +62,7 @@ def _lines_of(played: Played, commands: Sequence[str]) -> list[str]:
 
 
 def _prolong(after: Played, before: Played) -> Played:
-    """Let as much time pass as did in *before*, where the network delivers by itself."""
+    """If delivery is automatic, advance to the time at which *before* ended."""
     if after.stage.cluster.is_manual:
         return after
     missing = before.stage.cluster.time.now - after.stage.cluster.time.now

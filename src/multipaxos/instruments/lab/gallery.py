@@ -21,11 +21,10 @@ class UnknownScenarioError(MultipaxosError, LookupError):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Story:
     """
-    A scenario as it is told.
+    A scenario with its narration.
 
-    Its *name* is that of its file, its *number* the one it begins with. *title*, *why*, what to
-    *look* at, and a *question* to predict with its *answer* stand in the comment at its top; the
-    *script* holds the captions of its steps.
+    *name* is its file name, which starts with *number*. The comment at the top gives the *title*,
+    *why*, what to *look* at, and a *question* with its *answer*. The *script* has the captions.
     """
 
     name: str
@@ -43,7 +42,7 @@ class Story:
         return read_lines(self.script)
 
     def plain(self) -> dict[str, str]:
-        """Return the story as JSON can hold it, without its script."""
+        """Return the story as JSON data, without its script."""
         return {
             "name": self.name,
             "number": self.number,

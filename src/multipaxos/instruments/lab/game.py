@@ -1,9 +1,8 @@
 """
-You are the network: the game in which two values are to be chosen for one link.
+You are the network: try to get two values chosen for one link.
 
-A player delivers, loses and doubles messages, and lets servers crash and come back. With correct
-servers nobody wins. With a bug switched on somebody can, and the best known script says in how few
-moves.
+The player delivers, drops and duplicates messages, and crashes and restarts servers. Correct
+servers cannot be beaten. Servers with a bug can, and the best known script sets the par.
 """
 
 from collections.abc import Mapping
@@ -30,23 +29,23 @@ class Game:
 
     @property
     def name(self) -> str:
-        """What the story calls it by."""
+        """The name that the story uses."""
         return self.bug or "correct"
 
     @property
     def script(self) -> str:
-        """What the game begins with."""
+        """The opening script."""
         bug = [] if self.bug is None else [f"bug {self.bug}"]
         title = f"# You are the network: {self.bug or 'correct servers'}"
         return "\n".join([title, f"servers {self.servers}", *bug, *OPENING, ""])
 
     @property
     def winning_script(self) -> str:
-        """The game, played as well as is known."""
+        """The script of the best known win."""
         return self.script + "".join(f"{move}\n" for move in self.best)
 
     def plain(self) -> Mapping[str, object]:
-        """Return the game as JSON can hold it; how it is won is not told."""
+        """Return the game as JSON data, without its solution."""
         summary = "The servers keep all the rules." if self.bug is None else _says(self.bug)
         return {
             "bug": self.bug,
@@ -57,7 +56,7 @@ class Game:
 
 
 def games() -> list[Mapping[str, Any]]:
-    """Return all games as JSON can hold them."""
+    """Return all games as JSON data."""
     return [game.plain() for game in GAMES]
 
 
@@ -127,7 +126,7 @@ GAMES: tuple[Game, ...] = (
     ),
 )
 """
-The games, from the one that cannot be won on.
+All games, starting with the one that cannot be won.
 
 No shorter play wins any of them: all orders of deliveries up to these lengths were tried.
 """

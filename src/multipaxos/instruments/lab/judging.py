@@ -1,8 +1,8 @@
 """
-I11, of what the clients of a played script saw.
+Check linearizability (I11) for a played script.
 
-Where a person delivers messages no virtual time passes, and all calls would seem to overlap. The
-order of the trace's events is finer: a call that began after another had returned stands behind it.
+With manual delivery no virtual time passes, so all calls would seem to overlap. The order of events
+in the trace is used instead of their times.
 """
 
 import math
@@ -20,19 +20,19 @@ from multipaxos.instruments.simulation.clients import history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
 CALLS_MAX = 60
-"""The order of more calls than this is not searched for: that may take long."""
+"""Maximum calls to check; the search could take too long for more."""
 
 
 def check_calls(cluster: SimulatedCluster) -> None:
-    """Raise InvariantViolation if no order of single steps explains what the clients saw."""
+    """Raise InvariantViolation unless the clients' history is linearizable."""
     if _are_few_enough(cluster):
         with suppress(UndecidedError):  # judged_of leaves it out.
             check_linearizable(_in_order_of_events(cluster), cluster.machine)
 
 
 def judged_of(cluster: SimulatedCluster) -> list[str]:
-    """Return the names of the invariants that a played run on *cluster* is held against."""
-    # Whether it goes on for ever, no finite run tells.
+    """Return the names of the invariants that are checked for a run on *cluster*."""
+    # A finite run cannot show liveness.
     left_out = {PROGRESS} if _is_decided(cluster) else {PROGRESS, LINEARIZABLE}
     return [name for name in NAMES if name not in left_out]
 
@@ -54,7 +54,7 @@ def _is_decided(cluster: SimulatedCluster) -> bool:
 
 
 def _in_order_of_events(cluster: SimulatedCluster) -> list[Operation]:
-    """Return what the clients saw; its instants are places in the trace."""
+    """Return the clients' history, with trace indexes as times."""
     called: dict[object, float] = {}
     returned: dict[object, float] = {}
     for place, event in enumerate(cluster.trace.events):

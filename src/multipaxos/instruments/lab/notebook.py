@@ -1,4 +1,4 @@
-"""A simulation for a notebook: it runs, and shows itself as the lab's page does."""
+"""Run a simulation in a notebook, and display it like the lab's page."""
 
 import html
 from collections.abc import Mapping, Sequence
@@ -23,15 +23,15 @@ NAMES = "ABCDEFGHI"
 @dataclass(frozen=True, kw_only=True)
 class Simulation:
     """
-    A cluster in virtual time, to be run in a notebook, or in a program.
+    A cluster in virtual time, for a notebook or a program.
 
-    It has so many *servers* (1 to 9), which seek mastership if *master*; faults of the level
-    *faults*, ``none``, ``calm``, ``rough`` or ``cruel``, for so many *seconds*, and *clients* that
-    ask *rate* times a second altogether; everything drawn from *seed*. *extra* adds strategies,
-    *without* leaves some out, *bug* switches one on, *settings* change the servers' settings. More
-    *commands* of a script follow when that time is over.
+    It has 1 to 9 *servers*, which elect a master if *master* is true. For *seconds*, it suffers
+    *faults* (``none``, ``calm``, ``rough`` or ``cruel``) while *clients* make *rate* requests per
+    second in total. All randomness comes from *seed*. *extra* adds strategies, *without* removes
+    some, *bug* switches one on, and *settings* override the servers' settings. The script
+    *commands* run afterwards.
 
-    Raises ScriptError, with a sentence, where one of them is of the wrong kind.
+    Raises ScriptError for an argument of the wrong type.
     """
 
     servers: int = 3
@@ -48,7 +48,7 @@ class Simulation:
     commands: Sequence[str] = ()
 
     def __post_init__(self) -> None:
-        """Refuse what is not of its kind, here, where it was written."""
+        """Check the types now, so that an error points to the caller."""
         for name in ("servers", "seed", "clients"):
             _must_be(_is_whole(getattr(self, name)), name, "a whole number", getattr(self, name))
         for name in ("seconds", "rate"):
@@ -94,24 +94,20 @@ class Simulation:
         return f"A simulation: {', '.join(parts)}"
 
     def run(self) -> "SimulationRun":
-        """
-        Run it to its end.
-
-        Raises ScriptError, with a sentence, for what is no simulation, or too long a one.
-        """
+        """Run the simulation. Raises ScriptError if it is invalid or too long."""
         return SimulationRun(play(self.script))
 
 
 class SimulationRun:
-    """What came of a simulation. In a notebook it shows itself."""
+    """The result of a simulation. A notebook displays it as the lab's page."""
 
     def __init__(self, played: Played) -> None:
-        """Tell of what was *played*."""
+        """Wrap the *played* run."""
         self._played = played
 
     @property
     def script(self) -> str:
-        """The script that gives this very run."""
+        """The script that reproduces this run."""
         return self._played.script
 
     @property
@@ -148,8 +144,8 @@ class SimulationRun:
 
 
 def _number(value: Any) -> str:
-    """Write the number *value* so that reading it gives the very same one."""
-    # Numbers of numpy would write their type around themselves.
+    """Format *value* so that it parses back exactly."""
+    # The repr of a numpy number includes its type.
     exact = int(value) if isinstance(value, Integral) else float(value)
     return repr(exact).removesuffix(".0")
 
@@ -168,7 +164,7 @@ def _is_number(value: object) -> bool:
 
 
 def _are_texts(values: object) -> bool:
-    # A text is a sequence of texts, too: of its letters.
+    # A string is itself a sequence of strings.
     if isinstance(values, str) or not isinstance(values, Sequence):
         return False
     return all(isinstance(value, str) for value in values)

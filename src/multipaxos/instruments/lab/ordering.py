@@ -10,10 +10,10 @@ VOTES = ("promised", "accepted")
 
 def votes_first(events: Sequence[TraceEvent]) -> list[TraceEvent]:
     """
-    Return *events* with each verdict behind the vote that it follows from.
+    Move each verdict after the vote that causes it.
 
-    An engine looks at a disk as soon as it is written. So it says that a value is chosen before the
-    server says that it has accepted it.
+    An engine inspects a disk as soon as it is written, so it reports a choice before the server
+    reports its acceptance.
     """
     ordered: list[TraceEvent] = []
     verdicts: list[TraceEvent] = []

@@ -1,4 +1,4 @@
-"""A script, played: whatever it says, it ends soon, or with a sentence."""
+"""Play a script, within limits on its length and running time."""
 
 import time
 from collections.abc import Callable
@@ -22,7 +22,7 @@ SHOWN_LENGTH_MAX = 60
 
 
 class ScriptError(MultipaxosError, ValueError):
-    """A script cannot be played; the message is a sentence, with the line."""
+    """A script cannot be played; the message names the line."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,16 +49,15 @@ class Played:
 
 def play(script: str, *, clock: Callable[[], float] = time.monotonic) -> Played:
     """
-    Play *script* and judge what its clients saw.
+    Play *script* and check linearizability.
 
-    Raises ScriptError for what cannot be performed, and for what is too long or takes too long: by
-    *clock*, PLAY_SECONDS_MAX.
+    Raises ScriptError if it is invalid, too long, or takes more than PLAY_SECONDS_MAX by *clock*.
     """
     return judged(play_unjudged(script, clock=clock))
 
 
 def play_unjudged(script: str, *, clock: Callable[[], float] = time.monotonic) -> Played:
-    """Play *script*, which may go on. Raises as :func:`play` does."""
+    """Play *script* so that it can be continued. Raises as :func:`play` does."""
     lines = read_lines(script)
     ends_at = clock() + PLAY_SECONDS_MAX
     stage = Stage(tolerant=True, on_step=lambda: _check_length(stage, clock, ends_at))
@@ -67,17 +66,17 @@ def play_unjudged(script: str, *, clock: Callable[[], float] = time.monotonic) -
     try:
         stage.begin()
     except BadCommandError as error:
-        # There are settings only, and they do not go together.
+        # The script has only settings, and they conflict.
         raise _refused(lines[-1], error) from error
     return Played(script=script, lines=lines, stage=stage)
 
 
 def go_on(played: Played, command: str) -> Played:
     """
-    Perform one more *command* at the end of the run that was *played*, which it becomes.
+    Append *command* to the *played* run, changing its stage in place.
 
-    It must be an unjudged one: what the clients saw is judged once, at the very end. Raises as
-    :func:`play` does.
+    The run must be unjudged: linearizability is checked once, at the end. Raises as :func:`play`
+    does.
     """
     script = f"{played.script.rstrip()}\n{command}\n"
     line = Line(number=len(script.splitlines()), command=command, caption="")
@@ -86,7 +85,7 @@ def go_on(played: Played, command: str) -> Played:
 
 
 def judged(played: Played) -> Played:
-    """Judge what the clients saw in the run that was *played*, which is over, and return it."""
+    """Check the finished run *played* for linearizability, and return it."""
     cluster = played.stage.cluster
     cluster.invariants.judge(lambda: check_calls(cluster))
     return played
@@ -106,7 +105,7 @@ def read_lines(script: str) -> tuple[Line, ...]:
             raise ScriptError(f"line {number}: a line has at most {LINE_LENGTH_MAX:,} characters")
         command = command_of(text)
         if command:
-            # The comment at the top tells of the whole script.
+            # The comment at the top describes the whole script.
             lines.append(Line(number=number, command=command, caption=" ".join(comments)))
             comments = []
         elif text.startswith("#") and (lines or not _is_top(texts, number)):
@@ -130,14 +129,14 @@ def perform(stage: Stage, line: Line) -> None:
     except _TooLongError as error:
         raise _too_long(line, str(error)) from error
     except InvariantViolation as violation:
-        # One that breaks where no event of a server can tell it, such as a disk that lies.
+        # A violation outside any server's event, such as a disk that lies.
         stage.cluster.invariants.on_violation(violation)
     if stage.begun:
         stage.cluster.time.steps_max = STEPS_MAX
 
 
 class _TooLongError(Exception):
-    """A run becomes too long, for this reason."""
+    """A run exceeded a limit; the message says which."""
 
 
 def _check_length(stage: Stage, clock: Callable[[], float], ends_at: float) -> None:

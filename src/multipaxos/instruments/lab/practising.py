@@ -1,8 +1,8 @@
 """
-The exercises, for a page: a solution is checked in this very process, and so is the run it spoils.
+Check solutions of exercises in this process.
 
-That is for the reader's own browser, where a worker holds Python and can be ended. A lab that is
-served checks them apart.
+This is for the reader's own browser, where Python runs in a worker that can be terminated. The
+lab's server uses a separate process instead.
 """
 
 from collections.abc import Mapping
@@ -30,9 +30,9 @@ def exercises_told() -> list[Mapping[str, str]]:
 
 def check_told(name: str, source: str) -> Mapping[str, Any]:
     """
-    Return what there is to say of *source*, a solution of the exercise *name*, as plain data.
+    Check *source*, a solution of the exercise *name*, and return the verdict as plain data.
 
-    With the *run* that shows its mistake, if there is one, and what it *printed*. Raises
+    It includes the *run* that shows a mistake, if any, and what the solution *printed*. Raises
     ExerciseError.
     """
     find_exercise(name)

@@ -1,4 +1,4 @@
-"""The exercises in a lab that is served: each solution is checked in a confined process."""
+"""Check solutions for the lab's server, each in a confined process."""
 
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -16,10 +16,10 @@ JUDGED = [name for name in NAMES if name not in (LINEARIZABLE, PROGRESS)]
 
 def check_confined(name: str, source: str) -> Mapping[str, Any]:
     """
-    Return what there is to say of *source*, a solution of the exercise *name*, as plain data.
+    Check *source*, a solution of the exercise *name*, and return the verdict as plain data.
 
-    The run that shows its mistake comes from a trace: to play it again, the lab would have to run
-    the solution itself. Raises ExerciseError.
+    The run that shows a mistake comes from a trace, because replaying it would run the solution in
+    the server. Raises ExerciseError.
     """
     find_exercise(name)
     verdict, printed = check_apart(name, source)

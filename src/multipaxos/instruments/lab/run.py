@@ -53,7 +53,7 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
 
 VERSION = 1
-"""The version of this form; it grows with every change that a page must know of."""
+"""The format's version. Increase it with every change that affects the page."""
 
 Run: TypeAlias = dict[str, Any]
 
@@ -83,9 +83,9 @@ def run_of_trace(
     source: str = "trace",
 ) -> Run:
     """
-    Return the run that a trace tells of: nobody can change it.
+    Return a trace as a read-only run.
 
-    *judged* are the invariants that it was held against, *remarks* what limits that judgement.
+    *judged* names the invariants that were checked, and *remarks* the limits of that check.
     """
     events = votes_first(events)
     run = _run(events, explain(events), title=title, source=source)
@@ -125,7 +125,7 @@ def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, 
 
 
 def _marks(played: Played) -> list[Mapping[str, object]]:
-    """Return where each command ended that was no setting."""
+    """Return where each command ended, excluding settings."""
     ends = {step.line: step.events for step in played.stage.steps_taken}
     return [
         {"events": ends[place], "command": line.command, "caption": line.caption}

@@ -1,4 +1,4 @@
-"""What the page may ask for, and the answers, as plain data. Nothing here knows of HTTP."""
+"""The page's requests and their answers, as plain data, independent of HTTP."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol, TypeAlias
@@ -22,24 +22,24 @@ SHOWN_MAX = 60
 
 
 class BadRequestError(MultipaxosError, ValueError):
-    """The page asks for something that makes no sense; the message is a sentence."""
+    """The page's request is invalid; the message says why."""
 
 
 class NoSuchPageError(MultipaxosError, LookupError):
-    """There is nothing under that name here."""
+    """No request has that name."""
 
 
 class Live(Protocol):
-    """A running cluster of real processes that the page may watch and trouble."""
+    """A running cluster of real processes that the page can watch and disrupt."""
 
     def events_since(self, number: int) -> Mapping[str, Any]:
-        """Return what happened from event *number* on, and how the servers are."""
+        """Return the events from *number* on, and the status of the servers."""
 
     def fault(self, wish: Body) -> Mapping[str, Any]:
-        """Do what *wish* says; ValueError, with a sentence, for what cannot be done."""
+        """Carry out *wish*. Raises ValueError if that is impossible."""
 
     def freeze(self, since: int, until: int) -> Run:
-        """Return a stretch of what happened as a run."""
+        """Return a range of events as a run."""
 
 
 class Service:
@@ -58,9 +58,9 @@ class Service:
         check: Callable[[str, str], Mapping[str, Any]] | None = None,
     ) -> None:
         """
-        Begin with the run that is shown first, by default the gallery's first scenario.
+        Start with the run *opened*, or else the gallery's first scenario.
 
-        With *check*, the page has exercises: that checks a solution, code that the page sends.
+        *check* enables the exercises: it checks the code that the page sends.
         """
         self._opened = opened
         self.tells_story = opened is None and live is None
@@ -74,7 +74,7 @@ class Service:
             "opened": lambda _: self.first(),
             "chapters": lambda _: titles(),
             "chapter": lambda body: told(_count(body, "number")),
-            # The page has the run: it need not travel here and back, and may come from a trace.
+            # The page inserts the run itself, which saves sending it and works for traces too.
             "export": lambda _: frame()._asdict(),
             "as_scenario": lambda body: {"text": scenario_of(_text(body, "script"))},
             "test": lambda body: {"text": source_of_test(_text(body, "script"))},
@@ -96,9 +96,9 @@ class Service:
 
     def call(self, name: str, body: Body) -> object:
         """
-        Return the answer to *name*, asked with *body*.
+        Answer the request *name* with *body*.
 
-        Raises NoSuchPageError, and ValueError with a sentence for what cannot be done.
+        Raises NoSuchPageError, or ValueError for an invalid request.
         """
         method = self._calls.get(name)
         if method is None:

@@ -1,8 +1,8 @@
 """
-For how long a server trusts its lease: by the hourglass that runs, whatever it was meant to be.
+Derive how long a server really trusts its lease from its timer.
 
-A server says that its lease began before its timers change in that event. One that is wrong on
-purpose may turn the hourglass again there, and believe longer than it said.
+A server reports the start of a lease before it changes its timers. A buggy server may then restart
+the timer, and trust the lease for longer than it reported.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,11 +12,11 @@ from typing import Any
 from multipaxos.trace import TraceEvent
 
 TRIGGERS = frozenset({"delivered", "timer fired", "called", "started"})
-"""What begins another event of a server."""
+"""Kinds of events that trigger a server."""
 
 
 def with_what_is_trusted(events: Sequence[TraceEvent]) -> list[TraceEvent]:
-    """Return *events*; a lease of which the hourglass is turned once more lasts as that does."""
+    """Return *events*, extending each lease whose timer was restarted."""
     shown = list(events)
     began: dict[str, int] = {}
     rates: dict[str, float] = {}

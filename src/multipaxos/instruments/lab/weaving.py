@@ -1,4 +1,4 @@
-"""A script for servers of other strategies."""
+"""Change the strategies of a script."""
 
 from collections.abc import Sequence
 from itertools import takewhile
@@ -6,9 +6,9 @@ from itertools import takewhile
 
 def woven(script: str, *, extra: Sequence[str] = (), without: Sequence[str] = ()) -> str:
     """
-    Return *script* for servers that have *extra* strategies, and are *without* others.
+    Return *script* with the strategies *extra*, and *without* others.
 
-    What it expects is left out: it holds the run to what came of the usual ones.
+    Its expectations are dropped, because they assume the original strategies.
     """
     settings = [f"with {name}" for name in extra] + [f"without {name}" for name in without]
     if not settings:

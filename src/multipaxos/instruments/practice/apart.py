@@ -1,4 +1,4 @@
-"""Checks a solution in a process of its own: it may be a stranger's."""
+"""Check a solution in a separate process, since it may be untrusted."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from multipaxos.instruments.practice.shelf import VARIABLE
 from multipaxos.instruments.practice.verdict import Outcome, Verdict
 
 SECONDS_MAX = 120
-"""A process that computes nothing, and does not end either, is given up after so long."""
+"""Wall-clock limit, for a process that hangs without using the processor."""
 PRINTED_LENGTH_MAX = 2_000
 RESULT_LENGTH_MAX = 2**20
 
@@ -25,9 +25,9 @@ BEGIN = (
 
 def check_apart(name: str, source: str, *, width: int = 80) -> tuple[Verdict, str]:
     """
-    Return what there is to say of *source*, a solution of the exercise *name*, and what it printed.
+    Check *source*, a solution of the exercise *name*; return the verdict and its output.
 
-    Neither can be relied on to be what the checker wrote: both are a stranger's text.
+    Treat both as untrusted text: the solution could have forged them.
     """
     with tempfile.TemporaryDirectory(prefix="multipaxos-") as folder:
         (Path(folder) / f"{name}.py").write_text(source, encoding="utf-8")

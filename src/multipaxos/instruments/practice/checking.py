@@ -1,4 +1,4 @@
-"""Checks a solution: its cases first, then the attacks. Nothing here knows of a terminal."""
+"""Check a solution: the cases first, then the attacks."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -75,7 +75,7 @@ def _answers(exercise: Exercise, solution: Solution) -> Sequence[tuple[Case, obj
     """
     Return each case with the answer of *solution*.
 
-    Its first mistake counts: an error is raised, unless a wrong answer before it may explain it.
+    The first mistake counts: an error is raised only if no wrong answer came before it.
     """
     answers: list[tuple[Case, object]] = []
     for case in exercise.cases:
@@ -91,7 +91,7 @@ def _answers(exercise: Exercise, solution: Solution) -> Sequence[tuple[Case, obj
 
 
 def _compared(verdict: Verdict, case: Case, answer: object) -> Verdict:
-    """Return *verdict* with the *answer* to *case*, which is wrong, beside the right one."""
+    """Add the wrong *answer* to *case*, and the right one, to *verdict*."""
     right, yours = in_words(case.answer), in_words(answer)
     return replace(
         verdict,
@@ -121,7 +121,7 @@ def _attack(name: str, exercise: Exercise, solution: Solution) -> tuple[Harm | N
 
 
 def _drawn(harm: Harm, width: int) -> str:
-    """Return a diagram of *harm*, without its middle if it is long: what counts is how it ends."""
+    """Return a diagram of *harm*. A long one loses its middle, since the end matters most."""
     drawn = str(diagram.text_diagram(harm.events, width=width))
     lines = drawn.splitlines()
     if len(lines) <= LINES_MAX:
@@ -131,7 +131,7 @@ def _drawn(harm: Harm, width: int) -> str:
 
 
 def _traced(harm: Harm) -> str:
-    """Return the trace of *harm* as a file has it; nothing if it is too long for a verdict."""
+    """Return the trace of *harm* in file format, or nothing if it is too long."""
     trace = "".join(f"{format_line(event)}\n" for event in harm.events)
     return trace if len(trace) <= TRACE_LENGTH_MAX else ""
 

@@ -1,8 +1,8 @@
 """
-What a check runs in: a process of its own, in which a solution can take and touch little.
+The confined process in which a solution is checked.
 
-The limits are those of the operating system and of Python's audit hooks. They keep a careless
-solution from harm; they are no prison for one that is written to get out.
+The limits come from the operating system and Python's audit hooks. They stop a careless solution,
+not one that is written to escape.
 """
 
 import json
@@ -32,10 +32,10 @@ LIMITS = {
     resource.RLIMIT_NPROC: 0,
     resource.RLIMIT_CORE: 0,
 }
-"""What the process may have: seconds of computing, bytes of memory and in a file, and so on."""
+"""Resource limits of the process: processor seconds, bytes of memory, file size, and so on."""
 
 CALL_SECONDS_MAX = 1.0
-"""A call of a solution that has computed for so long will not end."""
+"""A call that computes for this long is taken to be an endless loop."""
 
 REFUSED = {
     "socket.": "use the network",
@@ -60,7 +60,7 @@ REFUSED = {
     "os.utime": "change files",
     "shutil.": "change files",
 }
-"""What Python announces before it is done, by how it begins, and what a solution may not do."""
+"""Prefixes of forbidden audit events, and how to describe them."""
 
 WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
@@ -77,13 +77,13 @@ def main() -> None:
         json.dump(asdict(check(name, width=width)), result)
     with suppress(OSError):
         sys.stdout.flush()
-    # What a solution may have left for the end of the program does not run.
+    # Skip any exit handlers that the solution registered.
     os._exit(0)
 
 
 def _limit() -> None:
     for what, most in LIMITS.items():
-        # Not every system knows every limit, and nobody may raise one.
+        # Some systems lack some limits, and a hard limit cannot be raised.
         with suppress(ValueError, OSError):
             hard = resource.getrlimit(what)[1]
             least = most if hard == resource.RLIM_INFINITY else min(most, hard)
@@ -91,7 +91,7 @@ def _limit() -> None:
 
 
 def _watch(filename: str) -> None:
-    """Have a call into *filename* that computes for too long end with OutOfTimeError."""
+    """Raise OutOfTimeError in any call into *filename* that computes for too long."""
     seen: FrameType | None = None
 
     def tick(_signal: int, frame: FrameType | None) -> None:
@@ -114,7 +114,7 @@ def _sleep(_seconds: float) -> None:
 
 
 def _gate() -> Callable[[str, tuple[Any, ...]], None]:
-    """Return what refuses, with PermissionError, what a solution may not do."""
+    """Return an audit hook that raises PermissionError for forbidden actions."""
     # Python reads its own modules when they are imported.
     readable = [Path(path).resolve() for path in (".", *sys.path)]
 

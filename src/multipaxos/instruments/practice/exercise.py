@@ -1,7 +1,7 @@
 """
-What an exercise is made of. A file with an :class:`Exercise` called ``EXERCISE`` is one.
+The parts of an exercise: a file that defines an :class:`Exercise` called ``EXERCISE``.
 
-The file's name is the exercise's name, and that of the file which the reader gets.
+The file's name is also the name of the exercise and of the reader's file.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -16,9 +16,9 @@ from multipaxos.instruments.practice.solution import Solution
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
     """
-    A question to a solution: *ask* calls its functions, and *answer* is what must come back.
+    A unit case: *ask* calls the solution's functions, and must return *answer*.
 
-    *situation* says it in words, and *hint* what to think of where something else comes back.
+    *situation* describes the case, and *hint* is shown if it fails.
     """
 
     situation: str
@@ -28,7 +28,7 @@ class Case:
 
 
 STATES_MAX = 6_000
-"""Every known mistake has led to two chosen values by then."""
+"""Enough states for every known mistake to lead to two chosen values."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,8 +36,8 @@ class Orders:
     """
     An attack: every order of events among *servers* that agree on one value.
 
-    Two of them propose, there are so many *crashes*, and each message may be lost, late or doubled.
-    The shortest come first, up to *states_max* states.
+    Two of them propose, up to *crashes* crash, and any message may be lost, delayed or duplicated.
+    The search is breadth-first, up to *states_max* states.
     """
 
     hint: str
@@ -49,11 +49,11 @@ class Orders:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Run:
     """
-    An attack: a *script* of the lab, once, or with so many *seeds*.
+    An attack: a lab *script*, played once or with a number of *seeds*.
 
-    The solution is wrong if an invariant breaks, or if something is not as the script expects; then
-    *otherwise* says what that means. Where a message that is to be delivered does not exist, the
-    solution has gone another way, and this attack does not concern it.
+    The solution is wrong if an invariant breaks or an expectation fails; *otherwise* explains such
+    a failure. If the script delivers a message that the solution never sent, the attack does not
+    apply.
     """
 
     script: str
@@ -63,14 +63,14 @@ class Run:
 
 
 def runs_by_chance(*, hint: str) -> Run:
-    """Return random runs: faults strike while clients ask; then all must be well again."""
+    """Return random runs: faults strike while clients ask, and then the cluster must recover."""
     return Run(
         script="""
-# Clients ask, and for four seconds messages are lost, servers crash and networks part.
+# Clients ask. For four seconds messages are lost, servers crash and the network splits.
 clients 3 4 4s
 faults rough 4s
 advance 15s
-# Now there is peace.
+# The faults stop.
 propose A last as ann/1
 advance 10s
 expect answered ann/1
@@ -87,16 +87,15 @@ Attack: TypeAlias = Orders | Run
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exercise:
     """
-    A part of the protocol, to be written by a reader.
+    A part of the protocol for a reader to write.
 
-    *level* puts the exercises in order, the easiest first. *skeleton* is the file that a reader
-    gets, with the rule in it; it leaves *functions* to be written. *cases* are asked first, then
-    *attacks* made.
+    *level* orders the exercises, easiest first. *skeleton* is the reader's starting file: it states
+    the rule and leaves *functions* unwritten. The *cases* run first, then the *attacks*.
 
-    What the functions become a part of is given as in :class:`multipaxos.instruments.bugs.Bug`: the
-    *roles* of single-decree Paxos, the *quorums* that servers count with, or a *mixin* over all
-    strategies. Roles and mixin find the solution in their attribute *solution*. *settings* are
-    lines that each script begins with, such as ``without sync``.
+    The functions plug in as in :class:`multipaxos.instruments.bugs.Bug`: as the *roles* of
+    single-decree Paxos, as the *quorums*, or as a *mixin* over all strategies. Roles and mixin find
+    the solution in their attribute *solution*. *settings* are the first lines of each script, such
+    as ``without sync``.
     """
 
     title: str

@@ -18,17 +18,17 @@ from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 
 FILES_MAX = 200
-"""Of a student's folder no more files are read."""
+"""Maximum files read from a student's folder."""
 
 HEAD = ("student", "exercise", "result", "cases", "why")
 MISSING = "missing"
 FORMULA = tuple("=+-@\t\r")
-"""What a spreadsheet takes for the beginning of a formula."""
+"""Characters that start a formula in a spreadsheet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grade:
-    """What became of a *student*'s solution of an *exercise*; no *verdict*: there is none."""
+    """The *verdict* on a *student*'s solution of an *exercise*; None if it is missing."""
 
     student: str
     exercise: str
@@ -36,7 +36,7 @@ class Grade:
 
     @property
     def cells(self) -> tuple[str, ...]:
-        """The grade as texts, in the order of HEAD; each is printable, whoever wrote it."""
+        """The grade as printable strings, in the order of HEAD."""
         verdict = self.verdict
         if verdict is None:
             return (printable(self.student), self.exercise, MISSING, "", "")
@@ -47,9 +47,9 @@ class Grade:
 
 def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[Grade]:
     """
-    Yield the grades of all students in *folder*, in the order of their names.
+    Yield the grades of all students in *folder*, sorted by name.
 
-    *names* are the exercises that each should have solved; without any, those that anybody has.
+    *names* are the required exercises; by default, all that any student solved.
     """
     handed_in = {student: _solutions(paths, exercises) for student, paths in _students(folder)}
     found = {name for solutions in handed_in.values() for name in solutions}
@@ -67,7 +67,7 @@ def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[
 
 
 def table(grades: Iterable[Grade]) -> str:
-    """Return *grades* as comma-separated values that no spreadsheet takes for formulas."""
+    """Return *grades* as CSV, escaped so that spreadsheets see no formulas."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(HEAD)
@@ -77,7 +77,7 @@ def table(grades: Iterable[Grade]) -> str:
 
 
 def _students(folder: Path) -> Iterator[tuple[str, Sequence[Path]]]:
-    """Yield the students' names, and the files of each: what leads out of *folder* is none."""
+    """Yield each student's name and files, ignoring links that lead out of *folder*."""
     for entry in sorted(folder.iterdir()):
         if entry.name.startswith(".") or entry.is_symlink():
             continue
@@ -97,7 +97,7 @@ def _solutions(paths: Sequence[Path], exercises: Exercises) -> dict[str, str | V
     """
     Return the solutions in *paths* by exercise, whatever the files are called.
 
-    A file solves the exercises whose functions it defines; one that is named so comes first.
+    A file solves the exercises whose functions it defines. A file named after the exercise wins.
     """
     found: dict[str, str | Verdict] = {}
     for path in sorted(paths, key=lambda path: (path.stem not in exercises, path)):
@@ -115,5 +115,5 @@ def _solutions(paths: Sequence[Path], exercises: Exercises) -> dict[str, str | V
 
 
 def _defines(source: str, exercise: Exercise) -> bool:
-    # It may be no Python, and is looked at all the same.
+    # This must work even if the file is not valid Python.
     return re.search(rf"^def {exercise.functions[0]}\b", source, re.MULTILINE) is not None

@@ -31,15 +31,14 @@ def play_orders(
     head: Sequence[str], orders: Orders, exercise: Exercise, solution: Solution
 ) -> tuple[Harm | None, int]:
     """
-    Return the harm that *solution* does in the shortest run that shows any.
+    Return the shortest run in which *solution* does harm, and its length.
 
-    And how many events are played in every order, if there is none.
-
-    Two chosen values say more than a broken rule on the way there, so they are looked for as well.
+    If there is none, return None and the number of events that were tried in every order. Two
+    chosen values teach more than a rule broken on the way, so the search goes on for those.
     """
     found = _explore(orders, exercise, solution, NAMES)
     if found.violation is None:
-        # What was discovered last is not complete.
+        # The deepest level is incomplete.
         return None, found.depth - (1 if found.complete else 2)
     worst = found
     with suppress(SolutionError):  # On the way there, the solution itself may fail.
@@ -74,7 +73,8 @@ def _told(
     """
     Return the run as the explorer saw it, without a script.
 
-    Real servers agree on more than a letter, and a solution that looks into values may tell.
+    Real servers agree on links instead of letters, so a solution that inspects values may behave
+    differently there.
     """
     story = RoleStory(_model(orders, exercise, solution, NAMES), {})
     story.play(found.path)
@@ -99,7 +99,7 @@ def _numbered_as_in_a_chain(roles: type[PaxosInstance]) -> type[PaxosInstance]:
 
 
 class _OtherwiseError(Exception):
-    """On real servers, the solution does something else than it did in the explorer."""
+    """The solution behaves differently on real servers than in the explorer."""
 
 
 def _play(head: Sequence[str], orders: Orders, path: Sequence[Event]) -> Harm | None:
@@ -120,7 +120,7 @@ def _play(head: Sequence[str], orders: Orders, path: Sequence[Event]) -> Harm | 
 
 
 def _commands(stage: Stage, event: Event, later: Sequence[Event]) -> list[str]:
-    """Return the commands that do on *stage* what *event* is; it may come once more *later*."""
+    """Return the commands that perform *event* on *stage*; it may recur *later*."""
     match event:
         case Begin(server=uid, value=value):
             return [f"propose {uid} {value}"]

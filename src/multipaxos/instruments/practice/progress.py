@@ -1,4 +1,4 @@
-"""How far a reader has come, kept beside the solutions."""
+"""The reader's progress, stored beside the solutions."""
 
 import json
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ LENGTH_MAX = 100_000
 
 
 def note_progress(folder: Path, name: str, source: str, outcome: Outcome) -> None:
-    """Remember that *source*, the solution of the exercise *name*, came to *outcome*."""
+    """Record the *outcome* of *source*, the solution of the exercise *name*."""
     noted = {**_noted(folder), name: f"{outcome} {_digest(source)}"}
     (folder / FILE).write_text(json.dumps(noted, indent=1) + "\n", encoding="ascii")
 
@@ -32,7 +32,7 @@ def progress(folder: Path, name: str) -> str:
 
 
 def _noted(folder: Path) -> Mapping[str, str]:
-    """Return what was remembered; nothing where the file is gone or damaged."""
+    """Return the stored progress, or nothing if the file is missing or damaged."""
     try:
         with (folder / FILE).open(encoding="utf-8") as file:
             noted = json.loads(file.read(LENGTH_MAX))

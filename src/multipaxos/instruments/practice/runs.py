@@ -1,7 +1,7 @@
 """
-Runs of the lab that a solution takes part in, up to where it does harm.
+Play lab scripts with a solution, up to the point where it does harm.
 
-Whatever finds a mistake, this plays it once more: on the real servers, as the lab will.
+However a mistake was found, it is replayed here on the real servers, as the lab will play it.
 """
 
 from collections.abc import Sequence
@@ -23,9 +23,9 @@ ENDLESS = f"the servers never come to rest: more than {EVENTS_MAX:,} things happ
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Harm:
     """
-    A run that shows a mistake: *what* happened, and what to think of, the *hint*.
+    A run that shows a mistake: *what* happened, and a *hint*.
 
-    The *commands* of a script give it, as far as it went wrong; its *events* are the trace.
+    The script *commands* reproduce it up to the mistake, and *events* is its trace.
     """
 
     what: str
@@ -35,7 +35,7 @@ class Harm:
 
 
 def settings_for(name: str, settings: Sequence[str]) -> list[str]:
-    """Return how a script begins in which the solution of the exercise *name* takes part."""
+    """Return the first lines of a script that uses the solution of the exercise *name*."""
     return ["without shortcuts", *settings, f"with {__package__}.yours:{name}"]
 
 
@@ -79,7 +79,7 @@ def _play(head: Sequence[str], run: Run) -> Harm | None:
                 raise
             return harm or _harm(run, run.otherwise, performed, stage.events)
         if stage.begun and len(stage.cluster.violations) > known:
-            # One broken rule may lead to the next, which says more.
+            # One violation may lead to another that is more telling.
             parts, events = _until_broken(stage, command)
             harm = _harm(run, broken_on(stage), [*performed, parts], stage.events[:events])
         if is_endless:
@@ -89,7 +89,7 @@ def _play(head: Sequence[str], run: Run) -> Harm | None:
 
 
 class _EndlessError(Exception):
-    """More happens than in any run that is well."""
+    """The run has more events than any healthy one."""
 
 
 def _check_length(stage: Stage) -> None:
@@ -105,7 +105,7 @@ def _harm(run: Run, what: str, commands: Sequence[str], events: Sequence[TraceEv
 def _beginning(
     stage: Stage, performed: Sequence[str]
 ) -> tuple[Sequence[str], Sequence[TraceEvent]]:
-    """Return the first steps of the command that does not end, behind those *performed*."""
+    """Return the commands *performed*, followed by the first steps of the endless one."""
     last = stage.steps_taken[-1].line
     steps = [step for step in stage.steps_taken if step.line == last][:SHOWN_STEPS]
     return [*performed, _joined(steps)], stage.events[: steps[-1].events]
@@ -113,9 +113,9 @@ def _beginning(
 
 def _until_broken(stage: Stage, command: str) -> tuple[str, int]:
     """
-    Return what does as much of *command*, the last one, as it took to break an invariant.
+    Shorten the last *command* to the part that breaks an invariant.
 
-    And how many events there were by then.
+    Also return the number of events at that point.
     """
     last = stage.steps_taken[-1].line
     began = next((step.events for step in reversed(stage.steps_taken) if step.line < last), 0)
@@ -132,7 +132,7 @@ def _until_broken(stage: Stage, command: str) -> tuple[str, int]:
 
 
 def _joined(parts: Sequence[Step]) -> str:
-    """Return one command that does what all *parts* of one did."""
+    """Join the *parts* of a command into one."""
     verb = parts[0].command.partition(" ")[0]
     if verb == "steps":
         return f"steps {len(parts)}"

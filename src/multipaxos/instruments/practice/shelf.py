@@ -1,4 +1,4 @@
-"""Where exercises are found: here, and in a folder of a teacher's own."""
+"""Find the exercises: the built-in ones, and those in a teacher's folder."""
 
 import os
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ VARIABLE = "MULTIPAXOS_EXERCISES"
 
 
 class ExerciseError(MultipaxosError, ValueError):
-    """An exercise is not there, or is none; the message is a sentence."""
+    """An exercise is missing or invalid; the message says why."""
 
 
 def exercises() -> Exercises:

@@ -1,4 +1,4 @@
-"""A solution: a reader's file, of which every mistake becomes a sentence."""
+"""Load and call a reader's solution, and turn its errors into messages."""
 
 import traceback
 from collections.abc import Iterator, Sequence
@@ -23,7 +23,7 @@ class UnwrittenError(SolutionError):
 
 
 class OutOfTimeError(BaseException):
-    """Raised inside a solution that does not come to an end; it must not catch this by chance."""
+    """Raised inside an endless solution. ``except Exception`` does not catch it."""
 
 
 class Solution:
@@ -69,7 +69,7 @@ class Solution:
                 )
 
     def _memory(self) -> dict[str, str]:
-        """Return what the file's global variables hold, but for what it defines and imports."""
+        """Return the file's global variables, excluding definitions and imports."""
         return {
             name: repr(value)
             for name, value in vars(self._module).items()

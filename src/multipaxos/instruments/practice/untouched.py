@@ -1,4 +1,4 @@
-"""Notices a solution that changes what it imports: all that is checked rests on that."""
+"""Detect a solution that modifies imported modules, which the checks rely on."""
 
 import builtins
 import sys
@@ -11,14 +11,14 @@ PACKAGES = ("composable_paxos", "multipaxos")
 
 
 class Untouched:
-    """What our modules, their classes and Python's own functions hold at one instant."""
+    """A snapshot of the attributes of our modules, their classes, and the builtins."""
 
     def __init__(self) -> None:
-        """Remember what they hold now."""
+        """Take the snapshot."""
         self._held = {id(owner): dict(vars(owner)) for _, owner in _owners()}
 
     def check(self) -> None:
-        """Raise SolutionError if anything in them is another object than before."""
+        """Raise SolutionError if any attribute has changed."""
         for name, owner in _owners():
             before = self._held.get(id(owner))
             if before is None:

@@ -1,11 +1,11 @@
-"""What a check comes to."""
+"""The result of a check."""
 
 from dataclasses import dataclass
 from enum import StrEnum
 
 
 class Outcome(StrEnum):
-    """What a check came to."""
+    """How a check ended."""
 
     RIGHT = "right"
     WRONG = "wrong"
@@ -17,12 +17,12 @@ class Outcome(StrEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verdict:
     """
-    What there is to say of a solution; plain texts and numbers only.
+    The verdict on a solution, in strings and numbers only.
 
-    *passed* of the *cases* went well. *said* is one sentence: what is wrong, or what was tried.
-    The first case that went wrong has a *situation*, the *right* answer, and *yours*. The run that
-    shows the mistake has its *harm*, a *script* of the lab, a *diagram*, and a *trace* unless
-    that is long. There is one *hint*.
+    It *passed* some of the *cases*. *said* is one sentence: what is wrong, or what was tried. The
+    first failed case has a *situation*, the *right* answer, and *yours*. The run that shows the
+    mistake has its *harm*, a lab *script*, a *diagram*, and a *trace* unless that is too long.
+    There is one *hint*.
     """
 
     outcome: Outcome

@@ -1,4 +1,4 @@
-"""What a solution was to answer, and what it did, in words."""
+"""Describe expected and actual answers."""
 
 from composable_paxos import LOWEST, AcceptorState, Message, ProposalID
 from multipaxos.trace import plain, printable

@@ -45,13 +45,13 @@ def read_solution(name: str) -> Solution:
 
 @lru_cache(maxsize=1)
 def _solution(name: str, source: str) -> Solution:
-    # A script names a strategy, and its class is asked for several times: it must be the same.
+    # A script looks up a strategy several times, and must get the same class each time.
     return Solution(f"{name}.py", source, find_exercise(name).functions)
 
 
 @lru_cache(maxsize=1)
 def strategy_of(name: str, solution: Solution) -> type[BaseReplicatedValue]:
-    """Return what puts *solution* into a server."""
+    """Return the strategy that plugs *solution* into a server."""
     exercise = find_exercise(name)
     given: dict[str, object] = {
         "__doc__": f"{exercise.title}, as {solution.filename} has it.",
@@ -73,7 +73,7 @@ def strategy_of(name: str, solution: Solution) -> type[BaseReplicatedValue]:
 def parts_of(
     exercise: Exercise, solution: Solution
 ) -> tuple[type[PaxosInstance], Callable[[Collection[PeerID]], Quorums]]:
-    """Return the roles and the quorums that *solution* makes: the right ones but for its part."""
+    """Return the standard roles and quorums, with *solution* in place of its part."""
     roles, quorums = exercise.roles, exercise.quorums
     return (
         PaxosInstance if roles is None else type(roles.__name__, (roles,), {"solution": solution}),

@@ -1,10 +1,10 @@
 """
-Explains a trace: what happened, in plain sentences, and which rule decided it.
+Explain a trace: what happened, in plain sentences, and which rule decided it.
 
-It runs no protocol. It reads the events, keeps what they told so far, and says of each why it came
-as it did, with the names and numbers of that very event.
+This package runs no protocol. It reads the events, tracks the state that they imply, and explains
+each one with its own names and numbers.
 
-What happened says :mod:`multipaxos.instruments.words`. Read the rest in this order: ballots,
+:mod:`multipaxos.instruments.words` describes what happened. Reading order for the rest: ballots,
 server_past, past, folding, causes, moment; rules, rulebook, broken; why; choice, lens,
 transmissions, violations; explanation.
 """

@@ -11,19 +11,19 @@ from multipaxos.trace import parse_proposal
 from multipaxos.trace.text import NOTHING
 
 BALLOTS_MAX = 1000
-"""So many proposals of one link are remembered: more are no run, but an attack on its reader."""
+"""Maximum proposals kept per link. Only a hostile trace has more."""
 VOTERS_MAX = 100
-"""So many servers' votes on one proposal are."""
+"""Maximum votes kept per proposal."""
 
 
 @lru_cache(maxsize=4096)
 def rank(proposal_id: str) -> ProposalID:
-    """Return the proposal that is written as *proposal_id*, to compare it with others."""
+    """Parse *proposal_id* so that it can be compared."""
     return parse_proposal(proposal_id)
 
 
 def rank_of(ballot: "Ballot") -> ProposalID:
-    """Return the proposal whose votes *ballot* counts, to sort it among others."""
+    """Return the sort key of *ballot*."""
     return rank(ballot.proposal_id)
 
 
@@ -43,11 +43,11 @@ class Report:
 @dataclass(slots=True)
 class Ballot:
     """
-    One proposal of one link, as far as the trace has told of it.
+    What the trace has shown so far of one proposal for one link.
 
-    Who *promised* it and when it reached the proposer, with the report; who *accepted* it, and at
-    which place of the trace; who *refused* it, as far as the proposer knows; the *value* that it
-    stands for, and the place where it was *asked* for first, None before that.
+    Who *promised* it, with the report that reached the proposer; who *accepted* it, and where in
+    the trace; who *refused* it, as far as the proposer knows; its *value*; and where acceptors were
+    first *asked* to accept it, or None.
     """
 
     link: int
@@ -64,12 +64,12 @@ class Ballot:
             self.promised.setdefault(uid, report)
 
     def accept(self, uid: str, place: int) -> None:
-        """Note that *uid* has accepted, as is told at *place*."""
+        """Record that *uid* accepted at *place*."""
         if len(self.accepted) < VOTERS_MAX:
             self.accepted.setdefault(uid, place)
 
     def refuse(self, uid: str, promised: str) -> None:
-        """Note that the proposer knows of the refusal of *uid*, which has *promised* more."""
+        """Record that the proposer heard a refusal from *uid*, which *promised* a higher number."""
         if len(self.refused) < VOTERS_MAX:
             self.refused[uid] = promised
 
@@ -94,16 +94,16 @@ class Ballots:
     """
     All proposals of a run, by link and number.
 
-    State: the ballots of each link, in the order in which they were met; and the lowest first.
+    State: the ballots of each link, both in order of appearance and sorted by number.
     """
 
     def __init__(self) -> None:
-        """Begin with none."""
+        """Start empty."""
         self._by_link: dict[int, dict[str, Ballot]] = {}
         self._sorted: dict[int, list[Ballot]] = {}
 
     def of(self, link: int, proposal_id: str) -> Ballot:
-        """Return the ballot *proposal_id* of *link*, a new one when it is met first."""
+        """Return the ballot *proposal_id* of *link*, creating it if necessary."""
         ballots = self._by_link.setdefault(link, {})
         ballot = ballots.get(proposal_id)
         if ballot is None:
@@ -114,7 +114,7 @@ class Ballots:
         return ballot
 
     def find(self, link: int, proposal_id: str) -> Ballot | None:
-        """Return that ballot if it was met."""
+        """Return that ballot if it exists."""
         return self._by_link.get(link, {}).get(proposal_id)
 
     def in_link(self, link: int) -> Mapping[str, Ballot]:
@@ -128,7 +128,7 @@ class Ballots:
         return next((ballots[at] for at in reversed(range(below)) if ballots[at].accepted), None)
 
     def numbers(self, link: object) -> Collection[str]:
-        """Return the numbers that were met in *link*; in any link, if it is None."""
+        """Return the numbers seen in *link*, or in all links if it is None."""
         if isinstance(link, int):
             return self._by_link.get(link, {}).keys()
         return {number for ballots in self._by_link.values() for number in ballots}

@@ -1,4 +1,4 @@
-"""Where a run breaks a rule on purpose: the bug that is switched on, as a rule of its own."""
+"""Explain deliberate violations: the active bug is presented as a rule."""
 
 import inspect
 from collections.abc import Mapping
@@ -9,9 +9,9 @@ from multipaxos.instruments.lab.explain.rules import Rule
 
 BROKEN = "\ue000"
 """
-Stands in a paragraph where it says that a rule is broken: :func:`say_what_breaks` says by what.
+Placeholder for the cause of a broken rule; :func:`say_what_breaks` fills it in.
 
-It cannot come from a trace: what is not printable is escaped in all that is shown of it.
+A trace cannot forge it, because unprintable characters from traces are always escaped.
 """
 
 
@@ -60,10 +60,10 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "backoff-in-step": ("backoff",),
 }
 """
-The rules that no longer hold once a bug is switched on, by the bug's name.
+The rules that each bug suspends, by the bug's name.
 
-What is explained by one of them says so, lest it defends the bug. Bugs that are not listed break
-their rule in an event that can be told from a correct one.
+An explanation that cites one of them adds a warning, so that it never justifies the bug. Other bugs
+break their rule in an event that is visibly wrong.
 """
 
 
@@ -75,7 +75,7 @@ def bug_of(header: Mapping[str, Any]) -> Bug | None:
 
 
 def rule_of_bug(bug: Bug) -> Rule:
-    """Return the mistake of *bug* as what decided an event, with the lines that make it."""
+    """Return *bug* as a rule, with the code that makes the mistake."""
     culprit = bug.culprit
     first = inspect.getdoc(culprit) or ""
     return Rule(
@@ -98,10 +98,10 @@ def _caveat(bug: Bug | None, rule: str) -> str:
 
 def say_what_breaks(bug: Bug | None, rule: str, paragraph: str) -> tuple[str, str]:
     """
-    Return *rule* and *paragraph*; where it tells of a broken rule, with what breaks it.
+    Return *rule* and *paragraph*, naming the cause of any broken rule.
 
-    That is the *bug* that is switched on, if there is one. Where a *bug* may have suspended the
-    rule, the paragraph ends with a warning.
+    The cause is the active *bug*, if there is one. If the bug may have suspended the rule, the
+    paragraph ends with a warning.
     """
     if BROKEN not in paragraph:
         return rule, paragraph + _caveat(bug, rule)

@@ -1,4 +1,4 @@
-"""What made a server do something: the events of a trace, grouped by what they answer."""
+"""Group the events of a trace by the event that triggered them."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -9,10 +9,10 @@ from multipaxos.trace import TraceEvent
 OF_OTHERS = frozenset(
     {"trace", "dropped", "duplicated", "wires", "disk", "clock rate", "wiped", "violated", "chosen"}
 )
-"""Kinds that no server does: they stand between its own events and belong to none of them."""
+"""Kinds of events that come from outside a server, and are never effects."""
 
 EFFECTS_MAX = 1000
-"""No event has more effects; a trace that says so is not worth the time to look through them."""
+"""Maximum effects of one event. Only a hostile trace has more."""
 
 RESULTS: Mapping[str, tuple[str, ...]] = {
     "Prepare": ("promised",),
@@ -22,15 +22,15 @@ RESULTS: Mapping[str, tuple[str, ...]] = {
     "SnapshotPart": ("caught up",),
     "IAmAt": ("founded", "forgot", "rejoined", "waiting"),
 }
-"""What a message can lead to at once that explains what its arrival means."""
+"""The immediate effects of a message that explain its arrival."""
 
 
 class Causes:
     """
-    Tells of each event of a trace which one caused it, and what else that one caused.
+    Maps each event of a trace to its cause and its effects.
 
-    A server handles one event after the other; what it does stands behind what it answers, before
-    the next such event of its own. Made once of the whole trace, and never changed.
+    A server handles one trigger at a time, so the effects follow their trigger and precede that
+    server's next one. Built once from the whole trace, and never changed.
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
@@ -55,12 +55,12 @@ class Causes:
                     self._last[cause, event.kind] = place
 
     def cause(self, place: int) -> TraceEvent | None:
-        """Return what the event at *place* answers; None where the trace does not tell."""
+        """Return the trigger of the event at *place*, or None if the trace has none."""
         cause = self._cause.get(place)
         return None if cause is None else self.events[cause]
 
     def effects(self, place: int) -> Sequence[int]:
-        """Return the places of all that the event at *place* made its server do."""
+        """Return the places of the effects of the event at *place*."""
         return self._effects.get(place, ())
 
     def refusal(self, place: int) -> int | None:
@@ -68,13 +68,13 @@ class Causes:
         message = self.events[place].fields["message"]
         for effect in self.effects(place):
             event = self.events[effect]
-            # What was kept before it was due may be refused in the same breath.
+            # The same trigger may also refuse a message that arrived early and was kept.
             if event.kind == "refused" and event.fields["message"] == message:
                 return effect
         return None
 
     def result(self, place: int) -> int | None:
-        """Return the place of what came of the message that arrived at *place*, where it shows."""
+        """Return the place of the visible result of the message that arrived at *place*."""
         message: Any = self.events[place].fields["message"]
         wanted = RESULTS.get(message["type"], ())
         for effect in self.effects(place):
@@ -84,19 +84,19 @@ class Causes:
         return self.refusal(place)
 
     def siblings(self, place: int) -> Sequence[int]:
-        """Return the places of all that was done in the same breath as the event at *place*."""
+        """Return the places of all events with the same trigger as the one at *place*."""
         cause = self._cause.get(place)
         return () if cause is None else self._effects[cause]
 
     def follows(self, place: int, *kinds: str) -> bool:
-        """Tell whether the server goes on, in the same breath, with one of *kinds*."""
+        """Return whether a later effect of the same trigger is one of *kinds*."""
         cause = self._cause.get(place)
         return cause is not None and any(
             self._last.get((cause, kind), place) > place for kind in kinds
         )
 
     def precedes(self, place: int, *kinds: str) -> bool:
-        """Tell whether one of *kinds* came before, in the same breath."""
+        """Return whether an earlier effect of the same trigger is one of *kinds*."""
         cause = self._cause.get(place)
         return cause is not None and any(
             self._first.get((cause, kind), place) < place for kind in kinds

@@ -1,4 +1,4 @@
-"""Why a proposer asks for the value that it asks for: rule P2c, with the names of one round."""
+"""Explain a proposer's choice of value: rule P2c, applied to one round."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ BREAKS = "broken"
 
 
 def choice_of(past: Past, ballot: Ballot) -> str:
-    """Return what the proposer of *ballot* may ask for, by the promises that reached it."""
+    """Return what the proposer of *ballot* may propose, given the promises it received."""
     if ballot.is_number_one and past.has_masters:
         return NUMBER_ONE
     if not (past.sees_all or past.quorums.of(ballot.link).have_promised(ballot.promised)):
@@ -23,7 +23,7 @@ def choice_of(past: Past, ballot: Ballot) -> str:
 
 
 def choice_in_words(past: Past, ballot: Ballot) -> str:
-    """Return a paragraph on how the proposer of *ballot* came to its value."""
+    """Return a paragraph on how the proposer of *ballot* picked its value."""
     return {FREE: _free, BOUND: _bound, NUMBER_ONE: _number_one, UNKNOWN: _unknown}[
         choice_of(past, ballot)
     ](past, ballot)
@@ -155,4 +155,4 @@ def requests_in(link: Any) -> set[str]:
 
 
 REPORTS_MAX = 5
-"""More reports than that are counted."""
+"""Maximum reports listed; the rest are only counted."""

@@ -20,11 +20,11 @@ from multipaxos.instruments.words.events import sentence
 from multipaxos.trace import TraceEvent
 
 VIOLATIONS_MAX = 1000
-"""So many broken invariants are told of: each is told once a link anyway."""
+"""Maximum violations listed. Each is reported only once per link anyway."""
 
 
 class PlainExplanation(TypedDict):
-    """An explanation as JSON can hold it."""
+    """An explanation as JSON data."""
 
     said: list[str]
     why: list[list[str] | None]
@@ -38,10 +38,10 @@ class PlainExplanation(TypedDict):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
     """
-    What there is to say of a trace.
+    The explanation of a trace.
 
-    Of each event a sentence (*said*) and, where a rule decided it, which and how (*why*); the
-    *rules* that came up; all *messages*, *decisions*, *proposals* and *violations*.
+    For each event, a sentence (*said*) and the rule that decided it, if any (*why*); the *rules*
+    cited; and all *messages*, *decisions*, *proposals* and *violations*.
     """
 
     said: tuple[str, ...]
@@ -53,7 +53,7 @@ class Explanation:
     violations: tuple[Broken, ...]
 
     def plain(self) -> PlainExplanation:
-        """Return the explanation as JSON can hold it."""
+        """Return the explanation as JSON data."""
         return {
             "said": list(self.said),
             "why": [None if one is None else list(one) for one in self.why],
@@ -110,7 +110,7 @@ def _rules(past: Past, used: Iterable[str]) -> tuple[Rule, ...]:
 
 
 def _ballot_of(past: Past, event: TraceEvent) -> Ballot | None:
-    """Return the proposal that *event* may be the first to ask for."""
+    """Return the proposal that *event* may be the first Accept of."""
     fields = event.fields
     if event.kind == "accepted":
         return past.ballots.of(fields["instance"], fields["proposal_id"])  # type: ignore[arg-type]
@@ -124,7 +124,7 @@ def _ballot_of(past: Past, event: TraceEvent) -> Ballot | None:
 def _explain_arrivals(
     events: Sequence[TraceEvent], causes: Causes, reasons: list[Why | None]
 ) -> None:
-    """Explain an arrival by what its receiver makes of it, where that shows."""
+    """Explain each arrival by its visible effect on the receiver."""
     for place, event in enumerate(events):
         if event.kind == "delivered":
             result = causes.result(place)

@@ -1,4 +1,4 @@
-"""How each event adds to what is known of the cluster: one step a kind."""
+"""Update the known state of the cluster, with one function per kind of event."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -11,7 +11,7 @@ from multipaxos.trace.text import NOTHING
 
 
 def take(past: Past, event: TraceEvent, place: int) -> None:
-    """Let *past* go on beyond *event*, which stands at *place*."""
+    """Apply *event*, at index *place*, to *past*."""
     step = _STEPS.get(event.kind)
     if step is not None:
         step(past, past.server(event.server), event, place)
@@ -89,7 +89,7 @@ def _promised(past: Past, server: ServerPast, event: TraceEvent, _place: int) ->
 
 
 def _refused(past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
-    # What a proposer's own acceptor refuses travels on no wire.
+    # A refusal by the proposer's own acceptor never crosses the network.
     fields: Any = event.fields
     if fields["reason"] == "promised" and fields["sender"] == server.uid:
         ballot = past.ballots.of(fields["instance"], fields["message"]["proposal_id"])
@@ -154,7 +154,7 @@ def _lease_began(_past: Past, server: ServerPast, event: TraceEvent, _place: int
 def _timer_set(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
     fields: Any = event.fields
     if server.lease is not None and server.lease["lease"] == fields["timer"]:
-        # No correct master turns the hourglass of the lease that it trusts.
+        # A correct master never restarts the timer of the lease that it trusts.
         server.lease = {**server.lease, "until": event.seconds + fields["after"]}
 
 
@@ -212,7 +212,7 @@ def _members(_past: Past, server: ServerPast, event: TraceEvent, _place: int) ->
 
 def _disk(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
     if event.fields["fault"] in ("lost writes", "torn write"):
-        # What was saved is not what it will find when it starts again.
+        # After a restart it will not find what it saved.
         server.disk, server.is_seen_whole = None, False
 
 

@@ -1,8 +1,8 @@
 """
-The quorum lens: which acceptors made a decision, and which earlier ones a proposal must meet.
+The quorum lens: which acceptors made a decision, and where quorums overlap.
 
-Whatever lower number may have been chosen, its quorum shares a server with the one that promised
-the higher number: the witness, which reports what it accepted.
+The quorum of any chosen lower number shares a server with the quorum that promised a higher one.
+That server is the witness: it reports what it accepted.
 """
 
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ class Decision:
     voters: tuple[str, ...]
 
     def plain(self) -> dict[str, object]:
-        """Return the decision as JSON can hold it."""
+        """Return the decision as JSON data."""
         return {
             "event": self.choice.place,
             "link": self.choice.link,
@@ -44,7 +44,7 @@ class Meeting:
     chosen: bool
 
     def plain(self) -> dict[str, object]:
-        """Return it as JSON can hold it."""
+        """Return it as JSON data."""
         return {
             "proposal": self.proposal_id,
             "acceptors": list(self.acceptors),
@@ -56,10 +56,10 @@ class Meeting:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proposal:
     """
-    A request to accept, as it first shows at *place*: what its proposer knew, and what it chose.
+    The first Accept of a proposal, at *place*: what its proposer knew and chose.
 
-    Who *promised* it, and what they *reported*; the *choice* that this left; which lower proposal
-    it *meets*, and the *witness*: who has accepted that one and promised this.
+    Who *promised* it and what they *reported*; the *choice* that this left; the lower proposal that
+    it *meets*; and the *witness*, which accepted that one and promised this one.
     """
 
     place: int
@@ -75,7 +75,7 @@ class Proposal:
     text: str
 
     def plain(self) -> dict[str, object]:
-        """Return the proposal as JSON can hold it."""
+        """Return the proposal as JSON data."""
         return {
             "event": self.place,
             "link": self.link,
@@ -95,7 +95,7 @@ class Proposal:
 
 
 def proposal_of(past: Past, ballot: Ballot) -> Proposal:
-    """Return *ballot*, which was asked for just now, under the lens."""
+    """Describe *ballot* at the moment of its first Accept."""
     assert ballot.asked is not None
     reports = tuple(
         (uid, report)

@@ -1,4 +1,4 @@
-"""One event of a trace, with all that was told before it."""
+"""One event of a trace, with the state before it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ Why: TypeAlias = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The *event* at *place*, before it is told: the *past* does not know of it yet."""
+    """The *event* at *place*, and the *past*, which does not include it yet."""
 
     event: TraceEvent
     place: int
@@ -41,12 +41,12 @@ class Moment:
 
     @property
     def cause(self) -> TraceEvent | None:
-        """The event that this one answers."""
+        """The event that triggered this one."""
         return self.causes.cause(self.place)
 
     @property
     def cause_message(self) -> Mapping[str, Any] | None:
-        """The message that this event answers, if it answers one."""
+        """The message that triggered this event, if any."""
         cause = self.cause
         if cause is None or cause.kind != "delivered":
             return None
@@ -54,7 +54,7 @@ class Moment:
 
     @property
     def quorums(self) -> Quorums:
-        """Those of the link that the event is about."""
+        """The quorums of the event's link."""
         return self.past.quorums.of(self.fields["instance"])
 
     @property

@@ -1,4 +1,4 @@
-"""What a trace has told so far of the whole cluster."""
+"""The state of the cluster, as far as the trace has shown it."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -12,19 +12,19 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.quorums import QuorumsByLink, largest_quorums
 
 LARGEST_CLUSTER = 1000
-"""More servers than that are no cluster: a header that names them is not believed."""
+"""Maximum size of a cluster. A header that names more servers is not trusted."""
 UNTIMED = ("steps", "order of causes")
-"""Clocks that count events: what they show are no seconds."""
+"""Clocks that count events instead of seconds."""
 CHOICES_MAX = 16
-"""So many choices of one link are compared: two that differ are a disaster already."""
+"""Maximum choices compared per link. Two different ones already break agreement."""
 
 MASTERS_KEPT = 64
-"""So many of the newest links that name a master are remembered."""
+"""The number of recent elections to remember."""
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """A link was chosen at a *place* of the trace: which proposal, by whom, with what in it."""
+    """A choice at a *place* of the trace: its link, proposal, acceptors and value."""
 
     place: int
     link: int
@@ -35,20 +35,20 @@ class Choice:
 
 class Past:
     """
-    All that the events before the present one have told.
+    The state implied by all events before the current one.
 
-    State: the *servers*, by uid; the *ballots*; the *choices* in their order, and those of each
-    link; the *masters* that links name; what was *sent* (to tell a repetition);
-    the newest link that clients were *told* of, and the one they had been told of when each open
-    request was *called*: no answer to it may be older.
+    State: the *servers*, by uid; the *ballots*; the *choices*, in order and by link; the elected
+    *masters*; the requests *sent*, to detect retransmissions; the newest link that clients were
+    *told* of; and what that link was when each open request was *called*, since no answer may be
+    older.
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:
-        """Begin before the first of *events*, of which only the headers are looked at."""
+        """Start before the first of *events*, reading only their headers."""
         headers: list[Any] = [event.fields for event in events if event.kind == "trace"]
         named = {uid: None for header in headers for uid in header["servers"][:LARGEST_CLUSTER]}
         self.sees_all = bool(headers) and all(header["engine"] != "server" for header in headers)
-        # Where the bare roles are explored there is no chain, and no number belongs to a master.
+        # An exploration of the bare roles has no chain, and reserves no number for a master.
         self.has_masters = all(header["about"].get("model") != "roles" for header in headers)
         self.bug = next((bug for header in headers if (bug := bug_of(header)) is not None), None)
         self.uids = tuple(named or _seen(events))
@@ -91,7 +91,7 @@ class Past:
         return tuple(sorted(self.quorums.of(link).acceptors))
 
     def server(self, uid: str) -> ServerPast:
-        """Return what was told of *uid*."""
+        """Return the known state of *uid*."""
         server = self.servers.get(uid)
         if server is None:
             server = self.servers[uid] = ServerPast(uid, is_seen_whole=self.sees_all)
@@ -109,7 +109,7 @@ class Past:
         return any(self.is_chosen(link, number) for number in self.ballots.in_link(link))
 
     def master_in(self, link: int) -> str | None:
-        """Return whom the links before *link* name as master, as far as they are known."""
+        """Return the master elected before *link*, if known."""
         earlier = max((named for named in self.masters if named < link), default=None)
         return None if earlier is None else self.masters[earlier]
 
@@ -126,7 +126,7 @@ class Past:
 
 
 def _seen(events: Sequence[TraceEvent]) -> list[str]:
-    """Return the servers that *events* tell of: a part of a trace may have no header."""
+    """Return the servers that appear in *events*; a partial trace may have no header."""
     seen: dict[str, None] = {}
     for event in events:
         names = (event.server, event.fields.get("sender"), event.fields.get("receiver"))
@@ -136,7 +136,7 @@ def _seen(events: Sequence[TraceEvent]) -> list[str]:
 
 
 def key_of(fields: Mapping[str, Any]) -> tuple[Any, ...]:
-    """Return what makes two requests the same: the link, who asks whom, for what."""
+    """Return the identity of a request: its link, sender, receiver and content."""
     message = fields["message"]
     name, proposal_id = message["type"], message.get("proposal_id")
     return fields["instance"], fields["sender"], fields["receiver"], name, proposal_id

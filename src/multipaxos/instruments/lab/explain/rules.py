@@ -1,4 +1,4 @@
-"""A rule of the protocol: what it says, which paper has it, and the lines of code that keep it."""
+"""A rule of the protocol: its text, its paper, and the code that implements it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -8,12 +8,12 @@ from pkgutil import resolve_name
 from textwrap import dedent
 
 LINES_SHOWN = 25
-"""Of a longer function, the lines around the one that the rule is about are shown."""
+"""Maximum lines shown of a function, around the line that implements the rule."""
 
 
 @dataclass(frozen=True, slots=True)
 class Code:
-    """Where a rule is kept: the *file* below ``src``, its first *line* shown, and the *source*."""
+    """A rule's code: the *file* below ``src``, the first *line* shown, and the *source*."""
 
     file: str
     line: int
@@ -23,11 +23,11 @@ class Code:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
     """
-    One rule, known by its *id*.
+    One rule, identified by *id*.
 
-    It has a *title*, a *text* of a few sentences and the *paper* that it comes from; it serves an
-    *invariant*, if it serves one by name. *function* is where it is kept, as ``module:Class.name``,
-    and *mark* a piece of the line there that it is about.
+    It has a *title*, a short *text*, its source *paper*, and possibly an *invariant* that it
+    protects. *function* implements it, written as ``module:Class.name``; *mark* is a substring of
+    the relevant line.
     """
 
     id: str
@@ -40,11 +40,11 @@ class Rule:
 
     @property
     def code(self) -> Code:
-        """The lines that keep the rule, looked up when somebody asks."""
+        """The code that implements the rule, looked up on demand."""
         return _code(self.function, self.mark)
 
     def plain(self) -> dict[str, object]:
-        """Return the rule as JSON can hold it."""
+        """Return the rule as JSON data."""
         code = self.code
         return {
             "title": self.title,
@@ -67,7 +67,7 @@ def _code(function: str, mark: str) -> Code:
     try:
         lines, first = getsourcelines(unwrap(found))
     except OSError:
-        # Installed without its sources: the rule is still a rule.
+        # The package was installed without sources: show the rule without code.
         return Code(file, 0, "")
     place = next((n for n, line in enumerate(lines) if mark in line), 0)
     start = 0 if len(lines) <= LINES_SHOWN else max(0, place - LINES_SHOWN // 2)
@@ -76,7 +76,7 @@ def _code(function: str, mark: str) -> Code:
 
 
 def by_id(*groups: tuple[Rule, ...]) -> Mapping[str, Rule]:
-    """Return the rules of *groups* by their ids, each of which is one rule's alone."""
+    """Index the rules of *groups* by their unique ids."""
     rules = {rule.id: rule for group in groups for rule in group}
     assert len(rules) == sum(map(len, groups)), "two rules have one id"
     return rules

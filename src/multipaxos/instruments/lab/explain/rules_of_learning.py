@@ -1,4 +1,4 @@
-"""The rules by which servers find out what is chosen, and answer for it."""
+"""The rules by which servers learn what is chosen and answer clients."""
 
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,

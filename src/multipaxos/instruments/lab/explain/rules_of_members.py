@@ -1,4 +1,4 @@
-"""The rules by which a chain is founded, has members, and finds out who has forgotten something."""
+"""The rules for founding a chain, changing its members, and detecting lost state."""
 
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,

@@ -1,4 +1,4 @@
-"""What a trace has told so far of one server."""
+"""The state of one server, as far as the trace has shown it."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -8,12 +8,12 @@ from multipaxos.instruments.lab.explain.ballots import rank
 from multipaxos.trace.text import NOTHING
 
 LINKS_KEPT = 4
-"""Of so many links a server's votes and counts are remembered; later nobody asks for them."""
+"""The number of recent links for which a server's votes and counts are kept."""
 
 
 @dataclass(slots=True)
 class Vote:
-    """What an acceptor has *promised* and *accepted* in one link; None: the trace does not tell."""
+    """What an acceptor has *promised* and *accepted* in one link; None if unknown."""
 
     promised: str | None
     accepted: str | None
@@ -23,14 +23,13 @@ class Vote:
 @dataclass(slots=True)
 class ServerPast:
     """
-    One server: its *link* in progress (None: not known yet), its votes, its disk, its clients.
+    One server: its current *link* (None if unknown), votes, disk and clients.
 
-    *disk* are the fields of its newest save, None if none was seen. *counted* are the acceptors
-    whose acceptances reached it, by link and proposal; *highest* the highest number that it met in
-    its link, *round* the one of its own that it drives there. *lost* are the rounds that it gave up
-    there. *requests* are its clients' open ones; *master* is who the links that it learned name.
-    *lease* is the one that it trusts, *foreign* the one that it respects. *members* are those that
-    it knows to vote; None while it knows no chain.
+    *disk* holds the fields of its latest save, or None. *counted* holds the acceptors whose
+    acceptances it received, by link and proposal. Within the current link, *highest* is the highest
+    number it has seen, *round* its own round, and *lost* the rounds it gave up. *requests* are its
+    open client requests, and *master* the latest master it learned of. It trusts *lease* and
+    respects *foreign*. *members* are the voters it knows of, or None before it knows a chain.
     """
 
     uid: str
@@ -64,12 +63,12 @@ class ServerPast:
         return self.counted.setdefault((link, proposal_id), {})
 
     def meet(self, link: int, proposal_id: str) -> None:
-        """Note that this server has met *proposal_id* in *link*."""
+        """Record that this server has seen *proposal_id* in *link*."""
         if link == self.link and rank(proposal_id) > rank(self.highest):
             self.highest = proposal_id
 
     def enter(self, link: int) -> None:
-        """Go on to *link*, unless the server is there, or further, already."""
+        """Advance to *link*; never move back."""
         if self.link is not None and link <= self.link:
             return
         if self.first_link is None:
@@ -80,13 +79,13 @@ class ServerPast:
         self.counted = {key: uids for key, uids in self.counted.items() if key[0] > link - 2}
 
     def stop(self) -> None:
-        """Lose all that is in memory only: what is on the disk is left."""
+        """Discard the state in memory, and keep the disk."""
         self.votes, self.counted, self.requests = {}, {}, {}
         self.round, self.lost, self.highest = None, 0, NOTHING
         self.lease = self.foreign = self.members = None
 
     def start(self, *, memory: bool) -> None:
-        """Begin again with what the disk holds, or without *memory*."""
+        """Restart from the disk, or without *memory*."""
         self.stop()
         if not memory:
             self.disk, self.link, self.votes_from = None, None, 0

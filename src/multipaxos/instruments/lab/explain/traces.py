@@ -1,4 +1,4 @@
-"""Traces from files, of real servers too: read, merged, and judged before they are shown."""
+"""Read, merge and check trace files, including those of real servers."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -45,21 +45,21 @@ class JudgedTrace(NamedTuple):
 
 def read_and_judge(paths: Sequence[Path]) -> JudgedTrace:
     """
-    Return the events of the traces at *paths* in one order, a title, what was judged, and remarks.
+    Merge the traces at *paths* and check them.
 
-    They are of one cluster: one file for each server, or one for all. Where the rules of the
-    protocol are broken, a ``violated`` event stands behind the one that shows it; where no engine
-    told the instants of choice, those that the votes give are added; where these are not seen, one
-    stands before the first server that says it has counted them. Half a line, which a killed
-    process leaves at the end, is left out; a remark says so.
+    They must come from one cluster: one file per server, or one for all. A ``violated`` event is
+    inserted after an event that breaks a rule. If the engine did not record the instants of choice,
+    they are derived from the votes; if the votes are missing too, a choice is inserted before the
+    first server that counted them. A partial last line, left by a killed process, is dropped with a
+    remark.
 
-    Raises MultipaxosError, with a sentence: TraceError for what is no trace or too long to be
-    shown, BadTracesError for traces that do not belong together.
+    Raises TraceError for an invalid or overlong trace, and BadTracesError for traces that do not
+    belong together.
     """
     try:
         return _read_and_judge(paths)
     except OSError as error:
-        # An error of the disk, while the file is read, does not name it.
+        # An I/O error during a read carries no file name.
         where = error.filename or ", ".join(map(str, paths))
         raise TraceError(f"{where} cannot be read: {error.strerror}.") from error
 
@@ -85,7 +85,7 @@ def _read_and_judge(paths: Sequence[Path]) -> JudgedTrace:
 
 
 def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
-    """Return *events* with what an exploration says of its last state, which they lead to."""
+    """Append the violation that the exploration found in its last state."""
     about: Any = events[0].fields["about"]
     broken = about.get("broken")
     if broken not in NAMES or any(event.kind == "violated" for event in events):
@@ -110,7 +110,7 @@ def _told(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
 
 
 def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
-    """Yield the lines of each trace. Raise TraceError if they are more than anybody can look at."""
+    """Yield the lines of each trace. Raise TraceError if there are too many to show."""
     events = characters = 0
     sizes = sizes_at_once(paths)
     for path in paths:
@@ -136,7 +136,7 @@ def _title(paths: Sequence[Path], header: Mapping[str, Any]) -> str:
 
 
 def _judged(events: Sequence[TraceEvent], verdict: Verdict) -> list[TraceEvent]:
-    """Return *events* with the violation of *verdict* and the choices that it did not come to."""
+    """Add the violation of *verdict* to *events*, and the choices that follow it."""
     violation = verdict.violation
     told = any(event.kind == "violated" for event in events)
     if violation is None or told:
@@ -147,7 +147,7 @@ def _judged(events: Sequence[TraceEvent], verdict: Verdict) -> list[TraceEvent]:
 
 
 def _with_later_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
-    """Yield *events*, with the choices after a violation, from where on nobody judged."""
+    """Yield *events*, adding the choices after the violation at which checking stopped."""
     told = {_proposal(event) for event in events if event.kind == "chosen"}
     values: dict[object, list[object]] = {}
     votes: dict[object, dict[str, None]] = {}
@@ -181,7 +181,7 @@ def _proposal(event: TraceEvent) -> tuple[object, object]:
 
 
 def _choice(event: TraceEvent, *, value: object, acceptors: object) -> TraceEvent:
-    """Return a choice of *value* at the instant of *event*, under the number that it tells of."""
+    """Return a choice of *value* with the time and proposal number of *event*."""
     fields = {
         "instance": event.fields["instance"],
         "proposal_id": event.fields["proposal_id"],

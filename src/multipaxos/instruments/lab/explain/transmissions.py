@@ -1,4 +1,4 @@
-"""Every copy of a message in a trace: where it leaves, where it ends, and whether it was taken."""
+"""Track each copy of a message: where it is sent, where it ends, and whether it is refused."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ class Message:
     reason: str
 
     def plain(self) -> dict[str, object]:
-        """Return the message as JSON can hold it."""
+        """Return the message as JSON data."""
         copy = self.transmission
         message, name = copy.message, copy.message["type"]
         return {

@@ -1,4 +1,4 @@
-"""Broken invariants: the sentence, and the servers and numbers in it that a picture can light."""
+"""Violations, with the servers and numbers that a picture can highlight."""
 
 import re
 from collections.abc import Collection
@@ -10,12 +10,12 @@ from multipaxos.trace import TraceEvent
 
 TEXT_LENGTH_MAX = 2000
 _WORD = re.compile(r"[^\s,;:()\"]*[^\s,;:()\".]")
-"""A name or a number, without the full stop behind it."""
+"""A name or a number, without a trailing full stop."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Broken:
-    """An invariant that broke at *place*: its *name*, the *link*, in words, and who is in these."""
+    """A violation at *place*: its *name*, *link* and text, and what the text mentions."""
 
     place: int
     name: str
@@ -25,7 +25,7 @@ class Broken:
     proposals: tuple[str, ...]
 
     def plain(self) -> dict[str, object]:
-        """Return it as JSON can hold it."""
+        """Return it as JSON data."""
         return {
             "event": self.place,
             "name": self.name,
@@ -39,7 +39,7 @@ class Broken:
 def broken_at(
     place: int, event: TraceEvent, *, servers: Collection[str], proposals: Collection[str]
 ) -> Broken:
-    """Return what the ``violated`` *event* at *place* tells, with whom and what it names."""
+    """Parse the ``violated`` *event* at *place*."""
     fields: Any = event.fields
     explanation = str(fields["explanation"])[:TEXT_LENGTH_MAX]
     said = fields.get("text") or explanation

@@ -1,4 +1,4 @@
-"""Why each event happened: the rule that decided it, and a paragraph about this very event."""
+"""Explain each event: the rule that decided it, and how it applies."""
 
 from collections.abc import Callable, Mapping
 from typing import TypeAlias
@@ -138,7 +138,7 @@ _DELIVERED: Mapping[str, Explainer] = {
     "Nack": why_rounds.why_nack_arrived,
     "Sync": why_network.why_greeting_arrived,
 }
-"""What an arrival means, where the next events of its receiver do not show it: see Causes."""
+"""Default explanations of arrivals that have no visible effect; see Causes."""
 
 _BY_KIND: Mapping[str, Explainer] = {
     "sent": _why_sent,

@@ -1,4 +1,4 @@
-"""Why a link is chosen, how servers come to know, and what clients are told."""
+"""Explain how a link is chosen, how servers learn it, and what clients are told."""
 
 from typing import Any
 
@@ -54,7 +54,7 @@ def why_chosen(now: Moment) -> Why:
 
 
 def _when(now: Moment) -> str:
-    # The votes may be older than the first word of them that the traces of real servers give.
+    # With real servers, the votes may be older than their first mention in a trace.
     return "at this instant" if now.past.sees_all else "at this instant at the latest"
 
 
@@ -102,7 +102,7 @@ def _was_chosen(now: Moment, link: int) -> str:
 
 
 def why_learned(now: Moment) -> Why:
-    """Explain a link that another server told of."""
+    """Explain a link learned from another server."""
     link, told_by = now.fields["instance"], name(now.fields["told_by"])
     return "learned", (
         f"{told_by} has learned link {link} and tells {now.who}, which was still at it. What one "
@@ -112,7 +112,7 @@ def why_learned(now: Moment) -> Why:
 
 
 def why_caught_up(now: Moment) -> Why:
-    """Explain a jump."""
+    """Explain a jump to a later link."""
     link, at = now.fields["instance"], now.server.link
     skipped = "" if at is None else f" from link {at}"
     return "caught-up", (
@@ -190,7 +190,7 @@ def _done(now: Moment, client: str, request: str) -> str:
 
 
 def _holds(past: Past, link: int, request: str) -> bool:
-    """Tell whether *link* holds *request*: then the answer is as old as it must be."""
+    """Return whether *link* contains *request*, in which case the answer is not stale."""
     return any(request in requests_in(choice.value) for choice in past.chosen.get(link, ()))
 
 

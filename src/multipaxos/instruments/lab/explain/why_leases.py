@@ -70,7 +70,7 @@ def why_lease_ended(now: Moment) -> Why:
 
 
 def why_foreign_lease(now: Moment) -> Why:
-    """Explain from when on another's lease is respected."""
+    """Explain when a server starts to respect another's lease."""
     master, length = name(now.fields["master"]), duration(now.fields["seconds"])
     cause, message = now.cause, now.cause_message
     since = f"learns that the chain names {master} as master"
@@ -104,7 +104,7 @@ def why_forwarded(now: Moment) -> Why:
 
 
 def why_hourglass_set(now: Moment) -> Why:
-    """Explain the hourglass of a bid."""
+    """Explain the lease timer that starts with a bid."""
     lease = now.server.lease
     if lease is not None and lease["lease"] == now.fields["timer"]:
         return "bid", (
@@ -122,7 +122,7 @@ def why_hourglass_set(now: Moment) -> Why:
 
 
 def why_hourglass_fired(now: Moment) -> Why:
-    """Explain the end of an hourglass."""
+    """Explain the expiry of a lease timer."""
     if now.server.lease is not None and now.server.lease["lease"] == now.fields["timer"]:
         return "lease-ended", (
             f"The lease that {now.who} trusted is over by its own clock. The others respect it a "
@@ -159,4 +159,4 @@ def why_election_fired(now: Moment) -> Why:
 
 
 RECENT_CHOICES = 64
-"""A bid that was found is among the newest links."""
+"""The number of recent choices to search for a bid."""

@@ -1,4 +1,4 @@
-"""Why a server is a member or none, who founds a chain, and how lost votes are noticed."""
+"""Explain membership, the founding of a chain, and the detection of lost votes."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -129,7 +129,7 @@ def why_differs(now: Moment) -> Why:
 
 
 def why_asked_where(now: Moment) -> Why:
-    """Explain the question of where a server is, and the answer."""
+    """Explain a position request or its reply."""
     message, receiver = now.fields["message"], name(now.fields["receiver"])
     if message["type"] == "IAmAt":
         return _why_told_where(now, message, receiver)
@@ -170,7 +170,7 @@ def _why_told_where(now: Moment, message: Mapping[str, Any], receiver: str) -> W
 
 
 def why_question_arrived(now: Moment) -> Why:
-    """Explain the question of where a server is to whom it reaches."""
+    """Explain the arrival of a position request."""
     sender = name(now.fields["sender"])
     return "waiting", (
         f"{sender} asks where {now.who} is: it has just started, knows no chain yet, or has heard "

@@ -121,7 +121,7 @@ def why_greeting(now: Moment) -> Why:
 
 
 def why_greeting_arrived(now: Moment) -> Why:
-    """Explain what a greeting shows to whom it reaches."""
+    """Explain what the receiver learns from a greeting."""
     sender, theirs, ours = name(now.fields["sender"]), now.fields["instance"], now.server.link
     if ours is None:
         where = f"{sender} is at link {theirs}"
@@ -172,7 +172,7 @@ def why_read_answered(now: Moment) -> Why:
 
 
 def why_nothing_came(now: Moment) -> Why:
-    """Explain a request that led to nothing that shows."""
+    """Explain a request that has no visible effect."""
     kind = name(now.fields["message"]["type"])
     return "network", (
         f"{now.who} has got the {kind}, and this trace shows nothing that came of it: the server "
@@ -181,7 +181,7 @@ def why_nothing_came(now: Moment) -> Why:
 
 
 def why_known_already(now: Moment) -> Why:
-    """Explain news that is no news."""
+    """Explain a message whose content the receiver already knows."""
     return "help", (
         f"{now.who} knows already what {name(now.fields['sender'])} tells of decided links: it "
         "asked twice, or found out in between. A link is applied once."
@@ -189,7 +189,7 @@ def why_known_already(now: Moment) -> Why:
 
 
 def why_part_arrived(_now: Moment) -> Why:
-    """Explain a part of a state, or the wish for one."""
+    """Explain a part of a snapshot, or a request for one."""
     return "help", (
         "A state that is too long for one message goes in parts, each asked for by the server "
         "that is behind. It is taken over when all of them are there, not before."
@@ -197,7 +197,7 @@ def why_part_arrived(_now: Moment) -> Why:
 
 
 def why_forward_arrived(now: Moment) -> Why:
-    """Explain what the master does with requests that were handed on."""
+    """Explain what the master does with forwarded requests."""
     if is_to_be_named(now.fields["message"]):
         return why_naming_arrived(now)
     sender, server = name(now.fields["sender"]), now.server

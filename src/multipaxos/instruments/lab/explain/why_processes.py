@@ -1,4 +1,4 @@
-"""Why a server starts, stops, stands still or asks where the others are; what a crash takes."""
+"""Explain starts, stops, pauses and crashes."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -17,7 +17,7 @@ from multipaxos.trace.text import NOTHING
 
 
 def why_started(now: Moment) -> Why:
-    """Explain with what a server begins."""
+    """Explain the state that a server starts with."""
     disk = now.server.disk
     if not now.fields["memory"]:
         return "start", (
@@ -131,7 +131,7 @@ def why_resumed(now: Moment) -> Why:
 
 
 def why_clock(now: Moment) -> Why:
-    """Explain what a clock's rate matters for."""
+    """Explain why a clock's rate matters."""
     rate = now.fields["rate"]
     how = "too fast" if rate > 1 else "too slow" if rate < 1 else "as true time does"
     lengths = "" if rate <= 0 else f" A lease of 10 s by it lasts {duration(10 / rate)}."

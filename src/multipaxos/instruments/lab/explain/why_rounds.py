@@ -27,7 +27,7 @@ from multipaxos.trace.text import NOTHING
 
 
 def why_prepare(now: Moment) -> Why:
-    """Explain a request to promise: its number, or that it is a repetition."""
+    """Explain a Prepare: its number, or that it is a retransmission."""
     if now.past.was_sent(now.fields):
         return _repeated(now)
     server, link = now.server, now.fields["instance"]
@@ -52,7 +52,7 @@ def _lowest(now: Moment) -> str:
 
 
 def _highest_but(now: Moment, link: int, proposal_id: str) -> str:
-    """Return the highest number below the new one: its own vote for that was told before."""
+    """Return the highest number below the new one, which the proposer has already promised."""
     below = [
         other
         for other in now.past.ballots.in_link(link)
@@ -75,7 +75,7 @@ def _repeated(now: Moment) -> Why:
 
 
 def why_accept(now: Moment) -> Why:
-    """Explain a request to accept: the choice of the value, or that it is a repetition."""
+    """Explain an Accept: the choice of value, or that it is a retransmission."""
     link, message = now.fields["instance"], now.fields["message"]
     ballot = now.past.ballots.of(link, message["proposal_id"])
     if ballot.asked is not None and ballot.value != message["value"]:
@@ -109,7 +109,7 @@ _CHOICES = {FREE: "free-choice", BOUND: "bound-choice", NUMBER_ONE: "number-one"
 
 
 def why_promise_arrived(now: Moment) -> Why | None:
-    """Explain what a promise is worth to the proposer that it reaches."""
+    """Explain what a promise means to the proposer."""
     message, link, server = now.fields["message"], now.fields["instance"], now.server
     acceptor, n = name(message["acceptor"]), number(message["proposal_id"])
     ballot = now.past.ballots.of(link, message["proposal_id"])
@@ -155,7 +155,7 @@ def _is_late(now: Moment, link: int) -> str:
 
 
 def why_acceptance_arrived(now: Moment) -> Why:
-    """Explain what an acceptance is worth to the learner that it reaches."""
+    """Explain what an acceptance means to the learner."""
     message, link = now.fields["message"], now.fields["instance"]
     acceptor, n = name(message["acceptor"]), number(message["proposal_id"])
     late = _is_late(now, link)
@@ -266,4 +266,4 @@ def why_takeover(now: Moment) -> Why:
 
 
 DOUBLINGS_MAX = 64
-"""After so many the longest window is reached, whatever the first one was."""
+"""Enough doublings to reach the longest backoff window from any start."""

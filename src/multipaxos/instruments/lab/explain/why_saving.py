@@ -1,4 +1,4 @@
-"""Why a server saves, and what may leave only then."""
+"""Explain saves, and the messages that wait for them."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,7 +11,7 @@ from multipaxos.instruments.words.values import acceptance, joined, name, number
 from multipaxos.trace.text import NOTHING, links_in_words
 
 REVEALING = ("Prepare", "Promise", "Accept", "Accepted")
-"""What tells of the sender's own state, and so waits for the save."""
+"""Messages that reveal the sender's state, and so must wait for the save."""
 
 
 def why_saved(now: Moment) -> Why:
@@ -128,7 +128,7 @@ def _is_on_disk(now: Moment, message: Mapping[str, Any]) -> str:
 
 
 def why_nack_sent(now: Moment) -> Why:
-    """Explain a refusal's answer."""
+    """Explain a Nack."""
     message, receiver = now.fields["message"], name(now.fields["receiver"])
     return "nack", (
         f"{now.who} tells {receiver} that it refuses {number(message['proposal_id'])}, and why: it "

@@ -1,7 +1,7 @@
 """
-A running cluster of real processes: seen as it happens, and troubled by hand.
+Watch a running cluster of real processes, and inject faults by hand.
 
-Read it in this order: tail, stream, wishes, cluster.
+Reading order: tail, stream, wishes, cluster.
 """
 
 from multipaxos.instruments.lab.live.cluster import LiveCluster, Processes

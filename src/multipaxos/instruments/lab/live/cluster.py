@@ -15,11 +15,11 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
 
 TOLD_MAX = 2_000
-"""So many events are told at once; a page that asks again is told the rest."""
+"""Maximum events per response; the page asks again for the rest."""
 
 
 class Processes(Protocol):
-    """The servers as processes, each in the hand of whoever started it."""
+    """Controls the server processes."""
 
     def state(self, uid: str) -> str:
         """Return ``up``, ``down`` or ``paused``."""
@@ -31,18 +31,18 @@ class Processes(Protocol):
         """Write *line* to the standard input of *uid*, if it is up."""
 
     def ask(self, uid: str, value: str) -> str:
-        """Ask *uid* to set *value*, and return a sentence that says what came of it."""
+        """Ask *uid* to set *value*, and describe the outcome."""
 
 
 class LiveCluster:
     """
     The servers *uids*, with their traces in *stream*.
 
-    Its methods may be called from any thread. State: the *faults* that the network has on purpose.
+    Thread-safe. State: the injected network *faults*.
     """
 
     def __init__(self, uids: Sequence[str], stream: Stream, processes: Processes) -> None:
-        """Watch the cluster; its network begins whole."""
+        """Watch the cluster, starting without network faults."""
         self.uids = tuple(uids)
         self.faults = NetworkFaults()
         self._stream = stream
@@ -51,9 +51,9 @@ class LiveCluster:
 
     def events_since(self, number: int) -> Mapping[str, Any]:
         """
-        Return what happened from event *number* on, and how the servers are.
+        Return the events from *number* on, and the status of the servers.
 
-        *missing* are the events between that number and the first that is told: they are not kept.
+        *missing* counts the requested events that are no longer kept.
         """
         with self._lock:
             stream = self._stream
@@ -72,7 +72,7 @@ class LiveCluster:
             }
 
     def fault(self, wish: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Do what *wish* says and return a sentence. Raises ValueError, with one, if it cannot."""
+        """Carry out *wish* and describe the outcome. Raises ValueError if that is impossible."""
         match wish_of(wish, self.uids):
             case Strike(deed=deed, server=server):
                 return {"text": self._strike(deed, server)}
@@ -84,7 +84,7 @@ class LiveCluster:
                 return {"text": self._processes.ask(server, value)}
 
     def freeze(self, since: int, until: int) -> Run:
-        """Return the events from *since* up to *until* as a run, to be looked at. ValueError."""
+        """Return the events from *since* to *until* as a read-only run. Raises ValueError."""
         with self._lock:
             self._stream.look()
             events = self._stream.between(since, until)
@@ -95,7 +95,7 @@ class LiveCluster:
         first, last = events[0].seconds, events[-1].seconds
         title = f"{last - first:.1f} s of the running cluster"
         stretch = [event for event in events if event.kind != "trace"]
-        # What the stretch is a trace of, said at its beginning, whenever the server said it.
+        # The excerpt starts with the header, no matter when the server wrote it.
         beginning = [
             replace(event, seconds=first) for event in (header, *_standing(before, members))
         ]
@@ -108,14 +108,14 @@ class LiveCluster:
         if state not in states:
             raise WishError(f"{server} is {state}: there is nothing to {deed}")
         if deed == "resume":
-            # One that stands still reads nothing: it is told what is wrong when it goes on again.
+            # A paused server reads nothing, so it gets the faults when it resumes.
             self._tell(server)
         self._processes.strike(deed, server)
         if traced is not None:
             with self._lock:
                 self._stream.note(traced, server, {})
         if deed == "restart":
-            # A fresh process knows nothing of what is wrong with the network.
+            # A new process does not know the current network faults.
             self._tell(server)
         return f"{server} was {done}."
 
@@ -126,7 +126,7 @@ class LiveCluster:
                 self._stream.note("wires", "", {"blocked": blocked})
         self.faults = faults
         for uid in self.uids:
-            # Whoever is told too much while it stands still would keep us waiting for it.
+            # Writing to a paused server could fill its pipe and block us.
             if self._processes.state(uid) == "up":
                 self._tell(uid)
         return "The network is whole." if faults == NetworkFaults() else "The network is troubled."
@@ -136,7 +136,7 @@ class LiveCluster:
 
 
 def _standing(before: Sequence[TraceEvent], members: TraceEvent | None) -> list[TraceEvent]:
-    """Return, of what happened *before* a stretch, what is still so when it begins."""
+    """Return the events *before* an excerpt that are still in effect at its start."""
     ends: dict[str, TraceEvent] = {}
     pauses: dict[str, TraceEvent] = {}
     wires: list[TraceEvent] = []

@@ -1,4 +1,4 @@
-"""What all servers of a running cluster do, in one order, the newest of it kept."""
+"""The recent events of all servers of a running cluster, merged in order."""
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -10,20 +10,20 @@ from multipaxos.trace import TraceEvent
 
 KEPT_MAX = 20_000
 SETTLE_SECONDS = 0.15
-"""An event may reach its file so much later than it happened; younger ones wait for each other."""
+"""How late an event may reach its file. Newer events are held back to be sorted."""
 
 
 class Stream:
     """
-    Merges the traces of one machine's servers by time; each event has a number.
+    Merges the traces of one machine's servers by time, and numbers the events.
 
-    State: the newest events, at most KEPT_MAX; how many there *were* altogether; those that *wait*,
-    for an older one may still come; the newest header; and who the *members* were before the events
-    that are kept, as far as any server told.
+    State: up to KEPT_MAX recent events; how many there *were* in total; those that *wait* because
+    an older one may still arrive; the latest header; and the known *members* before the oldest
+    event.
     """
 
     def __init__(self, tails: Sequence[TraceTail], *, seconds: Callable[[], float]) -> None:
-        """Read *tails*; *seconds* is the clock that their times are of."""
+        """Read *tails*, whose timestamps come from the clock *seconds*."""
         self.header: TraceEvent | None = None
         self.members: TraceEvent | None = None
         self.were = 0
@@ -33,12 +33,12 @@ class Stream:
         self._wait: list[TraceEvent] = []
 
     def note(self, kind: str, server: str, fields: Mapping[str, object]) -> None:
-        """Add what no server tells, such as its own death: it happened now."""
+        """Add an event that no server can report, such as its own death, at the current time."""
         event = TraceEvent(seconds=self._seconds(), server=server, kind=kind, fields=fields)
         self._wait.append(event)
 
     def look(self) -> None:
-        """Take what is new in the files."""
+        """Read new events from the files."""
         for tail in self._tails:
             self._wait += tail.new_events()
         # Stable: what one server wrote at one instant stays in its order.
@@ -60,7 +60,7 @@ class Stream:
         return self.were - len(self._kept)
 
     def between(self, since: int, until: int) -> list[TraceEvent]:
-        """Return the events that are kept, from number *since* up to, not with, *until*."""
+        """Return the kept events from *since* up to, but excluding, *until*."""
         first = max(0, since - self.oldest)
         last = max(first, until - self.oldest)
         return list(islice(self._kept, first, last))

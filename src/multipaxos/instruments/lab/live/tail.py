@@ -5,15 +5,15 @@ from pathlib import Path
 from multipaxos.trace import TraceError, TraceEvent, check_event, parse_line
 
 BLOCK_BYTES_MAX = 4 * 2**20
-"""So much is read at once: the rest is there the next time."""
+"""Maximum bytes per read."""
 
 
 class TraceTail:
     """
     Reads what a server appends to its trace.
 
-    State: how far the file at *path* is *read*, which is always the end of a line: what a killed
-    process left of one, its next life cuts off.
+    State: how far the file at *path* has been *read*. That is always the end of a line, because a
+    restarted server truncates a partial one.
     """
 
     def __init__(self, path: Path) -> None:
@@ -22,7 +22,7 @@ class TraceTail:
         self.read = 0
 
     def new_events(self) -> list[TraceEvent]:
-        """Return the events of the lines that are new; what is no event is left out."""
+        """Return the events in new lines, skipping invalid lines."""
         try:
             with self.path.open("rb") as file:
                 file.seek(self.read)

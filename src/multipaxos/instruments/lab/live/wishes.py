@@ -1,4 +1,4 @@
-"""What a person may wish of a running cluster, read from what the page sends."""
+"""Parse the page's requests to a running cluster."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -12,9 +12,9 @@ VALUE_LENGTH_MAX = 1_000
 
 class Deed(NamedTuple):
     """
-    What can be done to a process: in which of its *states*, and how that is told when it is *done*.
+    An action on a process: the *states* that allow it, and the message when it is *done*.
 
-    *traced* is the kind of the event, where the server cannot tell of it itself.
+    *traced* is the kind of event to record if the server cannot report it itself.
     """
 
     states: tuple[str, ...]
@@ -44,7 +44,7 @@ class Strike:
 
 @dataclass(frozen=True, slots=True)
 class Trouble:
-    """Let the network have these *faults*, and no others."""
+    """Replace the network's faults with *faults*."""
 
     faults: NetworkFaults
 
@@ -61,7 +61,7 @@ Wish: TypeAlias = Strike | Trouble | Ask
 
 
 def wish_of(told: Mapping[str, Any], servers: Collection[str]) -> Wish:
-    """Return the wish that *told* stands for. Raises WishError, or FaultLineError."""
+    """Parse the request *told*. Raises WishError or FaultLineError."""
     match dict(told):
         case {"action": str() as deed, "server": str() as server} if deed in DEEDS:
             return Strike(deed, _known(server, servers))

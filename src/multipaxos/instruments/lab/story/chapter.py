@@ -8,16 +8,16 @@ from multipaxos.instruments.lab.play import Line
 
 
 class StoryError(MultipaxosError, ValueError):
-    """A chapter cannot be told; the message is a sentence, with the file and the line."""
+    """A chapter is invalid; the message names the file and the line."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answer:
     """
-    One of the answers to a question: its *words*, and the *frames* that play it out.
+    An answer to a question: its *words*, and the *frames* that play it out.
 
-    An answer without frames of its own is shown by what follows the next one; the last answer of a
-    question is right, and the story goes on below it.
+    An answer without frames shares those of the next answer. The last answer is the right one, and
+    the story continues below it.
     """
 
     words: str
@@ -37,7 +37,7 @@ class Frame:
     """
     One picture: its *words*, the *commands* that lead to it, and what it *points* at.
 
-    A *note* is for who wants to know more.
+    A *note* gives optional detail.
     """
 
     words: str

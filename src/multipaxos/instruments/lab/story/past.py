@@ -1,4 +1,4 @@
-"""What has passed in a run of the story, as far as a picture shows it: no disk tells that."""
+"""The history that a picture needs and no disk records."""
 
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
@@ -30,7 +30,7 @@ class Past:
         self.chosen_before: dict[str, int] = {}
 
     def see(self, event: TraceEvent) -> None:
-        """Take *event* in, if it matters."""
+        """Apply *event* if it is relevant."""
         see = _SEES.get(event.kind)
         if see is not None:
             see(self, event, event.fields)

@@ -1,4 +1,4 @@
-"""A run of the story while it is played: frame by frame, each a few commands."""
+"""Play a run of the story frame by frame."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -11,9 +11,9 @@ from multipaxos.instruments.lab.story.scene import Onlooker, Scene
 from multipaxos.instruments.simulation.stage import SETTINGS, Stage
 
 ALL = ("all", "*")
-"""What is delivered or dropped with one of these words makes room, and no picture shows it move."""
+"""Commands with these words only tidy up, so their messages are not animated."""
 IN_SHORT = "in short"
-"""Points out a frame of which only the last change is shown, as of the first one of a run."""
+"""Marks a frame that shows only its last change, like the first frame of a run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,11 +27,10 @@ class Beat:
 
 class Playing:
     """
-    A run of a chapter that can go on.
+    A run of a chapter in progress.
 
-    State: the stage, and who looks on; the *frames* that were played, and how many of them had
-    commands: the *turn*. For each message that is to be seen, the turn in which it was *sent*, and
-    the one in which it *ended*.
+    State: the stage and its onlooker; the *frames* played; the *turn*, which counts the frames with
+    commands; and the turns in which each visible message was *sent* and *ended*.
     """
 
     def __init__(self, chapter: str, settings: Sequence[Line]) -> None:
@@ -50,9 +49,9 @@ class Playing:
 
     def supposing(self, frame: Frame) -> "Playing":
         """
-        Return the run so far once more, with the settings at the beginning of *frame* as well.
+        Replay the run so far, adding the settings at the start of *frame*.
 
-        With these, what the story expects need not come true.
+        Expectations are skipped, since they need not hold with those settings.
         """
         run = Playing(self._chapter, (*self._settings, *settings_of(frame)))
         for played in self.frames:
@@ -73,7 +72,7 @@ class Playing:
         beats = []
         for line in frame.commands[len(settings_of(frame)) :]:
             if line in (deeds[-1:] if is_brief else deeds[:1]):
-                # Who was served before this has gone home.
+                # Customers who were already served leave the picture.
                 self._onlooker.forget_answers()
             beats.append(self._beat(line))
         shown = [beat for beat in beats if beat is not None]
@@ -81,7 +80,7 @@ class Playing:
         return tuple(shown[-1:] if is_brief else shown)
 
     def script(self, title: str) -> str:
-        """Return the run as a script of the lab: what a frame says stands above its commands."""
+        """Return the run as a lab script, with each frame's words above its commands."""
         lines = [f"# {title}", "", *(line.command for line in self._settings)]
         for frame in self.frames:
             deeds = deeds_of(frame)
@@ -104,12 +103,12 @@ class Playing:
     def _ended(
         self, before: Scene, events: int
     ) -> tuple[tuple[dict[str, Any], ...], tuple[dict[str, Any], ...]]:
-        """Return which messages that were under way *before* have arrived since, and were lost."""
+        """Return the messages in flight *before* that have since arrived, and those lost."""
         ended: dict[str, list[dict[str, Any]]] = {"delivered": [], "dropped": []}
         known = {message["id"]: message for message in before["under_way"]}
         for event in self._stage.events[events:]:
             fields: Any = event.fields
-            # One that was sent and arrived within the same command is too quick to be seen.
+            # A message sent and delivered within one command is not shown.
             if event.kind in ended and fields["id"] in known:
                 self.ended[fields["id"]] = self.turn
                 ended[event.kind].append(known[fields["id"]])

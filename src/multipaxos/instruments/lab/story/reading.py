@@ -39,7 +39,7 @@ POINT = re.compile(
     r"around( \w+)+|look at( \w+)+|show (votes|tickets|numbers|list|members)|"
     r"aside|in short|play [\w-]+"
 )
-"""What a picture can point at; what the last three do is said in telling and playing."""
+"""The valid directives. The modules telling and playing describe the last three."""
 NAME = re.compile(r"(\d+)-[\w-]+")
 
 
@@ -76,7 +76,7 @@ class _Asked:
 
 
 class _Reader:
-    """Reads one line after the other. State: what was read so far, and the paragraph in hand."""
+    """Parses line by line. State: the chapter so far, and the current paragraph."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -178,7 +178,7 @@ class _Reader:
         asked.newest = words
 
     def _end_question(self) -> None:
-        """Take what stands below the last answer for the story itself."""
+        """Close the question: the frames below its last answer continue the story."""
         asked, self._asked = self._asked, None
         if asked is None:
             return

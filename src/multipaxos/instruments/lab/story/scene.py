@@ -18,9 +18,9 @@ Scene: TypeAlias = dict[str, Any]
 
 class Onlooker:
     """
-    Looks at a *stage*: at the disks and the wires as they are, and at the trace for what was.
+    Observes a *stage*: its disks and network for the present, its trace for the past.
 
-    State: the *past*, up to a number of *events*.
+    State: the *past*, and the number of *events* in it.
     """
 
     def __init__(self, stage: Stage) -> None:
@@ -30,12 +30,12 @@ class Onlooker:
         self._events = 0
 
     def forget_answers(self) -> None:
-        """Let those customers go home who were answered by now."""
+        """Remove the customers who have been answered."""
         self._watch()
         self._past.answered.clear()
 
     def look(self) -> Scene:
-        """Return the instant as it is."""
+        """Return the current scene."""
         self._watch()
         servers = {uid: self._server(s) for uid, s in self._stage.cluster.servers.items()}
         scene: Scene = {
@@ -86,7 +86,7 @@ class Onlooker:
         return shown
 
     def _orders(self) -> list[dict[str, Any]]:
-        """Return what customers wait for, and what they were told of late."""
+        """Return the pending orders, and those answered recently."""
         orders = []
         for request, call in self._stage.cluster.calls.items():
             order: dict[str, Any] = {"at": call.tried[-1], "value": word_of_command(call.command)}
@@ -122,7 +122,7 @@ class Onlooker:
         ]
 
     def _walls(self) -> list[int]:
-        """Return behind how many servers a wall stands: nobody on one side hears the other."""
+        """Return the positions in the row of servers at which the network is split."""
         uids, carry = self._stage.cluster.uids, self._stage.cluster.network.wires.carry
         return [
             place

@@ -1,10 +1,9 @@
 """
-The lab as a site of plain files: it needs no server, and works under any path, and offline.
+Export the lab as a static site that works under any path, and offline.
 
-``index.html`` holds all chapters of the story, played. ``runs`` has a page for each run, to which
-"Take the wheel" leads: the lab with that run in it. ``lab.html`` is the lab for links to others.
-With Python for the browser, runs can be changed there as in the lab that is served; without it, or
-from a disk, they are there to be looked at.
+``index.html`` holds all chapters of the story, precomputed. ``runs`` has a lab page for each run,
+which "Take the wheel" opens. ``lab.html`` opens links to other runs. With Python for the browser,
+runs can be changed as in the served lab; without it, or from a disk, they are read-only.
 """
 
 from collections.abc import Iterator
@@ -21,9 +20,9 @@ LAB = "lab.html"
 
 def write_site(directory: Path, *, wheel: str = "") -> int:
     """
-    Write the pages into *directory*, and return how many there are. Raises OSError.
+    Write the pages into *directory*, and return their number. Raises OSError.
 
-    *wheel* is where the worker with Python is, from there; nothing if there is none.
+    *wheel* is the relative path of the Python worker, or empty if there is none.
     """
     runs = directory / "runs"
     runs.mkdir(parents=True, exist_ok=True)

@@ -1,7 +1,7 @@
 """
-A chapter, told: played on the real protocol, and each frame an instant of that run.
+Play a chapter on the real protocol; each frame is an instant of the run.
 
-The page gets plain data. A frame is called after its place: ``3.4`` is the fourth of chapter 3, and
+The page gets plain data. Frames are named by position: ``3.4`` is the fourth of chapter 3, and
 ``3.4a1`` the first that plays out the first answer to its question.
 """
 
@@ -17,19 +17,19 @@ from multipaxos.instruments.lab.story.reading import chapters
 
 LETTERS = "abcdefgh"
 GAME = "play "
-"""Points out a frame at which the reader can play a game: its name follows."""
+"""Marks a frame that offers a game, whose name follows."""
 ASIDE = "aside"
-"""Points out a frame that only supposes something: what it does is undone after it."""
+"""Marks a hypothetical frame: its commands are undone afterwards."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Shot:
     """
-    A *frame* that was played, in *run*, which had so many *events* then.
+    A played *frame*, its *run*, and the number of *events* at that point.
 
-    *since* is the one whose last scene it begins with. *side* is its place in a wrong answer, empty
-    in the story itself. *futures* are the runs that go on from here: they tell which messages under
-    way matter.
+    It starts from the last scene of *since*. *side* is its position within a wrong answer, and
+    empty in the main story. *futures* are the runs that continue from here; they determine which
+    messages in flight are shown.
     """
 
     frame: Frame
@@ -80,7 +80,7 @@ def tell(chapter: Chapter) -> Mapping[str, Any]:
 
 
 def _played(chapter: Chapter, frames: Sequence[Frame]) -> Iterator[Shot]:
-    """Play one run of *chapter*, and all that leaves it for a while."""
+    """Play one run of *chapter*, including its asides and wrong answers."""
     run = Playing(chapter.name, settings_of(frames[0]))
     newest: Shot | None = None
     for frame in frames:
@@ -98,7 +98,7 @@ def _answers(run: Playing, asked: Shot) -> Iterator[Shot]:
     """Play out the wrong answers to the question at the frame *asked*."""
     answers = asked.frame.question.answers if asked.frame.question else ()
     for letter, answer in zip(LETTERS, answers, strict=False):
-        # Mere words change nothing: they are said of the run itself.
+        # An answer without commands needs no run of its own.
         has_commands = any(frame.commands for frame in answer.frames)
         other = run.supposing(answer.frames[0]) if has_commands else run
         newest = asked
@@ -159,7 +159,7 @@ def _way(shots: Sequence[Shot], names: Sequence[str], place: int) -> dict[str, A
 
 
 def _question(question: Question, name: str, following: str) -> dict[str, Any]:
-    """Return *question* with where each answer leads: a short one stands before a long one."""
+    """Return *question* with the target of each answer, shortest answer first."""
     answers: list[dict[str, Any]] = []
     leads_to = following
     for letter, answer in reversed([*zip(LETTERS, question.answers, strict=False)]):

@@ -1,6 +1,5 @@
 """
-The lab's own server: it hands out the page, and does what the page asks for.
+The lab's web server.
 
-It listens on this machine only, and answers its own page only. Read it in this order: files,
-guard, pages, port.
+It listens on loopback and answers only its own page. Reading order: files, guard, pages, port.
 """

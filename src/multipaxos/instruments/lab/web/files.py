@@ -1,8 +1,7 @@
 """
-The files of the page: only what lies in the package's own folder, by name.
+The page's static files, served by name from the package's folder only.
 
-The page asks for them at addresses that change with what is in them: so a browser fetches them once
-and not again before one of them has changed.
+Their URLs contain a hash of their contents, so a browser can cache them until one changes.
 """
 
 from hashlib import sha256

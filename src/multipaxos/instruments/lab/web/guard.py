@@ -1,9 +1,9 @@
 """
-Who may ask: the page that this server handed out, and nobody else.
+Admit requests only from the page that this server served.
 
-Any page in the browser can send requests to this machine. So a request must name this host (or
-another name was made to point here), must not come from another page, and must know the token that
-stands in the link. It may name any port: that of the near end of a tunnel, or none, which is 80.
+Any page in the browser can send requests to this machine. So a request must name a loopback host
+(against DNS rebinding), must not come from another origin, and must carry the link's token. Any
+port is allowed, so that tunnels work.
 """
 
 import re
@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 TOKEN_BYTES = 24
 LOOPBACK = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGNORECASE)
-"""The hosts that no other machine's name server can make point here."""
+"""Host names that DNS rebinding cannot use."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""The lab over HTTP: the page's files for whoever has the link, the service for the page."""
+"""Serve the page's files and the service over HTTP."""
 
 import re
 from collections.abc import Callable
@@ -48,7 +48,7 @@ class Reply:
 
 
 class Pages(Resource):
-    """All that the lab serves. *defer* runs the service, which may take long, elsewhere."""
+    """The root resource. *defer* runs the service, which may be slow, in another thread."""
 
     isLeaf = True  # noqa: N815 - Twisted's name: whatever the path is, it is asked for here
 
@@ -58,7 +58,7 @@ class Pages(Resource):
         guard: Guard,
         defer: Callable[[Callable[[], Reply], Callable[[Reply], None]], None],
     ) -> None:
-        """Serve *service* to whom *guard* lets in."""
+        """Serve *service* to the requests that *guard* admits."""
         super().__init__()  # type: ignore[no-untyped-call]
         self._service = service
         self._guard = guard

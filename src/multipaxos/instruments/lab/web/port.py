@@ -1,4 +1,4 @@
-"""The lab's port: on the loopback interface, with bounds on what may come in."""
+"""The lab's listening port: loopback only, with limits on requests."""
 
 from collections.abc import Callable
 from http import HTTPStatus
@@ -29,9 +29,9 @@ NOBODY_WAITS = Reply(body=b"", status=HTTPStatus.SERVICE_UNAVAILABLE)
 
 class LabPort:
     """
-    A lab that listens. State: the *guard*, which knows the link, and the one thread that plays.
+    A listening lab. State: the *guard*, which knows the link, and one worker thread.
 
-    Runs are played one after the other: each may need a processor of its own, and much memory.
+    Runs are played one at a time, because each may need a whole processor and much memory.
     """
 
     def __init__(self, service: Service, *, reactor: Any, port: int) -> None:
@@ -52,7 +52,7 @@ class LabPort:
         return self.guard.link
 
     def close(self) -> None:
-        """Listen no more, close all connections, and wait for the run that is being played."""
+        """Stop listening, close all connections, and wait for the current run."""
         self._is_closed = True
         self._port.stopListening()
         self._factory.close()
@@ -60,12 +60,12 @@ class LabPort:
 
     def _defer(self, answer: Callable[[], Reply], finish: Callable[[Reply], None]) -> None:
         def answer_unless_closed() -> Reply:
-            # Those that wait for the one thread would else all be played before it ends.
+            # Otherwise closing would wait for every queued request to be played.
             return NOBODY_WAITS if self._is_closed else answer()
 
         deferred = deferToThreadPool(self._reactor, self._threads, answer_unless_closed)
         deferred.addCallback(finish)
-        # Whoever asked went away while the answer was written: nobody misses it.
+        # The client disconnected while the answer was being written.
         deferred.addErrback(_forget)
 
 

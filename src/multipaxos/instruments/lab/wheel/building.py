@@ -15,16 +15,16 @@ from multipaxos.instruments.lab.wheel.pyodide import WheelError, fetch_pyodide, 
 
 FOLDER = "wheel"
 MEMORY = "memory.bin"
-"""By this file, a folder that an earlier export wrote is known."""
+"""This file identifies a folder from an earlier export."""
 NAME_LENGTH = 16
 COMPILED = ("__pycache__", "*.so", "*.pyd")
 
 
 def write_wheel(site: Path) -> str:
     """
-    Write Python for the browser into *site*, and return where its worker is there.
+    Write Python for the browser into *site*, and return the worker's relative path.
 
-    Raises WheelError, and OSError.
+    Raises WheelError or OSError.
     """
     node = shutil.which("node")
     with tempfile.TemporaryDirectory(prefix="multipaxos-") as name:
@@ -43,13 +43,13 @@ def write_wheel(site: Path) -> str:
         folder = site / FOLDER
         for former in folder.glob(f"*/{MEMORY}"):
             shutil.rmtree(former.parent)
-        # No browser is to mix the files of two versions: each has an address of its own.
+        # Each version has its own URL, so that a browser never mixes their files.
         shutil.copytree(built, folder / version)
     return f"{FOLDER}/{version}/worker.js"
 
 
 def _copy_sources(folder: Path) -> None:
-    """Copy the Python that the lab needs: ours, and two pure packages of others."""
+    """Copy the packages that the lab needs: ours, and two pure-Python dependencies."""
     for package in (composable_paxos, multipaxos, immutables):
         root = Path(package.__path__[0])
         shutil.copytree(root, folder / root.name, ignore=shutil.ignore_patterns(*COMPILED))

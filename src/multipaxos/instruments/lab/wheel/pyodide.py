@@ -1,4 +1,4 @@
-"""Pyodide, from the npm registry: one version, known by its hash."""
+"""Fetch Pyodide with npm, pinned by version and hash."""
 
 import shutil
 import subprocess
@@ -28,7 +28,7 @@ SAID_LENGTH_MAX = 200
 
 
 class WheelError(MultipaxosError):
-    """Python for the browser cannot be had here; the message says why."""
+    """Python for the browser is unavailable; the message says why."""
 
 
 def fetch_pyodide(directory: Path) -> None:
@@ -56,7 +56,7 @@ def integrity_of(package: bytes) -> str:
 
 
 def run(command: list[str | Path], directory: Path) -> None:
-    """Run *command* in *directory*. Raises WheelError with the first thing that it says."""
+    """Run *command* in *directory*. On failure, raise WheelError with its first error line."""
     name = Path(command[0]).name
     try:
         done = subprocess.run(  # noqa: S603 - npm and node, with arguments composed here

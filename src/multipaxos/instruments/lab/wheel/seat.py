@@ -1,8 +1,7 @@
 """
-What runs in the browser: it answers a page's questions, as the lab's server does.
+The entry point in the browser: it answers the page as the lab's server does.
 
-No file can be read there. So what is in files is looked up when the site is written, and stays in
-the memory that the browser gets.
+The package's files are not available there, so the export reads them into the memory snapshot.
 """
 
 from multipaxos.instruments.lab.answering import answer_to
@@ -15,13 +14,13 @@ SERVICE = Service(check=check_told)
 
 
 def answer(name: str, body: str) -> tuple[str, int]:
-    """Return the answer to what the page asks under *name*, and its status, as over HTTP."""
+    """Return the answer to the request *name*, and its HTTP status."""
     told, status = answer_to(SERVICE, name, body.encode())
     return told.decode("ascii"), int(status)
 
 
 def remember() -> None:
-    """Look up what is in files: the rules' code, the scenarios, the exercises, the page."""
+    """Cache what comes from files: the rules' code, the scenarios, the exercises, the page."""
     for rule in RULES.values():
         rule.plain()
     frame()

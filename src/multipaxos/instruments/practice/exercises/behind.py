@@ -64,7 +64,7 @@ class Server:
         on_help: Callable[[PeerID], None],
         on_install: Callable[[int, Any], None],
     ) -> None:
-        """Begin at *link*; the other arguments do what the methods say."""
+        """Start at *link*; the other arguments implement the methods."""
         self.link = link
         self._on_tell = on_tell
         self._on_help = on_help
@@ -84,7 +84,7 @@ class Server:
 
 
 class CatchingUp(Synchronization):
-    """Helps those behind, and is helped, as behind.py says."""
+    """Catches up, and helps others catch up, as behind.py says."""
 
     strategy = Strategy(inside="lease")
     solution: Solution
@@ -96,7 +96,7 @@ class CatchingUp(Synchronization):
             if founding is not None and link > self.instance:
                 self.install(link, founding, state)
             else:
-                # A chain never goes back, and this server does.
+                # A correct server never moves back, but a solution may.
                 self.advance_instance(link, state, learned=None)
 
         return Server(
@@ -111,22 +111,22 @@ class CatchingUp(Synchronization):
 
     @override
     def receive_sync(self, envelope: Envelope, message: Sync) -> None:
-        """Ask the solution, and not super()."""
+        """Call the solution instead of super()."""
         self._hear(envelope)
 
     @override
     def receive_from_behind(self, envelope: Envelope) -> None:
-        """Ask the solution, and not super()."""
+        """Call the solution instead of super()."""
         self._hear(envelope)
 
     @override
     def receive_from_ahead(self, envelope: Envelope) -> None:
-        """Ask the solution, and not super()."""
+        """Call the solution instead of super()."""
         self._hear(envelope)
 
     @override
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
-        """Ask the solution, and not super()."""
+        """Call the solution instead of super()."""
         server = self._server(message.founding)
         self.solution.ask("take", server, envelope.instance, message.snapshot, gives=object)
 
@@ -211,7 +211,7 @@ deliver A->B Prepare, B->A Promise, A->B Accept, B->A Accepted, A->B Accepted
 propose A y
 deliver A->B Prepare, B->A Promise, A->B Accept, B->A Accepted, A->B Accepted
 drop *->* *
-# Then the wall falls, and nobody asks for anything.
+# Then the network heals, but no client asks for anything.
 heal
 flow
 advance 60s

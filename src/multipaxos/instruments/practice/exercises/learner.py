@@ -70,7 +70,7 @@ class Learning(PaxosInstance):
     @override
     def receive_accepted(self, message: Accepted) -> Resolution | None:
         if self.resolution is None:
-            # Kept where a learner keeps what it heard: the explorer knows whose that is.
+            # Stored in the learner's own state, so that the explorer attributes it correctly.
             heard: dict[str, Any] = self._newest
             name = f"{message.proposal_id} {message.acceptor}"
             heard[f"{name} again" if name in heard else name] = message

@@ -61,12 +61,12 @@ HELD_SECONDS = LEASE_SECONDS * (1 - CLOCK_ERROR) / (1 + CLOCK_ERROR)
 """A slow clock takes as long for this as a fast one for the whole lease."""
 AT_ONCE = 0.001
 UNTURNED = LEASE_SECONDS
-"""What an hourglass has that no solution has turned yet; it must outlast the election."""
+"""Duration of a lease timer that the solution has not set yet; it must outlast the election."""
 HOURGLASSES = (Timer.HOURGLASS_LEFT, Timer.HOURGLASS_RIGHT)
 
 
 class Server:
-    """What a solution can use. State: what it called last, None if it did not."""
+    """The solution's interface. State: the argument of each method's last call, or None."""
 
     lease_seconds = LEASE_SECONDS
     clock_error = CLOCK_ERROR
@@ -77,11 +77,11 @@ class Server:
         self.refused_seconds: float | None = None
 
     def trust(self, seconds: float) -> None:
-        """Answer reads alone, once elected, until so many *seconds* from now are over."""
+        """Once elected, answer reads alone until *seconds* from now."""
         self.trusted_seconds = _checked("trust", seconds)
 
     def refuse_rivals(self, seconds: float) -> None:
-        """Help nobody but the master for so many *seconds* from now."""
+        """Refuse everyone but the master for the next *seconds*."""
         self.refused_seconds = _checked("refuse_rivals", seconds)
 
 
@@ -100,9 +100,9 @@ def _tell(solution: Solution, event: str) -> Server:
 
 class Leasing(BaseReplicatedValue):
     """
-    Measures leases as lease.py says.
+    Times leases as lease.py says.
 
-    State: whether the hourglass of the newest bid *was turned* when it left.
+    State: whether the solution started the lease timer when the latest bid was sent.
     """
 
     strategy = Strategy(needs=("master",))
@@ -198,7 +198,7 @@ deliver A->B Accept, A->C Accept
 deliver B->C Accepted, C->B Accepted
 advance 800ms
 deliver B->A Accepted
-# A wall cuts A off. When their time is over, B and C elect another master.
+# A is cut off. When the lease has run out, B and C elect another master.
 drop *->* *
 partition A | B C
 advance 9.3s
@@ -214,7 +214,7 @@ clock B 1.01
 clock C 1.01
 fire A election
 deliver all
-# A wall cuts A off. When their time is over, B and C elect another master.
+# A is cut off. When the lease has run out, B and C elect another master.
 partition A | B C
 advance 9.95s
 deliver all

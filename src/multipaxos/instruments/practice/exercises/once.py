@@ -86,20 +86,20 @@ class Applying(BaseReplicatedValue):
 
     @override
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
-        """Propose whatever is asked for, without super()'s look at what was applied."""
+        """Propose every request, skipping super()'s check for duplicates."""
         return False
 
     @override
     def learn_link(self, link: Link) -> None:
         if isinstance(link, Updates):
             for update in link.updates:
-                # The founding is no request of a client, and changes no state.
+                # The founding link is not a client's request, and changes no state.
                 if update.command[0] != MULTIPAXOS and not self.machine.is_read(update.command):
                     self._decide(update)
         super().learn_link(link)
 
     def _decide(self, update: Update) -> None:
-        """Let the chain believe of *update*'s client what makes it do as the solution says."""
+        """Set the session of *update*'s client so that the chain does what the solution says."""
         sessions = dict(self.snapshot.sessions)
         client = update.request_id.client
         forgotten_before = self.snapshot.forgotten_before
@@ -193,7 +193,7 @@ propose A x as ann/1
 deliver all
 propose A y as ann/2
 deliver all
-# A copy of her first request was under way for long.
+# A delayed copy of her first request arrives.
 propose B x as ann/1
 deliver all
 """,

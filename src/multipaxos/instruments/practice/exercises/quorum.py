@@ -60,15 +60,15 @@ class Counting(PaxosInstance):
 
 
 class Counted(Quorums):
-    """Quorums of any size, also of one that is wrong."""
+    """Quorums of any size, even an unsafe one."""
 
     @override
     def __post_init__(self) -> None:
-        """Refuse nothing."""
+        """Skip validation."""
 
 
 def quorums(solution: Solution, acceptors: Collection[PeerID]) -> Quorums:
-    """Return quorums of as many *acceptors* as are enough for *solution*."""
+    """Return quorums of *acceptors* in the size that *solution* considers enough."""
     names = sorted(acceptors)
     sizes = [
         size

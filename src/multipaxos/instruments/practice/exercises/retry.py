@@ -63,14 +63,14 @@ def time_is_up(proposer: Proposer) -> None:
 
 SHORTEST_SECONDS = 0.001
 PATIENT, IMPATIENT = 0.05, 30.0
-"""Who repeats a request more often floods the network; who does it later keeps clients waiting."""
+"""Retransmitting sooner floods the network; retransmitting later keeps clients waiting."""
 
 
 class Proposer:
     """
-    What a solution can use.
+    The solution's interface.
 
-    State: how many rounds were lost on this link, and whether the present one is.
+    State: the number of rounds lost on this link, and whether the current one is lost.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Proposer:
         on_repeat: Callable[[], None],
         random: Random,
     ) -> None:
-        """Begin without a lost round; the arguments do what the methods say."""
+        """Start with no lost rounds; the arguments implement the methods."""
         self._on_wait = on_wait
         self._on_begin = on_begin
         self._on_repeat = on_repeat
@@ -90,7 +90,7 @@ class Proposer:
         self.is_lost = False
 
     def wait(self, seconds: float) -> None:
-        """Have ``time_is_up`` called in so many *seconds*, and not earlier."""
+        """Call ``time_is_up`` after *seconds*, and no earlier."""
         if not is_duration(seconds):
             raise SolutionError(f"wait takes a number of seconds, not {seconds!r}")
         self._on_wait(max(seconds, SHORTEST_SECONDS))
@@ -101,16 +101,16 @@ class Proposer:
 
     def repeat(self) -> None:
         """
-        Send the round's request to all once more.
+        Retransmit the round's request to all servers.
 
-        Where somebody has refused it, a new round begins instead: who refused this number will
-        never grant it, and those who could may be down.
+        If a server has refused it, start a new round instead: that server will never grant this
+        number, and the others may be down.
         """
         self._on_repeat()
 
 
 class Retrying(Resolving):
-    """Drives a link to its end, as retry.py says when."""
+    """Drives a link to a decision, with the timing of retry.py."""
 
     strategy = Strategy(inside="sync")
     solution: Solution
@@ -148,7 +148,7 @@ class Retrying(Resolving):
 
     @override
     def round_lost(self, prepare: Prepare) -> None:
-        """Wait as the solution says, and not as super() does."""
+        """Wait as the solution says, instead of calling super()."""
         self.proposer.is_lost = True
         self.proposer.lost_rounds += 1
         self.cancel_timer(Timer.RETRANSMIT)
@@ -192,7 +192,7 @@ def _watched(solution: Solution, function: str, *, lost: int = 0, seed: int = 0)
 
 
 def _waits(solution: Solution, *, lost: int) -> list[float]:
-    """Return how long twenty proposers wait that have lost so many rounds."""
+    """Return the waits of twenty proposers after the given number of lost rounds."""
     waits: list[float] = []
     for seed in range(20):
         proposer = Proposer(
@@ -268,11 +268,11 @@ EXERCISE = Exercise(
     attacks=(
         Run(
             script="""
-# For ten seconds the network loses all that A says.
+# For ten seconds the network loses everything that A sends.
 propose A x as ann/1
 advance 10s
 drop all
-# Then it is well again.
+# Then it recovers.
 flow
 advance 60s
 expect answered ann/1
@@ -287,7 +287,7 @@ propose A x
 deliver A->B Prepare, B->A Promise
 propose C y
 deliver C->B Prepare, B->C Promise
-# A comes too late, and hears so. If it begins anew at once, C comes too late.
+# A is too late, and is refused. If it retries at once, C will be too late.
 deliver A->B Accept, A->C Accept, B->A Nack, C->A Nack
 deliver A->B Prepare, B->A Promise
 deliver C->B Accept, C->A Accept, B->C Nack, A->C Nack

@@ -49,13 +49,13 @@ def answer(server: Server, reply: Promise | Accepted | Nack) -> None:
 
 class Server:
     """
-    What a solution can use: the acceptor's *memory* and *disk*, :meth:`save`, and :meth:`send`.
+    The solution's interface: the acceptor's *memory* and *disk*, :meth:`save`, and :meth:`send`.
 
-    State, beside that: what it did, in words, and what was on the disk when it first sent.
+    It also records the solution's actions, and the disk at the time of the first send.
     """
 
     def __init__(self, *, memory: AcceptorState, disk: AcceptorState) -> None:
-        """Begin behind an event of the acceptor."""
+        """Start just after the acceptor has handled an event."""
         self.memory = memory
         self.disk = disk
         self.did: list[str] = []
@@ -107,9 +107,9 @@ class Saving(PaxosInstance):
     """
     Roles whose acceptor saves and sends as the *solution* does.
 
-    Their *state* is what is on the disk, which the rest of the server takes care of. Beside that
-    there is the *memory*, and what is saved *late*, after something was sent: it is on the disk
-    when the next event begins, and lost if there is a crash first.
+    Their *state* is the disk, which the rest of the server manages. They also keep the *memory*,
+    and a *late* save, made after a send. That reaches the disk when the next event starts, and is
+    lost in a crash before then.
     """
 
     solution: Solution
@@ -195,7 +195,7 @@ EXERCISE = Exercise(
 # B promises 2.A, and A asks for x.
 propose A x
 deliver A->B Prepare, B->A Promise
-# B promises more to C, and its power fails right after it has said so.
+# B promises C a higher number, and loses power right after it answers.
 propose C z
 deliver C->B Prepare
 crash B
@@ -209,7 +209,7 @@ deliver C->B Accept
         ),
         Run(
             script="""
-# B accepts x, which is chosen with that; and its power fails right after it has said so.
+# B accepts x, so x is chosen. B loses power right after it answers.
 propose A x
 deliver A->B Prepare, B->A Promise
 deliver A->B Accept
