@@ -23,6 +23,7 @@ def main() -> None:
     """Join them, and say where the site is."""
     shutil.rmtree(SITE / "manual", ignore_errors=True)
     shutil.copytree(MANUAL, SITE / "manual")
+    shutil.copy(MANUAL / "404.html", SITE)  # Most hosts look for it only at the top.
     insert(SITE / "manual/index.html", TO_THE_LAB, behind="</h1>")
     for name in ("index.html", "lab.html"):
         insert(SITE / name, TO_THE_MANUAL, behind='<meta charset="utf-8">\n')

@@ -37,6 +37,8 @@ def main() -> int:
     zensical = Path(sys.executable).with_name("zensical")
     built = subprocess.run([zensical, "build", "--strict"], cwd=BUILD, check=False)  # noqa: S603
     if built.returncode == 0:
+        # Zensical's own page works only at the root of a host.
+        shutil.copy(HERE / "404.html", BUILD / "site")
         print(f"open {BUILD / 'site/index.html'}")
     return built.returncode
 
