@@ -21,9 +21,12 @@ ARGUMENTS = (
     "--disable-gpu",
     "--disable-dev-shm-usage",
     "--lang=en",
+    # Without this, Chromium ignores changes of the address beyond 200 in ten seconds.
+    "--disable-ipc-flooding-protection",
 )
 LINK = re.compile(r"http://127\.0\.0\.1:\d+/\S+")
 END_SECONDS_MAX = 30
+SCRIPT_SECONDS_MAX = 110
 
 
 @contextmanager
@@ -67,6 +70,7 @@ def running_browser(
     service = Service(DRIVER, env={**os.environ, "HOME": str(home)})
     driver = webdriver.Chrome(options=options, service=service)
     try:
+        driver.set_script_timeout(SCRIPT_SECONDS_MAX)
         yield driver
     finally:
         driver.quit()

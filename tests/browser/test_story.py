@@ -55,29 +55,94 @@ def test_the_story_goes_on_and_back_and_a_wrong_answer_is_taken_back(page: Page)
     assert page.text(".said") == "Right: x"
 
 
+FLAWS = """
+const [names, done] = arguments;
+const all = (selector) => [...document.querySelectorAll(selector)];
+const box = (element) => element.getBoundingClientRect();
+const boxes = (selector) => all(selector).filter((one) => one.checkVisibility()).map(box);
+const isTouched = (shape) => all(".outline").some((line) => {
+  const { left, right, top, bottom } = box(shape);
+  const toPicture = line.getScreenCTM().inverse();
+  const corners = [left - 1, right + 1].flatMap((x) =>
+    [top - 1, bottom + 1].map((y) => new DOMPoint(x, y).matrixTransform(toPicture)));
+  return new Set(corners.map((corner) => line.isPointInFill(corner))).size > 1;
+});
+const checks = {
+  "off the screen": () => boxes("#words, #answers, #next, #back, #picture").some((one) =>
+    one.left < -1 || one.top < -1 || one.right > innerWidth + 1 || one.bottom > innerHeight + 1),
+  "under the buttons": () => boxes("#say > *").some((one) => one.bottom > boxes("nav")[0].top),
+  "small target": () => boxes("button, summary, #wheel, #play").some((one) =>
+    Math.min(one.width, one.height) < 43.5),
+  "line through a customer": () => all(".customer > *").some(isTouched),
+};
+const show = (name) => new Promise((resolve) => {
+  if (document.body.dataset.frame === name) return resolve();
+  const observer = new MutationObserver(() => resolve(observer.disconnect()));
+  observer.observe(document.body, { attributeFilter: ["data-frame"] });
+  history.replaceState(null, "", `#${name}`);
+  dispatchEvent(new Event("hashchange"));
+});
+(async () => {
+  const flaws = [];
+  for (const name of names) {
+    await show(name);
+    for (const [flaw, has] of Object.entries(checks)) if (has()) flaws.push(`${name}: ${flaw}`);
+  }
+  return flaws;
+})().then(done, (error) => done(String(error)));
+"""
+
+
 def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
-    """Nothing to scroll; words, picture and buttons are all on the screen."""
-    outside = """
-        const parts = [...document.querySelectorAll('#words, #answers, #next, #back, #picture')];
-        const shown = parts.filter((one) => one.checkVisibility());
-        const boxes = shown.map((one) => one.getBoundingClientRect());
-        const isOut = ({ left, right, top, bottom }) =>
-          left < -1 || top < -1 || right > innerWidth + 1 || bottom > innerHeight + 1;
-        const { top: end } = document.querySelector('nav').getBoundingClientRect();
-        const isUnder = (one) => one.closest('#say') && one.getBoundingClientRect().bottom > end;
-        return boxes.some(isOut) || shown.some(isUnder);
-    """
+    """Nothing to scroll, targets of 44 pixels, and no majority's line through a customer."""
+    chapters = map(told, range(1, len(titles()) + 1))
+    names = [frame["name"] for chapter in chapters for frame in chapter["frames"]]
     open_story(page)
-    crowded = []
+
     for size in (PHONE, PROJECTOR):
         page.resize(*size)
-        for number in range(1, len(titles()) + 1):
-            for frame in told(number)["frames"]:
-                go_to(page, frame["name"])
-                if page.run(outside):
-                    crowded.append((size, frame["name"]))
+        assert page.driver.execute_async_script(FLAWS, names) == [], size
 
-    assert crowded == []
+
+def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None:
+    """The focus is never lost, and each picture is described in its chapter's words."""
+    open_story(page, "#3.4")
+    page.one("#next").send_keys(page.keys.ENTER)
+    is_at(page, "3.5")
+    assert page.run("return document.activeElement.ariaLabelledByElements?.[0].innerText") == (
+        "What may C propose?"
+    )
+    page.press(page.keys.TAB)
+    page.press(page.keys.ENTER)
+    is_at(page, "3.6")
+    assert page.run("return document.activeElement.id") == "next"
+
+    for name, described in {
+        "1.1": "Server A has one ticket.",
+        "3.7": "A majority: A, B. A majority: B, C.",
+        "4.2": "The network is split between B and C.",
+        "7.15": "was told z, which is out of date",
+    }.items():
+        go_to(page, name)
+        assert described in page.run("return document.querySelector('#picture').ariaLabel")
+
+
+def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page) -> None:
+    """With reduced motion, the first picture of a frame is its last."""
+    first_picture = """
+        const done = arguments[0];
+        const look = () => [!!document.querySelector(".star"), document.getAnimations().length];
+        new MutationObserver(() => done(look())).observe(document.body, { attributes: true });
+        document.querySelector("#next").click();
+    """
+    open_story(page, "#2.8")
+    assert page.driver.execute_async_script(first_picture) == [True, 0]
+
+    go_to(page, "2.8")
+    page.prefer("prefers-reduced-motion", "no-preference")
+    has_star, _ = page.driver.execute_async_script(first_picture)
+    assert not has_star
+    page.one(".star")
 
 
 def test_who_takes_the_wheel_is_in_the_lab_at_that_instant(page: Page) -> None:
@@ -97,8 +162,10 @@ def test_who_takes_the_wheel_is_in_the_lab_at_that_instant(page: Page) -> None:
 def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
     """With no server; the wheel leads to the same instant of the same run."""
     write_site(tmp_path)
-    page.driver.get(f"{(tmp_path / 'index.html').as_uri()}#3.5")
-    page.one("#picture [data-server]")
+    page.driver.get(f"{(tmp_path / 'index.html').as_uri()}#10.1")
+    is_at(page, "10.1")
+    assert page.text("#play") == "", "no game without Python"
+    go_to(page, "3.5")
 
     page.click("#wheel")
     page.wait_for_run()

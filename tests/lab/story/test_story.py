@@ -106,3 +106,23 @@ def test_each_chapter_checks_what_it_claims() -> None:
         commands = [line.command for frame in chapter.frames for line in frame.commands]
 
         assert sum(command.startswith("expect ") for command in commands) >= 3, chapter.name
+
+
+def test_a_master_that_trusts_its_lease_has_time_left_on_its_clock() -> None:
+    """The picture shows the server's own clock, also one that runs slow."""
+    for frame in told(7)["frames"]:
+        for server in frame["beats"][-1]["scene"]["servers"].values():
+            assert not server.get("trusts") or server["lease"][1] > 0, frame["name"]
+
+
+@pytest.mark.parametrize(
+    "term",
+    ["server", "majority", "value", "promise", "disk", "accept", "chosen", "slot", "lease", "read"],
+)
+def test_a_term_is_introduced_where_it_is_first_used(term: str) -> None:
+    """The frame that defines a term emphasizes it, and no earlier frame relies on it."""
+    frames = (frame for number in range(1, len(NAMES) + 1) for frame in told(number)["frames"])
+
+    first = next(frame["words"] for frame in frames if re.search(rf"\b{term}", frame["words"]))
+
+    assert f"*{term}" in first

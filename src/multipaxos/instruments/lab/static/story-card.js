@@ -1,7 +1,7 @@
 // What is on a server's disk, as a card beside it.
 
 import { domSvg } from "./dom.js";
-import { storyChip, storyLine, storyText, storyTicket, storyWidth } from "./story-shapes.js";
+import { storyChip, storyCrown, storyLine, storyText, storyTicket, storyWidth } from "./story-shapes.js";
 
 const STORY_SLOTS_SHOWN = 5;
 
@@ -27,7 +27,7 @@ function storyTicketRow(server, size) {
 }
 
 function storyMembersRow({ members = [] }, size) {
-  return { key: `members ${members}`, draw: (x, y) => [storyText(`votes: ${members.join(" ")}`, x, y, { size })] };
+  return { key: `members ${members}`, draw: (x, y) => [storyText(`members: ${members.join(" ")}`, x, y, { size })] };
 }
 
 /** The newest slots, each with its number below its value. */
@@ -43,10 +43,6 @@ function storySlot(slot, value, x, y, size) {
   const master = /^(\w+) is master$/.exec(value);
   if (master) return [storyCrown(x, y - 16), storyChip(master[1], x, y), number];
   return [storyChip(value, x, y), number];
-}
-
-function storyCrown(x, y) {
-  return domSvg("path", { class: "crown", d: `M${x - 9} ${y} v-9 l4.5 4 l4.5 -6 l4.5 6 l4.5 -4 v9 z` });
 }
 
 /** Tell how many rows the cards in *scenes* have at most. */

@@ -1,12 +1,14 @@
 // Where the chapters come from: the lab's server, or the page itself, if they were written into it.
 
 import { createApi } from "./api.js";
+import { wheelPlace } from "./ask-wheel.js";
 
 /**
  * Give `titles()`, `chapter(number)`, and `wheel(chapter, frame)`: where the *lab* shows that instant.
- * Each chapter is asked for once. With a lab behind it, `game(script)` is where that game is played.
+ * Each chapter is asked for once. Where Python can run, `game(script)` is where that game is played.
  */
 export function createStoryFrames(lab) {
+  const game = (script) => `${lab}#script=${encodeURIComponent(script)}`;
   const written = document.getElementById("story");
   if (written !== null) {
     const chapters = JSON.parse(written.textContent);
@@ -14,6 +16,7 @@ export function createStoryFrames(lab) {
       titles: async () => chapters.map(({ title }) => title),
       chapter: async (number) => chapters[number - 1],
       wheel: ({ number }, { run, at }) => `runs/${number}-${run}.html#at=${at}`,
+      game: wheelPlace() === null ? undefined : game,
     };
   }
   const api = createApi();
@@ -21,7 +24,7 @@ export function createStoryFrames(lab) {
   return {
     titles: api.chapters,
     wheel: ({ runs }, { run, at }) => `${lab}#script=${encodeURIComponent(runs[run])}&at=${at}`,
-    game: (script) => `${lab}#script=${encodeURIComponent(script)}`,
+    game,
     chapter(number) {
       if (!known.has(number)) {
         const asked = api.chapter(number);

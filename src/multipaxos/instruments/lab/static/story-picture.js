@@ -4,24 +4,26 @@ import { domSvg } from "./dom.js";
 import { storyCard } from "./story-card.js";
 import { storyOutline, storyOverlaps, storyStarPlace } from "./story-outline.js";
 import { storyPlaces, storyPoint, storyRest, storyWay } from "./story-places.js";
-import { storyChip, storyClock, storyCustomer, storyMessage, storyText } from "./story-shapes.js";
-import { storyTalk } from "./story-words.js";
+import { storyChip, storyClock, storyCrown, storyCustomer, storyMessage, storyText } from "./story-shapes.js";
+import { STORY_WITHOUT_CHOICES, storyTalk } from "./story-words.js";
 
-const STORY_WITHOUT_CHOICES = new Set(["tickets", "list", "members"]);
 const STORY_STAR = "M0 -15 L4.4 -5.2 L15 -4.3 L6.9 2.7 L9.4 13 L0 7.4 L-9.4 13 L-6.9 2.7 L-15 -4.3 L-4.4 -5.2 Z";
 
 function storyServer(name, scene, { since, before, places, view, lit }) {
   const place = places.at[name];
   const server = scene.servers[name];
   const { x, y, radius } = place;
+  // In a column, the customer stands below the server.
+  const clock = (share) => storyClock(x + radius, y + radius * (places.isTall ? -0.7 : 0.7), share);
   const classes = ["server", `is-${server.status}`, lit.length && !lit.includes(name) ? "is-dim" : "", lit.includes(name) ? "is-lit" : ""];
   return domSvg(
     "g", { class: classes.filter(Boolean).join(" "), "data-server": name },
     domSvg("circle", { class: "face", cx: x, cy: y, r: radius }),
     storyText(name, x, y, { size: radius * 0.68, anchor: "middle", class: "name" }),
-    server.status === "asleep" ? storyText("z z z", x + radius * 0.4, y - radius - 4, { size: 15, class: "faint" }) : null,
-    server.lease && view === "list" ? storyClock(x + radius * 0.9, y + radius * 0.8, server.lease[1]) : null,
-    server.backs_off ? storyClock(x + radius * 0.9, y + radius * 0.8, 0.62) : null,
+    server.status === "asleep" ? storyText("asleep", x, y + radius * 0.52, { size: radius * 0.34, anchor: "middle", class: "faint" }) : null,
+    server.lease?.[0] === name ? storyCrown(x, y - radius - 4, 1.8) : null,
+    server.lease && view === "list" ? clock(server.lease[1]) : null,
+    server.backs_off ? clock(0.62) : null,
     storyCard(server, { place, places, view, since: since?.servers[name], before: before?.servers[name] }),
   );
 }
@@ -40,8 +42,8 @@ function storyOrders(scene, places) {
     const turn = (seen[order.at] = (seen[order.at] ?? -1) + 1);
     if (places.isTall) {
       return places.isSmall
-        ? storyChip(order.value === "read" ? order.told ?? "?" : order.value, place.x - 24, place.y + 24, 12)
-        : storyCustomer(order, place.x - 16 + 60 * turn, place.y + place.radius + 15, 0.8);
+        ? storyChip(order.value === "read" ? order.told ?? "?" : order.value, place.x - 20, place.y - 20, 12)
+        : storyCustomer(order, place.x - 16 + 60 * turn, place.y + place.radius + 14, 0.8);
     }
     return storyCustomer(order, place.x - place.radius - (places.isSmall ? 36 : 56), place.y + 36 * turn, places.isSmall ? 0.82 : 1);
   });
@@ -81,7 +83,11 @@ function storyWalls(scene, places) {
 /** Draw *message* after a *share* of its way; without one, where it waits to be read. */
 export function storyEnvelope(message, places, view, share = storyRest(places, message.from, message.to)) {
   const { x, y } = storyPoint(storyWay(places, message.from, message.to), share);
-  return domSvg("g", { "data-message": message.id, transform: `translate(${x} ${y})` }, storyMessage(storyTalk(message, view), places.isSmall));
+  // A picture that stands still must show the direction too.
+  const isOnward = places.names.indexOf(message.to) > places.names.indexOf(message.from);
+  const talk = storyTalk(message, view);
+  const parts = places.isTall ? [...talk, isOnward ? "↓" : "↑"] : isOnward ? [...talk, "→"] : ["←", ...talk];
+  return domSvg("g", { "data-message": message.id, transform: `translate(${x} ${y})` }, storyMessage(parts, places.isSmall));
 }
 
 function storyTrack(message, places) {

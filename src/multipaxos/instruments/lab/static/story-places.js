@@ -9,7 +9,7 @@ function storySizes(count, isTall) {
   if (isTall) {
     return count > 3
       ? { pitch: count > 4 ? 100 : 122, radius: 30, x: 44, card: { x: 94, width: 254 }, width: 366 }
-      : { pitch: 152, radius: 40, x: 56, card: { x: 114, width: 238 }, width: 370 };
+      : { pitch: 160, radius: 34, x: 56, card: { x: 114, width: 238 }, width: 370 };
   }
   const width = count === 1 ? 400 : 1000;
   return count > 3
@@ -44,7 +44,9 @@ export function storyPlaces(names, isTall, { rows, most }) {
       box: { left: x - pitch / 2 + 5, right: x + pitch / 2 - 5, top: sizes.y - radius - 22, bottom: below(rows) },
     };
   });
-  const shape = { width: sizes.width, height: below(most) + 6, pitch, rowHeight: STORY_ROW_HEIGHT, pad: STORY_PAD };
+  // Five cards in a column must leave room between them for messages and lines.
+  const rowHeight = isColumn && names.length > 4 ? 28 : STORY_ROW_HEIGHT;
+  const shape = { width: sizes.width, height: below(most) + 6, pitch, rowHeight, pad: STORY_PAD };
   return { at, names, isTall: isColumn, isSmall: names.length > 3, ...shape };
 }
 
@@ -53,7 +55,7 @@ export function storyWay(places, from, to) {
   const [one, other] = [places.at[from], places.at[to]];
   const steps = Math.abs(places.names.indexOf(from) - places.names.indexOf(to));
   if (places.isTall) {
-    const side = one.card.x + one.card.width / 2;
+    const side = one.card.x + one.card.width;
     const down = Math.sign(other.y - one.y);
     return [
       { x: one.x + one.radius * 0.6, y: one.y + down * one.radius * 0.8 },

@@ -69,21 +69,26 @@ export function storyMessage(parts, isSmall) {
 }
 
 /** Draw a customer with an order; one that was *told* something has an answer, which may be wrong. */
-export function storyCustomer({ value, told, isBroken }, x, y, scale = 1) {
+export function storyCustomer({ value, told, stale, isBroken }, x, y, scale = 1) {
   const isRead = value === "read";
-  const isServed = told !== undefined && told !== "nothing" && !isRead;
+  const isServed = told !== undefined && told !== "nothing";
   const person = domSvg(
     "g", { class: "person" },
     domSvg("circle", { cx: 0, cy: -13, r: 6.5 }),
     domSvg("path", { d: "M-12 11 v-3 a12 12 0 0 1 24 0 v3 z" }),
   );
   return domSvg(
-    "g", { class: isServed && isBroken ? "customer is-wrong" : "customer", transform: `translate(${x} ${y}) scale(${scale})` },
+    "g", { class: isServed && (isBroken || stale) ? "customer is-wrong" : "customer", transform: `translate(${x} ${y}) scale(${scale})` },
     person,
     storyChip(isRead ? (told ?? "?") : value, 22, 2, 13),
     isServed ? domSvg("circle", { class: "receipt", cx: 33, cy: 14, r: 8.5 }) : null,
-    isServed ? domSvg("path", { class: "tick", d: "M29 14 l3 3 l5 -6" }) : null,
+    isServed ? domSvg("path", { class: "tick", d: stale ? "M30 11 l6 6 m0 -6 l-6 6" : "M29 14 l3 3 l5 -6" }) : null,
   );
+}
+
+/** Draw a master's crown that rests on a point. */
+export function storyCrown(x, y, scale = 1) {
+  return domSvg("path", { class: "crown", d: "M-9 0 v-9 l4.5 4 l4.5 -6 l4.5 6 l4.5 -4 v9 z", transform: `translate(${x} ${y}) scale(${scale})` });
 }
 
 /** Draw a ticket around a point. */

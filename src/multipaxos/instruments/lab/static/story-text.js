@@ -32,7 +32,7 @@ export function storySay(element, frame, answered) {
     ...[
       said,
       domNode("p", { class: "words" }, ...storyMarked(frame.words)),
-      frame.question ? domNode("p", { class: "question" }, ...storyMarked(frame.question.words)) : null,
+      frame.question ? domNode("p", { class: "question", id: "question" }, ...storyMarked(frame.question.words)) : null,
       frame.note ? storyNote(frame.note) : null,
     ].filter(Boolean),
   );

@@ -33,23 +33,55 @@ function storySaid(message, view) {
   return `${message.from} to ${message.to}: ${words.join(" ")}.`;
 }
 
-function storyServerSaid(name, server) {
-  const parts = [
-    { down: "is down", asleep: "is asleep" }[server.status],
-    server.blank ? "has an empty disk" : null,
-    server.promised ? `promised ${server.promised}` : null,
-    server.accepted ? `accepted ${server.accepted[1]} under ${server.accepted[0]}` : null,
-    server.list ? `knows ${server.list.map(([slot, value]) => `slot ${slot}: ${value}`).join(", ")}` : null,
-  ].filter(Boolean);
-  return `${name} ${parts.join(", ") || "has nothing"}.`;
+/** The views that draw neither votes nor stars. */
+export const STORY_WITHOUT_CHOICES = new Set(["tickets", "list", "members"]);
+
+function storyCardSaid({ blank, promised, accepted, list, members }, view) {
+  if (blank) return ["has an empty disk"];
+  if (view === "tickets") {
+    const buyer = accepted?.[1] ?? list?.at(-1)?.[1];
+    return [buyer ? `has sold the ticket to ${buyer}` : "has one ticket"];
+  }
+  const slots = list && `has ${list.map(([slot, value]) => `“${value}” in slot ${slot}`).join(", ")}`;
+  if (view === "list") return [slots];
+  if (view === "members") return [members && `counts ${members.join(", ")} as members`, slots];
+  return [
+    list && `knows ${list.map(([, value]) => value).join(", ")}`,
+    promised && `promised ${promised}`,
+    accepted && `accepted ${accepted[1]} under ${accepted[0]}`,
+  ];
 }
 
-/** Describe *scene* to somebody who does not see it. */
-export function storyDescription(scene, view) {
+function storyLeaseSaid(name, [master, share]) {
+  const left = share > 0 ? `${Math.ceil(100 * share)} percent` : "none";
+  return `thinks ${master === name ? "it" : master} is master with ${left} of the lease left`;
+}
+
+function storyServerSaid(name, server, view) {
+  const parts = [
+    { down: "is down", asleep: "is asleep" }[server.status],
+    server.backs_off && "is waiting",
+    server.lease && storyLeaseSaid(name, server.lease),
+    ...storyCardSaid(server, view),
+  ].filter(Boolean);
+  return `Server ${name} ${parts.join(", ") || "has written nothing"}.`;
+}
+
+function storyOrderSaid({ value, told, stale }) {
+  if (told === "nothing") return "got no answer";
+  if (value !== "read") return `${told === undefined ? "wants" : "got"} ${value}`;
+  return told === undefined ? "asks what was sold last" : `was told ${told}${stale ? ", which is out of date" : ""}`;
+}
+
+/** Describe *scene* for a screen reader: what the picture shows, and no more. */
+export function storyDescription(scene, { view, around }) {
+  const names = Object.keys(scene.servers);
   return [
-    ...Object.entries(scene.servers).map(([name, server]) => storyServerSaid(name, server)),
-    ...scene.orders.map(({ at, value, told }) => `${at}’s customer ${told === undefined ? "wants" : "was told of"} ${value}.`),
-    ...scene.under_way.map((message) => `On its way, ${storySaid(message, view)}`),
-    ...scene.chosen.map(({ value, by }) => `${value} is chosen, by ${by.join(", ")}.`),
+    ...names.map((name) => storyServerSaid(name, scene.servers[name], view)),
+    ...scene.orders.map((order) => `${order.at}’s customer ${storyOrderSaid(order)}.`),
+    ...(scene.walls ?? []).map((place) => `The network is split between ${names[place - 1]} and ${names[place]}.`),
+    ...around.map((members) => `A majority: ${members.join(", ")}.`),
+    ...(around.length > 0 ? [] : scene.under_way).map((message) => `On its way, ${storySaid(message, view)}`),
+    ...(STORY_WITHOUT_CHOICES.has(view) ? [] : scene.chosen).map(({ value, by }) => `${value} is chosen, by ${by.join(", ")}.`),
   ].join(" ");
 }

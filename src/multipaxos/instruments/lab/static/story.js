@@ -1,7 +1,7 @@
 // The story: one sentence, one picture, one button.
 
 import { wheelFetch } from "./ask-wheel.js";
-import { domNode } from "./dom.js";
+import { domNode, domSay } from "./dom.js";
 import { shareLinkRead } from "./share-link.js";
 import { storyRowsMax } from "./story-card.js";
 import { createStoryChapters } from "./story-chapters.js";
@@ -19,6 +19,13 @@ const storyPart = (id) => document.getElementById(id);
 function storyPoints({ points }) {
   const all = (word) => points.filter(([first]) => first === word).map(([, ...rest]) => rest);
   return { around: all("around"), lit: all("look").flatMap(([, ...names]) => names), view: all("show")[0]?.[0] ?? "" };
+}
+
+/** If the control that was *focused* is gone, move the focus to where the story goes on. */
+function storyKeepFocus(focused) {
+  const isUsable = (element) => element.isConnected && !element.hidden && !element.disabled;
+  // The group of answers, not the first of them: one Enter too many must not answer the question.
+  if (!isUsable(focused)) ["answers", "next", "wheel"].map(storyPart).find(isUsable).focus({ preventScroll: true });
 }
 
 class Story {
@@ -48,10 +55,11 @@ class Story {
   show(chapter, frame, titles) {
     const isOn = this.frame !== null && frame.back === this.frame.name;
     const answered = isOn || this.answered?.to === frame.name ? this.answered : null;
+    const focused = document.activeElement;
     this.answered = null;
     Object.assign(this, { chapter, frame, titles });
     document.title = `${chapter.title} · The secret life of Paxos`;
-    storyPart("title").textContent = `${chapter.number} · ${chapter.title}`;
+    domSay(storyPart("title"), `${chapter.number} · ${chapter.title}`);
     storySay(storyPart("words"), frame, answered);
     storyAnswers(storyPart("answers"), frame, (answer) => {
       this.answered = answer;
@@ -59,8 +67,7 @@ class Story {
     });
     this.draw(isOn);
     this.lead();
-    // The button that was pressed is gone: whoever uses the keyboard goes on at the next one.
-    if (answered && document.activeElement === document.body) storyPart("next").focus({ preventScroll: true });
+    storyKeepFocus(focused);
     document.body.dataset.frame = frame.name;
   }
 
@@ -76,7 +83,7 @@ class Story {
     const since = chapter.frames.find(({ name }) => name === frame.since)?.beats.at(-1).scene ?? null;
     const { scene } = frame.beats.at(-1);
     this.stop = storyPlay(svg, frame.beats, since, look, moves);
-    svg.setAttribute("aria-label", storyDescription(scene, look.view));
+    svg.setAttribute("aria-label", storyDescription(scene, look));
     const numbers = look.view === "numbers" ? (scene.asked ?? []) : [];
     storyPart("numbers").hidden = numbers.length === 0;
     storyPart("numbers").replaceChildren(...numbers.map((number) => domNode("li", { text: number })));
@@ -97,12 +104,13 @@ class Story {
     const story = chapter.frames.filter(({ name }) => /^\d+\.\d+$/.test(name));
     const here = story.findIndex(({ name }) => name === frame.name.replace(/[a-h].*/, ""));
     const bars = titles.map((_, index) => {
-      const bar = domNode("li", {});
+      const bar = domNode("span", {});
       const done = index + 1 < chapter.number ? 1 : index + 1 === chapter.number ? (here + 1) / story.length : 0;
       bar.style.setProperty("--done", `${100 * done}%`);
       return bar;
     });
     storyPart("progress").replaceChildren(...bars);
+    storyPart("progress").ariaLabel = `Chapter ${chapter.number} of ${titles.length}, picture ${here + 1} of ${story.length}`;
   }
 
   before() {

@@ -28,6 +28,7 @@ class Past:
         self.sleeps: dict[str, float] = {}
         self.answered: set[str] = set()
         self.chosen_before: dict[str, int] = {}
+        self._rates: dict[str, float] = {}
 
     def see(self, event: TraceEvent) -> None:
         """Apply *event* if it is relevant."""
@@ -68,6 +69,15 @@ class Past:
         master = fields.get("master", event.server)
         self.leases[event.server] = (master, fields["from"], fields["until"])
 
+    def _clock_rate(self, event: TraceEvent, fields: Fields) -> None:
+        slower = self._rates.get(event.server, 1.0) / fields["rate"]
+        self._rates[event.server] = fields["rate"]
+        if event.server in self.leases:
+            # The same share of the lease is left, but it now runs out at the new rate.
+            master, *span = self.leases[event.server]
+            begun, ends = (event.seconds + (at - event.seconds) * slower for at in span)
+            self.leases[event.server] = (master, begun, ends)
+
     def _paused(self, event: TraceEvent, _fields: Fields) -> None:
         self.sleeps[event.server] = event.seconds
 
@@ -92,6 +102,7 @@ _SEES: Mapping[str, Callable[[Past, TraceEvent, Fields], None]] = {
     "sent": Past._sent,
     "lease began": Past._lease,
     "foreign lease": Past._lease,
+    "clock rate": Past._clock_rate,
     "paused": Past._paused,
     "resumed": Past._resumed,
     "called": Past._called,
