@@ -1,12 +1,14 @@
 """The page's requests and their answers, as plain data, independent of HTTP."""
 
 from collections.abc import Callable, Mapping
+from functools import cache
 from typing import Any, Protocol, TypeAlias
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.lab.as_scenario import scenario_of
 from multipaxos.instruments.lab.as_test import source_of_test
 from multipaxos.instruments.lab.catalogue import catalogue
+from multipaxos.instruments.lab.exploring import explored
 from multipaxos.instruments.lab.export import frame
 from multipaxos.instruments.lab.forking import fork
 from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios
@@ -65,9 +67,11 @@ class Service:
         self._opened = opened
         self.tells_story = opened is None and live is None
         has = {"games": games(), "live": live is not None, "practises": check is not None}
+        viewer = cache(frame)  # Python in a browser cannot read the page's files again.
         self._calls: dict[str, Callable[[Body], object]] = {
             "play": lambda body: run_of(play(_text(body, "script"))),
             "fork": self._fork,
+            "explore": lambda body: explored(_text(body, "bug")),
             "scenarios": lambda _: [story.plain() for story in scenarios()],
             "scenario": lambda body: self._scenario(_text(body, "name")),
             "catalogue": lambda _: catalogue() | has,
@@ -75,7 +79,7 @@ class Service:
             "chapters": lambda _: titles(),
             "chapter": lambda body: told(_count(body, "number")),
             # The page inserts the run itself, which saves sending it and works for traces too.
-            "export": lambda _: frame()._asdict(),
+            "export": lambda _: viewer()._asdict(),
             "as_scenario": lambda body: {"text": scenario_of(_text(body, "script"))},
             "test": lambda body: {"text": source_of_test(_text(body, "script"))},
         }

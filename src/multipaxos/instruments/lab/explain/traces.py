@@ -84,6 +84,14 @@ def _read_and_judge(paths: Sequence[Path]) -> JudgedTrace:
     return JudgedTrace(events, _title(paths, header), verdict.judged, tuple(verdict.remarks))
 
 
+def with_findings(events: Sequence[TraceEvent], violation: InvariantViolation) -> list[TraceEvent]:
+    """Add the instants of choice to an exploration's *events*, and the *violation* it found."""
+    shown = list(with_choices(events))
+    if any(event.kind == "violated" and event.fields["name"] == violation.name for event in shown):
+        return shown
+    return [*shown, _told(violation, seconds=shown[-1].seconds)]
+
+
 def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
     """Append the violation that the exploration found in its last state."""
     about: Any = events[0].fields["about"]

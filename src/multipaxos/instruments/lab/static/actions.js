@@ -94,8 +94,7 @@ export function createActions(store, api) {
   const branches = actionsOfBranches(store);
   const asked = async (question, answer) => {
     if (state.busy) return null;
-    const notice = api.isLoading() ? "Python is starting in your browser. This takes a few seconds, once." : "";
-    store.set({ busy: true, notice, playing: false });
+    store.set({ busy: true, notice: api.whyWaiting(), playing: false });
     try {
       const payload = await question();
       store.set({ busy: false, notice: "" });
@@ -153,6 +152,12 @@ export function createActions(store, api) {
           "This run is only shown: it has no script that could go on. Open a scenario to take a hand in it.",
       });
       return Promise.resolve(null);
+    },
+    explore(bug) {
+      return asked(
+        () => api.explore(bug),
+        ({ run }) => run && openRun(run, run.title, { beside: true }),
+      );
     },
     openScenario(name, options = {}) {
       return asked(

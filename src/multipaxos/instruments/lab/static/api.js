@@ -19,7 +19,7 @@ function apiOf(ask) {
   return {
     offline: false,
     holdsRun: false,
-    isLoading: () => ask.isLoading?.() ?? false,
+    whyWaiting: () => (ask.isLoading?.() ? "Python is starting in your browser. This takes a few seconds." : ""),
     play: (script) => ask("play", { script }),
     fork: (wish) => ask("fork", wish),
     scenarios: () => ask("scenarios", {}),
@@ -31,6 +31,7 @@ function apiOf(ask) {
     exported: async (run) => apiPage(await ask("export", {}), run),
     asScenario: async (script) => (await ask("as_scenario", { script })).text,
     asTest: async (script) => (await ask("test", { script })).text,
+    explore: (bug) => ask("explore", { bug }),
     exercises: () => ask("exercises", {}),
     check: (name, source) => ask("check", { name, source }, API_CHECK_SECONDS_MAX),
     live: (since) => ask("live", { since }),
@@ -47,9 +48,9 @@ function apiOfFile(run) {
   };
   const names = [
     "play", "fork", "scenarios", "scenario", "catalogue", "exported", "asScenario", "asTest",
-    "exercises", "check", "live", "liveFault", "liveFreeze",
+    "explore", "exercises", "check", "live", "liveFault", "liveFreeze",
   ];
-  const api = { offline: true, holdsRun: true, isLoading: () => false, opened: async () => run };
+  const api = { offline: true, holdsRun: true, whyWaiting: () => "", opened: async () => run };
   for (const name of names) {
     api[name] = nobody;
   }

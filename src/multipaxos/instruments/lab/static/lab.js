@@ -59,10 +59,10 @@ function labPlay(actions) {
 const LAB_NOTHING_ASKED = { script: null, scenario: null, at: undefined, problems: [] };
 
 async function labOpen(store, actions, api, asked) {
-  store.set({ busy: true });
+  store.set({ busy: true, notice: api.whyWaiting() });
   try {
     const payload = await labRun(api, asked);
-    store.set({ busy: false });
+    store.set({ busy: false, notice: "" });
     // A story is told from its beginning; any other run is shown as far as it went.
     const begin = payload.scenario ? tourStops(payload)[0].at : undefined;
     actions.openRun(payload, payload.title, { at: asked.at ?? begin });

@@ -2,6 +2,7 @@
 
 import { domNode } from "./dom.js";
 import { runCompareTable } from "./run-compare.js";
+import { createRunExplore } from "./run-explore.js";
 import { runScriptParts, runScriptWishes, runScriptWith } from "./run-script.js";
 import { createRunSwitches } from "./run-switches.js";
 
@@ -26,14 +27,18 @@ export function createRunPanelView(element, store, actions) {
   const redraw = () => {
     if (catalogue === null) return;
     const { settings } = runScriptParts(text.value, names);
+    const controls = () => [...switches.querySelectorAll("input, select")];
+    const focused = controls().indexOf(document.activeElement);
     switches.replaceChildren(...createRunSwitches(catalogue, runScriptWishes(settings), rewrite));
+    controls()[focused]?.focus({ preventScroll: true });
   };
   let known = null;
   const follow = ({ run }) => {
     if (run === known) return;
     known = run;
     const isScript = run?.payload.source === "script";
-    text.value = isScript ? run.payload.script.split("\n----\n", 1)[0] : "";
+    // An exploration has no script: the settings that led to it stay.
+    if (run?.events[0].engine !== "exploration") text.value = isScript ? run.payload.script.split("\n----\n", 1)[0] : "";
     text.placeholder = isScript ? "" : "This run comes from a trace: no script gives it.";
     remarks.replaceChildren(...(run?.payload.remarks ?? []).map((remark) => domNode("li", { text: remark })));
     redraw();
@@ -52,6 +57,7 @@ export function createRunPanelView(element, store, actions) {
   api.catalogue().then((told) => {
     catalogue = told;
     names = new Set(told.commands.filter((command) => command.is_setting).map((command) => command.name));
+    switches.after(createRunExplore(store, actions, () => runScriptWishes(runScriptParts(text.value, names).settings).bug));
     redraw();
   }, (error) => actions.notice(error.message));
 }

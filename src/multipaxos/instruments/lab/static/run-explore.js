@@ -1,0 +1,21 @@
+// Try every order of events, and open the shortest run that breaks an invariant.
+
+import { domNode } from "./dom.js";
+
+const EXPLORE_ABOUT = "Searches a small cluster, with the bug chosen above, for the shortest run that breaks an invariant. The other settings do not apply.";
+
+/** Make the button and its result; *chosenBug* returns the name of the bug, or "". */
+export function createRunExplore(store, actions, chosenBug) {
+  const result = domNode("p", { role: "status", "data-run": "explored" });
+  const explore = async () => {
+    if (store.state.busy) return;
+    const bug = chosenBug();
+    result.textContent = "Searching. This may take half a minute.";
+    const found = await actions.explore(bug);
+    const bounds = Object.entries(found?.bounds ?? {}).filter(([, most]) => most > 0).map((bound) => bound.join(" "));
+    result.textContent = found ? `With ${bug || "no bug"}: ${found.said} Bounds: ${bounds.join(", ")}.` : "";
+    result.scrollIntoView({ block: "nearest" });
+  };
+  const button = domNode("button", { type: "button", class: "tool", text: "Try every order of events", "data-run": "explore", onclick: explore });
+  return domNode("div", {}, domNode("h3", { text: "Explore" }), domNode("p", { class: "run-about", text: EXPLORE_ABOUT }), button, result);
+}
