@@ -1,7 +1,7 @@
 """A plain file server, as a site without a program of its own has it."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -15,6 +15,11 @@ POLICY = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; connect-src 
 
 class Files(SimpleHTTPRequestHandler):
     """Hands out files. It holds the worker to the policy that the pages have themselves."""
+
+    @override
+    def handle(self) -> None:
+        with suppress(ConnectionError):  # A page was left while Python was loading.
+            super().handle()
 
     @override
     def end_headers(self) -> None:

@@ -2,12 +2,14 @@
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from shutil import which
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
+from selenium import webdriver
 from selenium.webdriver.support.ui import WebDriverWait
 from tests.browser.page import Page
 from tests.browser.plain_server import serving
@@ -26,6 +28,15 @@ ASKED = [
     ("play", {"script": WITH_A_BUG}),
     ("play", {"script": BY_CHANCE}),
     ("fork", {"script": BY_CHANCE, "at": 200, "commands": ["crash B"], "keep_time": True}),
+    ("explore", {"bug": "own-value"}),
+    ("explore", {"bug": "retry-without-id"}),
+    ("scenarios", {}),
+    ("scenario", {"name": "18_two_memberships"}),
+    ("catalogue", {}),
+    ("exercises", {}),
+    ("export", {}),
+    ("as_scenario", {"script": WITH_A_BUG}),
+    ("test", {"script": WITH_A_BUG}),
     ("play", {"script": "propose A\nno command\n"}),
 ]
 
@@ -41,6 +52,21 @@ def receive_prepare(acceptor, message):
         accepted_id=state.accepted_id,
         accepted_value=state.accepted_value,
     )
+"""
+
+GREEDY = """\
+kept = []
+
+
+def receive_prepare(acceptor, message):
+    while True:
+        kept.append(bytes(1_000_000))
+"""
+
+ENDLESS = """\
+def receive_prepare(acceptor, message):
+    while True:
+        pass
 """
 
 ASK = """
@@ -110,8 +136,9 @@ def test_who_takes_the_wheel_of_the_exported_story_can_change_the_run(
 
     page.run(ASK, ASKED)
     answers = wait_for_python(page, "return window.answers")
-    assert answers == [ask_server(page.link, name, body) for name, body in ASKED]
-    assert [status for status, _ in answers] == [200, 200, 200, 400]
+    for (name, body), answer in zip(ASKED, answers, strict=True):
+        assert answer == ask_server(page.link, name, body), name
+    assert [status for status, _ in answers] == [200] * (len(ASKED) - 1) + [400]
 
     page.click("[data-hands=servers] summary")
     page.click("[data-hands=servers] [data-command='crash B']")
@@ -122,21 +149,48 @@ def test_who_takes_the_wheel_of_the_exported_story_can_change_the_run(
     assert [name for name in fetched if not name.startswith(site)] == []
 
 
-def test_a_mistake_in_an_exercise_opens_in_the_diagram(page: Page, site: str) -> None:
-    """Where a rule is broken; and what was written stays in the browser."""
-    page.driver.get(f"{site}lab.html")
-    wait_for_python(page, "return !document.querySelector('#tab-practice').hidden")
-    page.click("#tab-practice")
-    wait_for_python(page, "return document.querySelector('.practice-code')?.value")
+def check(page: Page, source: str) -> str:
+    """Have *source* checked, and return the headline of the verdict."""
     page.run(
         "document.querySelector('.practice-code').select();"
         "document.execCommand('insertText', false, arguments[0]);",
-        NOTHING_REMEMBERED,
+        source,
     )
     page.click("[data-practice=check]")
+    headline = "return document.querySelector('.practice-said h3')?.innerText"
+    return str(wait_for_python(page, headline))
 
-    said = wait_for_python(page, "return document.querySelector('.practice-said h3')?.innerText")
-    assert said == "Not yet: 1 of 6 cases are right."
+
+def test_the_last_chapter_leads_to_the_game_and_the_exercises(page: Page, site: str) -> None:
+    """A runaway solution is stopped and spoils nothing; a mistake opens in the diagram."""
+    page.driver.get(f"{site}#10.1")
+    page.click("#play")
+    wait_for_python(page, "return document.querySelector('[data-move]')")
+    page.click("[data-move]")
+    page.one("[data-moves='1']")
+
+    page.click("#tab-practice")
+    wait_for_python(page, "return document.querySelector('.practice-code')?.value")
+    assert "receive_prepare does not come to an end" in check(page, ENDLESS)
+    assert "takes too much memory" in check(page, GREEDY)
+
+    assert check(page, NOTHING_REMEMBERED) == "Not yet: 1 of 6 cases are right."
     assert page.title == "What promise.py does"
     kept = json.loads(page.run("return localStorage.getItem('multipaxos-practice')"))
     assert kept == {"promise": {"source": NOTHING_REMEMBERED, "isRight": False}}
+
+
+def test_the_page_for_a_wrong_address_leads_home_under_any_path(
+    chromium: webdriver.Chrome, tmp_path: Path
+) -> None:
+    """It cannot know where the site is, and a host shows it at any depth."""
+    wrong = tmp_path / "any/path/no/such.html"
+    wrong.parent.mkdir(parents=True)
+    wrong.write_bytes((Path(__file__).parents[2] / "tools/site/404.html").read_bytes())
+    (tmp_path / "any/path/index.html").touch()
+
+    with serving(tmp_path) as address:
+        chromium.get(f"{address}any/path/no/such.html")
+        link = Page(chromium, address).one("#home[href]:not([hidden])")
+
+        assert link.get_dom_attribute("href") == f"{address}any/path/index.html"

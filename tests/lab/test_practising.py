@@ -40,6 +40,15 @@ def test_a_mistake_comes_back_as_a_run(tmp_path: Path, monkeypatch: pytest.Monke
     assert isinstance(forked, dict)
 
 
+def test_endless_printing_is_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Long before it fills the memory."""
+    monkeypatch.chdir(tmp_path)
+
+    verdict = check_told("quorum", "for _ in range(2_000): print('x' * 1_000)")
+
+    assert "prints too much" in verdict["said"]
+
+
 def test_the_exercises_are_told() -> None:
     """With what a reader begins with."""
     told = Service(check=check_told).call("exercises", {})

@@ -8,9 +8,12 @@ lab's server uses a separate process instead.
 from collections.abc import Mapping
 from contextlib import redirect_stdout
 from dataclasses import asdict
+from errno import EFBIG
 from io import StringIO
 from pathlib import Path
 from typing import Any
+
+from typing_extensions import override
 
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
@@ -18,6 +21,17 @@ from multipaxos.instruments.practice.checking import check
 from multipaxos.instruments.practice.shelf import exercises, find_exercise
 
 PRINTED_LENGTH_MAX = 2_000
+OUTPUT_LENGTH_MAX = 2**20
+
+
+class _Output(StringIO):
+    """Collects what a solution prints, with the same limit as a confined process."""
+
+    @override
+    def write(self, text: str, /) -> int:
+        if self.tell() + len(text) > OUTPUT_LENGTH_MAX:
+            raise OSError(EFBIG, "too much output")
+        return super().write(text)
 
 
 def exercises_told() -> list[Mapping[str, str]]:
@@ -37,7 +51,7 @@ def check_told(name: str, source: str) -> Mapping[str, Any]:
     """
     find_exercise(name)
     Path(f"{name}.py").write_text(source, encoding="utf-8")
-    printed = StringIO()
+    printed = _Output()
     with redirect_stdout(printed):
         verdict = check(name, draws=False)
         run = run_of(play(verdict.script)) if verdict.script else None

@@ -15,12 +15,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
-from types import FrameType
 from typing import Any
 
 from multipaxos.instruments.practice.checking import check
 from multipaxos.instruments.practice.shelf import exercises
-from multipaxos.instruments.practice.solution import OutOfTimeError
+from multipaxos.instruments.practice.solution import watchdog
 
 RESULT = "verdict.json"
 CPU_SECONDS_MAX = 30
@@ -92,21 +91,9 @@ def _limit() -> None:
 
 def _watch(filename: str) -> None:
     """Raise OutOfTimeError in any call into *filename* that computes for too long."""
-    seen: FrameType | None = None
-
-    def tick(_signal: int, frame: FrameType | None) -> None:
-        nonlocal seen
-        call: FrameType | None = None
-        while frame is not None:
-            if frame.f_code.co_filename == filename:
-                call = frame
-            frame = frame.f_back
-        if call is not None and call is seen:
-            raise OutOfTimeError
-        seen = call
-
-    signal.signal(signal.SIGVTALRM, tick)
-    signal.setitimer(signal.ITIMER_VIRTUAL, CALL_SECONDS_MAX, CALL_SECONDS_MAX)
+    signal.signal(signal.SIGVTALRM, watchdog(filename))
+    # Most endless loops start in the first case: an early first signal halves the wait for them.
+    signal.setitimer(signal.ITIMER_VIRTUAL, CALL_SECONDS_MAX / 10, CALL_SECONDS_MAX)
 
 
 def _sleep(_seconds: float) -> None:

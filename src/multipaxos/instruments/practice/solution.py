@@ -1,11 +1,11 @@
 """Load and call a reader's solution, and turn its errors into messages."""
 
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from errno import EFBIG
 from math import isfinite
-from types import ModuleType
+from types import FrameType, ModuleType
 from typing import Any
 
 from multipaxos.instruments.simulation.stage import BadCommandError
@@ -24,6 +24,28 @@ class UnwrittenError(SolutionError):
 
 class OutOfTimeError(BaseException):
     """Raised inside an endless solution. ``except Exception`` does not catch it."""
+
+
+def watchdog(filename: str) -> Callable[[int, FrameType | None], None]:
+    """
+    Return a handler for a periodic signal, which stops endless calls into *filename*.
+
+    It raises OutOfTimeError when two signals in a row interrupt the same call.
+    """
+    seen: FrameType | None = None
+
+    def tick(_signal: int, frame: FrameType | None) -> None:
+        nonlocal seen
+        call: FrameType | None = None
+        while frame is not None:
+            if frame.f_code.co_filename == filename:
+                call = frame
+            frame = frame.f_back
+        if call is not None and call is seen:
+            raise OutOfTimeError
+        seen = call
+
+    return tick
 
 
 class Solution:

@@ -19,40 +19,34 @@ function wheelStart(address) {
   return python;
 }
 
-/** Ask *worker*, and wait for its answer; for so many *seconds* at most, where they are given. */
+/** Ask *worker* and wait for its answer, for at most *seconds* if they are given. */
 function wheelAnswer(worker, question, seconds) {
   const { port1, port2 } = new MessageChannel();
-  return new Promise((resolve, reject) => {
-    if (seconds) setTimeout(reject, seconds * 1000);
-    port1.onmessage = ({ data }) => {
-      port1.close();
-      resolve(data);
-    };
+  return new Promise((resolve) => {
+    const late = { status: 500, answer: { error: `This took more than ${seconds} s, and was stopped.` } };
+    if (seconds) setTimeout(resolve, seconds * 1000, late);
+    port1.onmessage = ({ data: { status, text } }) => resolve({ status, answer: JSON.parse(text) });
     worker.postMessage(question, [port2]);
-  });
+  }).finally(() => port1.close());
 }
 
-/**
- * Give a function that asks Python for *name* with a *body*, and gives its answer. If that takes more than
- * so many *seconds*, Python is ended, and begins anew.
- */
+/** Return a function that sends Python the request *name* with a *body*, and waits up to *seconds* for the answer. */
 export function createAskWheel(address) {
   let python = wheelStart(address);
-  const ask = async (name, body, seconds) => {
-    const { worker, begun } = python;
-    await begun;
-    let answered;
-    try {
-      answered = await wheelAnswer(worker, { name, body: JSON.stringify(body) }, seconds);
-    } catch {
-      worker.terminate();
+  const askNow = async (name, body, seconds) => {
+    await python.begun;
+    const { status, answer } = await wheelAnswer(python.worker, { name, body: JSON.stringify(body) }, seconds);
+    // A solution that failed may hold all the memory, or have changed the lab's modules.
+    if (status === 500 || answer.outcome === "failed") {
+      python.worker.terminate();
       python = wheelStart(address);
-      throw new Error(`This takes more than ${seconds} s, and was stopped.`);
     }
-    const answer = JSON.parse(answered.text);
-    if (answered.status !== 200) throw new Error(answer.error);
+    if (status !== 200) throw new Error(answer.error);
     return answer;
   };
+  // Requests queue here and not in the worker, so that a restart loses none.
+  let last = Promise.resolve();
+  const ask = (...request) => (last = last.catch(() => {}).then(() => askNow(...request)));
   return Object.assign(ask, { isLoading: () => python.isLoading });
 }
 

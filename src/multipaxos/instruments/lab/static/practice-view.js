@@ -31,7 +31,7 @@ function practiceVerdict(verdict, following, showRun) {
   const printed = verdict.printed && domNode("pre", { text: lines.slice(0, PRACTICE_LINES_MAX).join("\n") + more });
   if (verdict.outcome === "right") {
     const next = following && `Next: ${following.title}.`;
-    return [printed, domNode("h3", { class: "is-good", text: "Right." }), domNode("p", { text: `It was asked and attacked: ${verdict.said}. ${next ?? ""}` })];
+    return [printed, domNode("h3", { class: "is-good", text: "Right." }), domNode("p", { text: `It passed ${verdict.said}. ${next ?? ""}` })];
   }
   if (verdict.outcome !== "wrong") return [printed, domNode("h3", { class: "is-bad", text: verdict.said })];
   return [
@@ -41,7 +41,7 @@ function practiceVerdict(verdict, following, showRun) {
     line("right", verdict.right),
     line("yours", verdict.yours),
     line("hint", verdict.hint),
-    verdict.harm && domNode("p", { text: `What comes of it: ${verdict.harm}.` }),
+    verdict.harm && domNode("p", { text: `The consequence: ${verdict.harm}.` }),
     // A long run does not come with the verdict of a process.
     !verdict.run && verdict.diagram && domNode("pre", { class: "practice-diagram", text: verdict.diagram }),
     verdict.run && domNode("button", { type: "button", class: "tool practice-run", text: "Show the diagram", onclick: showRun }),
@@ -66,9 +66,11 @@ export function createPracticeView(element, store, actions) {
     practiceKeep(view.progress);
   };
   const check = async () => {
+    if (button.disabled) return;
     const { name } = view;
+    const hadFocus = document.activeElement === button;
     button.disabled = true;
-    said.replaceChildren(domNode("p", { text: "It is asked, and attacked. This may take half a minute." }));
+    said.replaceChildren(domNode("p", { text: "Checking. This may take half a minute." }));
     try {
       const verdict = await actions.api.check(name, editor.value);
       const place = view.exercises.findIndex((one) => one.name === name);
@@ -80,12 +82,13 @@ export function createPracticeView(element, store, actions) {
       said.replaceChildren(domNode("h3", { class: "is-bad", text: error.message }));
     }
     button.disabled = false;
+    if (hadFocus && document.activeElement === document.body) button.focus();
     element.scrollTop = 0;
   };
   const editor = createPracticeEditor((source) => keep({ source, isRight: false }), check);
   const button = domNode("button", { type: "button", class: "tool is-main", text: "Check", title: "Ctrl+Enter", "data-practice": "check", onclick: check });
   const skeleton = () => view.exercises.find((one) => one.name === view.name).skeleton;
-  const again = domNode("button", { type: "button", class: "tool", text: "Begin anew", onclick: () => editor.write(skeleton()) });
+  const again = domNode("button", { type: "button", class: "tool", text: "Start over", onclick: () => editor.write(skeleton()) });
   const list = () => {
     const mark = ({ name }) => (view.progress[name]?.isRight ? "✓ " : "");
     choice.replaceChildren(...view.exercises.map((one, place) => domNode("option", { value: one.name, text: `${mark(one)}${place + 1}. ${one.title}` })));

@@ -34,7 +34,8 @@ def write_wheel(site: Path) -> str:
         if node is None:
             raise WheelError("there is npm here, and no node")
         here = files("multipaxos.instruments.lab.wheel")
-        (built / "worker.js").write_bytes(here.joinpath("worker.js").read_bytes())
+        for script in ("worker.js", "limits.js"):
+            (built / script).write_bytes(here.joinpath(script).read_bytes())
         sources = Path(name) / "sources"
         _copy_sources(sources)
         with as_file(here.joinpath("snapshot.mjs")) as program:

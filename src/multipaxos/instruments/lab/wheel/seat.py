@@ -4,13 +4,25 @@ The entry point in the browser: it answers the page as the lab's server does.
 The package's files are not available there, so the export reads them into the memory snapshot.
 """
 
+import signal
+from collections.abc import Mapping
+from typing import Any
+
+from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.lab.answering import answer_to
+from multipaxos.instruments.lab.explain.broken import rule_of_bug
 from multipaxos.instruments.lab.explain.rulebook import RULES
-from multipaxos.instruments.lab.export import frame
 from multipaxos.instruments.lab.practising import check_told
 from multipaxos.instruments.lab.service import Service
+from multipaxos.instruments.practice.solution import watchdog
 
-SERVICE = Service(check=check_told)
+
+def _check_watched(name: str, source: str) -> Mapping[str, Any]:
+    signal.signal(signal.SIGALRM, watchdog(f"{name}.py"))  # worker.js sends the signal.
+    return check_told(name, source)
+
+
+SERVICE = Service(check=_check_watched)
 
 
 def answer(name: str, body: str) -> tuple[str, int]:
@@ -21,8 +33,7 @@ def answer(name: str, body: str) -> tuple[str, int]:
 
 def remember() -> None:
     """Cache what comes from files: the rules' code, the scenarios, the exercises, the page."""
-    for rule in RULES.values():
+    for rule in (*RULES.values(), *map(rule_of_bug, BUGS.values())):
         rule.plain()
-    frame()
-    for name in ("opened", "catalogue", "chapters", "exercises"):
+    for name in ("opened", "catalogue", "chapters", "exercises", "export"):
         SERVICE.call(name, {})

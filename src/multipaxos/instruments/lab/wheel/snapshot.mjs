@@ -14,10 +14,13 @@ const python = await loadPyodide({ indexURL: folder, createPyodideModule, _makeS
 python.mountNodeFS("/lab", sources);
 python.runPython(`
 import gc, sys
+gc.disable()
 sys.dont_write_bytecode = True
 sys.path.append("/lab")
 from multipaxos.instruments.lab.wheel import seat
 seat.remember()
 gc.collect()
+gc.freeze()
+gc.enable()
 `);
-writeFileSync(join(folder, "memory.bin"), gzipSync(python.makeMemorySnapshot()));
+writeFileSync(join(folder, "memory.bin"), gzipSync(python.makeMemorySnapshot(), { level: 4 }));

@@ -1,19 +1,11 @@
-// Python in a worker. It says when it has begun, or has failed to. A question { name, body } comes with a port, to
-// which the answer { text, status } goes.
+// Python in a worker. It posts a message when it has started, or failed to. Each request { name, body } comes with a
+// port for the answer { text, status }.
 
+import { limit } from "./limits.js";
 import createPyodideModule from "./pyodide.asm.js";
 import { loadPyodide } from "./pyodide.js";
 
 const here = new URL(".", import.meta.url);
-
-const PAGES_MAX = 2 ** 14; // of 64 KiB: 1 GiB, as for solutions on a terminal
-
-// Python gets a MemoryError where this throws.
-const { grow } = WebAssembly.Memory.prototype;
-WebAssembly.Memory.prototype.grow = function growWithin(pages) {
-  if (this.buffer.byteLength / 2 ** 16 + pages > PAGES_MAX) throw new RangeError("Python has enough memory");
-  return grow.call(this, pages);
-};
 
 /** Fetch the memory of a Python that has imported the lab. */
 async function fetchMemory() {
@@ -29,21 +21,29 @@ async function begin() {
     _loadSnapshot: memory,
     async createPyodideModule(settings) {
       const module = await createPyodideModule(settings);
-      // It begins with less memory than it is to get, and grows for whoever asks.
+      // Grow the memory so that the snapshot fits.
       module._free(module._malloc((await memory).length));
       return module;
     },
   });
-  return python.runPython("seat.answer");
+  return { answer: python.runPython("seat.answer"), limits: limit(python) };
 }
 
 const begun = begin();
 begun.then(() => postMessage({}), (error) => postMessage({ failed: String(error) }));
 
 addEventListener("message", async ({ data: { name, body }, ports: [port] }) => {
-  const answer = await begun;
-  const answered = answer(name, body);
-  const [text, status] = answered;
-  answered.destroy();
-  port.postMessage({ text, status });
+  const { answer, limits } = await begun;
+  const fail = (error) => port.postMessage({ text: JSON.stringify({ error }), status: 500 });
+  try {
+    limits.renew(name);
+    const answered = answer(name, body);
+    const [text, status] = answered;
+    answered.destroy();
+    // Python may have had too little memory left to write a verdict.
+    if (status === 500 && limits.exceeded()) fail(limits.exceeded());
+    else port.postMessage({ text, status });
+  } catch (cause) {
+    fail(limits.exceeded() ?? `Python crashed, and was restarted: ${cause.type ?? cause.message}`);
+  }
 });
