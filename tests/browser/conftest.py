@@ -9,6 +9,23 @@ from selenium import webdriver
 from tests.browser.page import Page
 from tests.browser.running import CHROMIUM, DRIVER, WHY_NOT, running_browser, running_lab
 
+FRUGAL = (
+    # No tabs to redraw while a page loads, and no history or cache to write.
+    "--app=data:,",
+    "--incognito",
+    # The same layout with a quarter of the pixels: nobody looks at them.
+    "--force-device-scale-factor=0.5",
+    "--disable-gpu-compositing",
+    "--disable-software-rasterizer",
+    # Animations run only in the tests that ask for them.
+    "--force-prefers-reduced-motion",
+    "--disable-smooth-scrolling",
+    # Fewer processes, and no page kept alive after it is left.
+    "--enable-features=NetworkServiceInProcess2",
+    "--disable-features=BackForwardCache,RenderDocument,SpareRendererForSitePerProcess",
+)
+"""Options that save processor time."""
+
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark the tests in this directory, and skip them where there is no browser."""
@@ -31,10 +48,7 @@ def lab_link() -> Iterator[str]:
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
     """Start one browser for all tests."""
     home = tmp_path_factory.mktemp("browser")
-    # A window without tabs: those are drawn anew, again and again, while a page loads. And a pixel
-    # for each two by two of the page, which is laid out as ever: nobody looks at the picture.
-    arguments = ("--app=data:,", "--force-device-scale-factor=0.5")
-    with running_browser(home, *arguments, width=1440, height=900) as driver:
+    with running_browser(home, *FRUGAL, width=1440, height=900) as driver:
         Page(driver, "").resize()
         yield driver
 

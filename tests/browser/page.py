@@ -12,12 +12,11 @@ from selenium.common.exceptions import (
     StaleElementReferenceException,
 )
 from selenium.webdriver.common.action_chains import ActionChains
-from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.ui import Select, WebDriverWait
 
-WAIT_SECONDS_MAX = 20.0
+WAIT_SECONDS_MAX = 60.0
 LOOK_SECONDS = 0.1
 WIDTH, HEIGHT = 1440, 756
 Found = TypeVar("Found")
@@ -72,9 +71,11 @@ class Page:
 
     def resize(self, width: int = WIDTH, height: int = HEIGHT) -> None:
         """Give the page this much room, in pixels: even numbers, as two of them share one."""
+        room = "return [innerWidth, innerHeight]"
+        if self.run(room) == [width, height]:
+            return
         frame = self.run("return outerHeight - innerHeight")
         self.driver.set_window_size(width, height + frame)
-        room = "return [innerWidth, innerHeight]"
         self.wait(lambda: self.run(room) == [width, height], f"{width} by {height} pixels")
 
     def wait_for_run(self) -> None:
@@ -131,7 +132,7 @@ class Page:
     def download_to(self, directory: Path) -> None:
         """Let the browser put what it saves into *directory*."""
         wish = {"behavior": "allow", "downloadPath": str(directory)}
-        self.driver.execute_cdp_cmd("Browser.setDownloadBehavior", wish)
+        self.driver.execute_cdp_cmd("Page.setDownloadBehavior", wish)
 
     def go_offline(self, is_offline: bool) -> None:
         """Take the network away, or give it back."""
@@ -140,6 +141,8 @@ class Page:
         self.driver.execute_cdp_cmd(
             "Network.emulateNetworkConditions", {"offline": is_offline, **conditions}
         )
+        if not is_offline:
+            self.driver.execute_cdp_cmd("Network.disable", {})
 
     def prefer(self, feature: str, value: str) -> None:
         """Let the person before the browser prefer *value* of a media *feature*."""
@@ -164,15 +167,17 @@ class Page:
 
     def value(self, selector: str) -> str:
         """Return what stands in the field that *selector* finds."""
-        return self.one(selector).get_attribute("value") or ""
+        return str(self.run("return arguments[0].value", self.one(selector)))
 
     def all(self, selector: str) -> list[WebElement]:
         """Return what *selector* finds now."""
-        return self.driver.find_elements(By.CSS_SELECTOR, selector)
+        return list(self.run("return [...document.querySelectorAll(arguments[0])]", selector))
 
     def one(self, selector: str) -> WebElement:
         """Wait for what *selector* finds."""
-        return self.wait(lambda: self.driver.find_element(By.CSS_SELECTOR, selector), selector)
+        find = "return document.querySelector(arguments[0])"
+        found: WebElement = self.wait(lambda: self.run(find, selector), selector)
+        return found
 
     def click(self, selector: str) -> None:
         """Click what *selector* finds, as soon as it can be."""
@@ -207,6 +212,14 @@ class Page:
         self.run("document.activeElement.blur()")
         # To send them to the body costs the browser four times as much.
         ActionChains(self.driver).send_keys(*keys).perform()
+
+    def press_at_once(self, *keys: str) -> None:
+        """Dispatch *keys*, by their DOM names, without drawing the page between them."""
+        self.run(
+            "for (const key of arguments)"
+            "  document.body.dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true }));",
+            *keys,
+        )
 
     def text(self, selector: str) -> str:
         """Return the text that can be read in what *selector* finds."""

@@ -49,6 +49,7 @@ def test_a_dropped_message_makes_a_branch_and_the_old_future_stays(page: Page) -
 
 def test_the_picture_comes_to_rest(page: Page) -> None:
     """Also where its room ends in the midst of a pixel, as under the row of branches."""
+    page.prefer("prefers-reduced-motion", "no-preference")
     page.open_script(BEGUN)
     page.click("[data-hands=messages] summary")
     page.click("[data-hands=messages] [data-command^='drop #']")
@@ -70,7 +71,7 @@ def test_the_picture_comes_to_rest(page: Page) -> None:
 def test_a_run_in_virtual_time_goes_on_otherwise(page: Page) -> None:
     """From its middle: the past is common, the new future is as long as the old one."""
     page.open_script("# Alone\nseed 5\nautomatic\npropose A x\nadvance 3s\n")
-    page.press_on_page(page.keys.HOME, *9 * [page.keys.ARROW_RIGHT])
+    page.press_at_once("Home", *9 * ["ArrowRight"])
     page.click("[data-hands=servers] summary")
     page.click("[data-hands=servers] [data-command='crash B']")
 
@@ -171,6 +172,7 @@ def test_strategies_are_switched_on_and_off(page: Page) -> None:
     for name in ("thrifty", "replay", own):
         page.click(f"[data-strategy='{name}']")
     assert "with" not in page.value("[data-run=script]")
+    assert focus_is_in(page, ".run-switches")
 
 
 @pytest.mark.parametrize("width", [1024, 1440])
@@ -192,6 +194,19 @@ def test_a_comparison_is_closed_where_it_is_shown(page: Page, width: int) -> Non
             page.press_on_page(page.keys.ESCAPE)
         page.wait(lambda: not page.one("#compared").is_displayed(), "one diagram")
         assert page.one("#ring").is_displayed()
+
+
+def test_an_exploration_opens_the_shortest_failure_of_the_chosen_bug(page: Page) -> None:
+    """Beside the run that was shown, whose settings stay."""
+    page.open_script(f"bug no-phase-one\n{BEGUN}")
+    page.press_on_page("2")
+
+    page.click("[data-run=explore]")
+
+    wait_for_branch(page)
+    assert "Agreement breaks after 4 steps" in page.text("[data-run=explored]")
+    assert page.all("[data-lamp=I1][data-state=broken]")
+    assert page.value("[data-run=bug]") == "no-phase-one"
 
 
 def test_a_broken_lamp_leads_to_what_broke(page: Page) -> None:

@@ -165,7 +165,14 @@ def test_a_stretch_is_frozen_into_the_viewer(cluster: Page) -> None:
     dropped = '.live-line[data-kind="dropped"]'
     cluster.wait(lambda: cluster.all(dropped) or None, "a message is cut off")
 
-    cluster.click('[data-freeze="30"]')
+    def freeze() -> bool:
+        runs = len(cluster.all("[data-branch]"))
+        cluster.click('[data-freeze="30"]')
+        cluster.wait(lambda: len(cluster.all("[data-branch]")) > runs, "a new run")
+        assert cluster.title.endswith("of the running cluster")
+        cluster.press_on_page("D")  # Only the part of the diagram around the position is drawn.
+        cluster.settle()
+        return "frozen" in cluster.text("#spacetime")
 
-    cluster.wait(lambda: cluster.title.endswith("of the running cluster") or None, "a new run")
-    cluster.wait(lambda: "frozen" in cluster.text("#spacetime") or None, "its decision")
+    # The page freezes only the events that it has, and they come later than the answer.
+    cluster.wait(freeze, "its decision")

@@ -9,7 +9,6 @@ NAME = "04_value_survives_its_proposer"
 
 def begin(page: Page, name: str = NAME) -> None:
     """Open the gallery, and in it the scenario *name*."""
-    page.prefer("prefers-reduced-motion", "reduce")
     page.open()
     page.click("#tab-scenarios")
     page.click(f'[data-scenario="{name}"]')
@@ -29,7 +28,8 @@ def test_the_gallery_has_a_card_for_each_scenario(page: Page) -> None:
     page.click("#tab-scenarios")
     page.one("[data-scenario]")
 
-    cards = {card.get_attribute("data-scenario"): card.text for card in page.all("[data-scenario]")}
+    read = "return arguments[0].map((card) => [card.dataset.scenario, card.innerText])"
+    cards = dict(page.run(read, page.all("[data-scenario]")))
 
     assert list(cards) == [story.name for story in scenarios()]
     assert all(story.question in cards[story.name] for story in scenarios())

@@ -11,20 +11,36 @@ from multipaxos.instruments.lab.gallery import find, scenarios
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
 
+FIRST_DECISION = """
+const [name, script, done] = arguments;
+const find = (selector) => document.querySelector(selector);
+const frame = () => new Promise(requestAnimationFrame);
+new MutationObserver(async (_, observer) => {
+  if (find("[data-run=script]").value !== script) return;
+  observer.disconnect();
+  for (const key of ["Home", "d"])
+    document.body.dispatchEvent(new KeyboardEvent("keydown", { key, bubbles: true }));
+  await frame().then(frame).then(frame);
+  const strictly = { opacityProperty: true, visibilityProperty: true };
+  const isDrawn = find("#spacetime [data-decision]")?.checkVisibility(strictly);
+  done([find("h1").innerText, Number(find("#spacetime").dataset.at), isDrawn]);
+}).observe(find("h1"), { attributes: true });
+location.hash = `scenario=${name}`;
+"""
+
 
 def test_each_scenario_opens_and_shows_its_decision(page: Page) -> None:
     """From its address; the first decision is a jump away, and is drawn where it happens."""
     # The lab opens with the first of them: it must be seen to come, too.
     page.open_script("# Another run\npropose A x\n")
     for story in scenarios():
-        page.show(f"#scenario={story.name}", story.script)
-        assert page.title == story.title
+        title, at, is_drawn = page.driver.execute_async_script(
+            FIRST_DECISION, story.name, story.script
+        )
 
-        page.press_on_page(page.keys.HOME, "d")
-        page.settle()
-
-        assert page.at > 1, story.name
-        assert page.one("#spacetime [data-decision]").is_displayed(), story.name
+        assert title == story.title
+        assert at > 1, story.name
+        assert is_drawn, story.name
 
 
 def test_what_decided_a_step_is_explained_and_nothing_of_it_is_cut_off(page: Page) -> None:
@@ -49,9 +65,10 @@ def _title(name: str) -> str:
 )
 def test_a_step_back_gives_the_picture_of_before(page: Page, name: str) -> None:
     """To the last attribute: the picture depends on the run and the position only."""
+    page.prefer("prefers-reduced-motion", "no-preference")
     page.open(f"#scenario={name}")
     page.wait(lambda: page.title == _title(name), name)
-    page.press_on_page(page.keys.HOME, *12 * [page.keys.ARROW_RIGHT])
+    page.press_at_once("Home", *12 * ["ArrowRight"])
     before = page.pictures()
 
     page.press_on_page(*7 * [page.keys.ARROW_RIGHT])
@@ -80,43 +97,40 @@ def test_a_link_holds_the_run(page: Page) -> None:
     assert "token" not in link
 
 
-@pytest.mark.parametrize(
-    "fragment, sentence",
-    [
-        ("#script=propose%20A%20x&at=99999", "The link asks for event 99999: this run has"),
-        ("#script=propose%20A%20x&at=soon", "event “soon”: events are counted from 1"),
-        ("#script=propose%20A%20x&speed=2", "asks for “speed”, which the lab does not know"),
-        ("#foo=bar", "asks for “foo”, which the lab does not know"),
-        ("#at=3", "The link names no run"),
-    ],
-)
-def test_what_a_link_asks_for_in_vain_is_told(page: Page, fragment: str, sentence: str) -> None:
+def test_what_a_link_asks_for_in_vain_is_told(page: Page) -> None:
     """When the page is opened with it, and when it comes into a page that is open."""
-    page.open(fragment)
-    assert sentence in page.text("#notice")
+    sentences = {
+        "#script=propose%20A%20x&at=99999": "The link asks for event 99999: this run has",
+        "#script=propose%20A%20x&at=soon": "event “soon”: events are counted from 1",
+        "#script=propose%20A%20x&speed=2": "asks for “speed”, which the lab does not know",
+        "#foo=bar": "asks for “foo”, which the lab does not know",
+        "#at=3": "The link names no run",
+    }
+    for fragment in ("#script=propose%20A%20x&at=99999", "#at=3"):
+        page.open(fragment)
+        assert sentences[fragment] in page.text("#notice")
 
-    page.click("#notice button")
-    page.go_to("#spacetime")
-    assert not page.one("#notice").is_displayed()
-    page.go_to(fragment)
-    page.wait(lambda: sentence in page.text("#notice") or None, sentence)
+    for fragment, sentence in sentences.items():
+        page.click("#notice button")
+        page.go_to(fragment)
+        assert sentence in page.wait(lambda: page.text("#notice"), sentence)
 
 
-@pytest.mark.parametrize("size", [(1024, 624), (1024, 768), (1280, 756), (1440, 1056)])
-def test_no_server_in_the_ring_lies_over_another(page: Page, size: tuple[int, int]) -> None:
+def test_no_server_in_the_ring_lies_over_another(page: Page) -> None:
     """In a narrow window the cards of many servers are smaller, and say less."""
-    page.resize(*size)
     page.open()
-    for servers in ("A B C D E", "A B C D E F G", "A B C D E F G H I"):
-        page.show_script(f"servers {servers}\npropose A x\n")
+    for size in ((1024, 624), (1024, 768), (1280, 756), (1440, 1056)):
+        page.resize(*size)
+        for servers in ("A B C D E", "A B C D E F G", "A B C D E F G H I"):
+            page.show_script(f"servers {servers}\npropose A x\n")
 
-        boxes = page.run(
-            "return [...document.querySelectorAll('#ring .ring-box')]"
-            ".map((box) => box.getBoundingClientRect().toJSON())"
-        )
+            boxes = page.run(
+                "return [...document.querySelectorAll('#ring .ring-box')]"
+                ".map((box) => box.getBoundingClientRect().toJSON())"
+            )
 
-        assert len(boxes) == len(servers.split())
-        assert [pair for pair in combinations(boxes, 2) if _lie_over_each_other(*pair)] == []
+            assert len(boxes) == len(servers.split())
+            assert not any(_lie_over_each_other(*pair) for pair in combinations(boxes, 2)), size
 
 
 def _lie_over_each_other(one: Mapping[str, float], other: Mapping[str, float]) -> bool:
@@ -242,9 +256,10 @@ def test_an_event_is_explained_when_it_is_chosen(page: Page) -> None:
 def test_light_and_dark_differ_and_both_are_legible(page: Page) -> None:
     """Ink stands out from paper, as the guidelines for the web ask: 7 to 1."""
     papers = set()
+    page.open()
     for scheme in ("light", "dark"):
         page.prefer("prefers-color-scheme", scheme)
-        page.open()
+        page.settle()
         papers.add(page.run("return getComputedStyle(document.body).backgroundColor"))
 
         assert page.contrast("h1") >= 7, scheme

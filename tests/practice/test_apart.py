@@ -19,9 +19,6 @@ BEGINNING = "def is_quorum(votes, servers):\n"
         ("    return [0] * 10**12", "In line 2 of quorum.py, is_quorum takes too much memory."),
         ("    import os\n    os._exit(0)", "It ended the process in which it was checked."),
         ("    open('/etc/hostname')", "a solution may not read files"),
-        ("    open('note.txt', 'w')", "a solution may not write files"),
-        ("    import socket\n    socket.socket()", "a solution may not use the network"),
-        ("    import time\n    time.sleep(1000)", "a solution may not sleep"),
     ],
 )
 def test_what_a_solution_may_not_do_is_told_in_a_sentence(body: str, said: str) -> None:
@@ -30,6 +27,17 @@ def test_what_a_solution_may_not_do_is_told_in_a_sentence(body: str, said: str) 
 
     assert verdict.outcome is Outcome.FAILED
     assert said in verdict.said
+
+
+def test_a_solution_cannot_write_connect_or_sleep() -> None:
+    """Each attempt raises PermissionError, even after an earlier one was caught."""
+    attempts = ("open('note.txt', 'w')", "socket.socket()", "time.sleep(1000)")
+    tried = (f"try: {one}\nexcept PermissionError as error: print(error)\n" for one in attempts)
+
+    _, printed = check_apart("quorum", f"import socket, time\n{''.join(tried)}")
+
+    deeds = ("write files", "use the network", "sleep")
+    assert printed.splitlines() == [f"a solution may not {deed}" for deed in deeds]
 
 
 def test_a_solution_sees_no_environment_and_prints_to_its_reader(

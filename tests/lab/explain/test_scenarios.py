@@ -6,21 +6,27 @@ from typing import Any
 
 import pytest
 
-from multipaxos.instruments.lab.explain import explain
+from multipaxos.instruments.lab.explain import Explanation, explain
 from multipaxos.instruments.simulation.scenario import read_scenario
 from multipaxos.instruments.words.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
+from multipaxos.trace import TraceEvent
 
 FILES = sorted((Path(__file__).parents[3] / "src/multipaxos/instruments/scenarios").glob("*.txt"))
 WRONG = "breaks the rule"
 
+Told = tuple[list[TraceEvent], Explanation]
 
-@pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
-def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(path: Path) -> None:
+
+@pytest.fixture(scope="module", params=FILES, ids=[path.stem for path in FILES])
+def explained(request: pytest.FixtureRequest) -> Told:
+    """Play and explain each scenario, once for all tests."""
+    events = list(read_scenario(request.param).play().events)
+    return events, explain(events)
+
+
+def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(explained: Told) -> None:
     """A reader may click on anything; only the header, which nobody decided, has no rule."""
-    scenario = read_scenario(path)
-    events = scenario.play().events
-
-    explanation = explain(events)
+    events, explanation = explained
 
     assert len(explanation.said) == len(explanation.why) == len(events)
     assert all(sentence.endswith((".", '"')) for sentence in explanation.said)
@@ -31,25 +37,20 @@ def test_every_event_of_a_scenario_has_a_sentence_and_a_reason(path: Path) -> No
     assert max(len(why[1]) for why in explanation.why if why) <= PARAGRAPH_LENGTH_MAX
 
 
-@pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
-def test_a_rule_is_said_to_be_broken_only_where_a_bug_is_switched_on(path: Path) -> None:
+def test_a_rule_is_said_to_be_broken_only_where_a_bug_is_switched_on(explained: Told) -> None:
     """The paragraphs look at what was promised, saved and reported before they say so."""
-    scenario = read_scenario(path)
-    events = scenario.play().events
-
-    explanation = explain(events)
+    events, explanation = explained
 
     said = [why[1] for why in explanation.why if why] + [p.text for p in explanation.proposals]
     if "bug" not in events[0].fields["about"]:  # type: ignore[operator]
         assert not [paragraph for paragraph in said if WRONG in paragraph]
 
 
-@pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
-def test_an_explanation_is_whole_and_plain(path: Path) -> None:
+def test_an_explanation_is_whole_and_plain(explained: Told) -> None:
     """Each rule that is named is there; each place is one of the trace; JSON can hold all of it."""
-    events = read_scenario(path).play().events
+    events, explanation = explained
 
-    plain = explain(events).plain()
+    plain = explanation.plain()
 
     assert json.loads(json.dumps(plain)) == plain
     assert {why[0] for why in plain["why"] if why} == set(plain["rules"])
@@ -59,12 +60,11 @@ def test_an_explanation_is_whole_and_plain(path: Path) -> None:
     assert [decision["event"] for decision in plain["decisions"]] == chosen
 
 
-@pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
-def test_every_message_is_told_from_its_sending_to_its_end(path: Path) -> None:
+def test_every_message_is_told_from_its_sending_to_its_end(explained: Told) -> None:
     """Each copy is one entry; what was refused has the reason in words."""
-    events = read_scenario(path).play().events
+    events, explanation = explained
 
-    messages: list[Any] = explain(events).plain()["messages"]
+    messages: list[Any] = explanation.plain()["messages"]
 
     sent = [m for m in messages if not m["again"]]
     assert len(sent) == sum(event.kind == "sent" for event in events)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from multipaxos.instruments.lab.live import LiveCluster
-from multipaxos.instruments.lab.live.stream import KEPT_MAX, SETTLE_SECONDS, Stream
+from multipaxos.instruments.lab.live.stream import SETTLE_SECONDS, Stream
 from multipaxos.instruments.lab.live.tail import TraceTail
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.trace import TraceEvent, plain
@@ -88,9 +88,13 @@ class Stage:
         return [each["time"] for each in self.live.events_since(since)["events"]]
 
 
+KEPT_MAX = 500
+
+
 @pytest.fixture
-def stage(tmp_path: Path) -> Stage:
-    """Return a stage in a directory of the test's own."""
+def stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Stage:
+    """Return a stage in a directory of the test's own, which keeps fewer events than usual."""
+    monkeypatch.setattr("multipaxos.instruments.lab.live.stream.KEPT_MAX", KEPT_MAX)
     return Stage(tmp_path)
 
 
