@@ -18,6 +18,7 @@ from multipaxos.instruments.lab.story.site import write_site
 from multipaxos.instruments.lab.story.telling import told
 from multipaxos.instruments.lab.wheel.building import write_wheel
 from multipaxos.instruments.lab.wheel.pyodide import WheelError
+from multipaxos.instruments.practice.shelf import exercises
 
 SECONDS_MAX = 600
 """Python is ready within seconds, but not if ten other programs want the processor."""
@@ -39,6 +40,7 @@ ASKED = [
     ("test", {"script": WITH_A_BUG}),
     ("play", {"script": "propose A\nno command\n"}),
 ]
+SKELETONS = [("check", {"name": name, "source": one.skeleton}) for name, one in exercises().items()]
 
 NOTHING_REMEMBERED = """\
 from composable_paxos import Promise
@@ -134,8 +136,10 @@ def test_who_takes_the_wheel_of_the_exported_story_can_change_the_run(
     page.wait_for_run()
     assert page.at == frame["at"]
 
-    page.run(ASK, ASKED)
+    page.run(ASK, ASKED + SKELETONS)
     answers = wait_for_python(page, "return window.answers")
+    answers, verdicts = answers[: len(ASKED)], answers[len(ASKED) :]
+    assert {json.loads(text)["outcome"] for _, text in verdicts} == {"unwritten"}
     for (name, body), answer in zip(ASKED, answers, strict=True):
         assert answer == ask_server(page.link, name, body), name
     assert [status for status, _ in answers] == [200] * (len(ASKED) - 1) + [400]

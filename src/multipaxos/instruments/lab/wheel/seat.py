@@ -14,7 +14,8 @@ from multipaxos.instruments.lab.explain.broken import rule_of_bug
 from multipaxos.instruments.lab.explain.rulebook import RULES
 from multipaxos.instruments.lab.practising import check_told
 from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.practice.solution import watchdog
+from multipaxos.instruments.practice.shelf import exercises
+from multipaxos.instruments.practice.solution import Solution, watchdog
 
 
 def _check_watched(name: str, source: str) -> Mapping[str, Any]:
@@ -37,3 +38,6 @@ def remember() -> None:
         rule.plain()
     for name in ("opened", "catalogue", "chapters", "exercises", "export"):
         SERVICE.call(name, {})
+    for name, exercise in exercises().items():
+        # Loading a skeleton imports the modules that its solutions need.
+        Solution(f"{name}.py", exercise.skeleton, exercise.functions)
