@@ -59,7 +59,8 @@ FLAWS = """
 const [names, done] = arguments;
 const all = (selector) => [...document.querySelectorAll(selector)];
 const box = (element) => element.getBoundingClientRect();
-const boxes = (selector) => all(selector).filter((one) => one.checkVisibility()).map(box);
+const boxes = (selector) =>
+  all(selector).filter((one) => one.checkVisibility({ visibilityProperty: true })).map(box);
 const isTouched = (shape) => all(".outline").some((line) => {
   const { left, right, top, bottom } = box(shape);
   const toPicture = line.getScreenCTM().inverse();
@@ -74,6 +75,9 @@ const checks = {
   "small target": () => boxes("button, summary, #wheel, #play").some((one) =>
     Math.min(one.width, one.height) < 43.5),
   "line through a customer": () => all(".customer > *").some(isTouched),
+  "messages overlap": () => boxes(".message").some((one, index, others) =>
+    others.slice(0, index).some(({ left, right, top, bottom }) =>
+      one.left < right && left < one.right && one.top < bottom && top < one.bottom)),
 };
 const show = (name) => new Promise((resolve) => {
   if (document.body.dataset.frame === name) return resolve();
@@ -131,18 +135,20 @@ def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page
     """With reduced motion, the first picture of a frame is its last."""
     first_picture = """
         const done = arguments[0];
-        const look = () => [!!document.querySelector(".star"), document.getAnimations().length];
+        const look = () => [
+          ...[".star", ".is-pointed"].map((part) => document.querySelector(part) !== null),
+          document.getAnimations().length,
+        ];
         new MutationObserver(() => done(look())).observe(document.body, { attributes: true });
         document.querySelector("#next").click();
     """
-    open_story(page, "#2.8")
-    assert page.driver.execute_async_script(first_picture) == [True, 0]
+    open_story(page, "#4.3")
+    assert page.driver.execute_async_script(first_picture) == [True, True, 0]
 
-    go_to(page, "2.8")
+    go_to(page, "4.3")
     page.prefer("prefers-reduced-motion", "no-preference")
-    has_star, _ = page.driver.execute_async_script(first_picture)
-    assert not has_star
-    page.one(".star")
+    assert page.driver.execute_async_script(first_picture)[:2] == [False, False]
+    page.one(".is-pointed ~ .choice .star")
 
 
 def test_who_takes_the_wheel_is_in_the_lab_at_that_instant(page: Page) -> None:

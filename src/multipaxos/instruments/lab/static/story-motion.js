@@ -71,10 +71,12 @@ export function storyPlay(svg, beats, since, look, moves) {
   const steps = beats.reduce((sum, beat) => sum + (beat.moved || beat.lost ? STORY_TRAVEL_MS : 0) + STORY_PAUSE_MS, 0);
   const player = { isStopped: false, pace: Math.min(1, STORY_ALL_MS_MAX / steps) };
   const play = async () => {
+    // Lines around majorities hide messages, so they come when the last one has arrived.
+    const meanwhile = { ...look, since, around: [], lit: [] };
     let before = since;
     for (const beat of beats) {
-      if ((beat.moved || beat.lost) && !(await storyTravel(player, svg, beat, before, { ...look, since }))) return;
-      storyDraw(svg, beat.scene, { ...look, since, before });
+      if ((beat.moved || beat.lost) && !(await storyTravel(player, svg, beat, before, meanwhile))) return;
+      storyDraw(svg, beat.scene, { ...(beat.scene === last ? look : meanwhile), since, before });
       before = beat.scene;
       if (!(await storyRun(player, player.pace * STORY_PAUSE_MS, () => {}))) return;
     }

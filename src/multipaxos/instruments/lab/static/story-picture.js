@@ -42,7 +42,7 @@ function storyOrders(scene, places) {
     const turn = (seen[order.at] = (seen[order.at] ?? -1) + 1);
     if (places.isTall) {
       return places.isSmall
-        ? storyChip(order.value === "read" ? order.told ?? "?" : order.value, place.x - 20, place.y - 20, 12)
+        ? storyChip(order.value === "read" ? order.told ?? "?" : order.value, place.x + 28, place.y - 18, 12)
         : storyCustomer(order, place.x - 16 + 60 * turn, place.y + place.radius + 14, 0.8);
     }
     return storyCustomer(order, place.x - place.radius - (places.isSmall ? 36 : 56), place.y + 36 * turn, places.isSmall ? 0.82 : 1);
@@ -105,11 +105,16 @@ export function storyDraw(svg, scene, { since = null, before = null, view = "", 
   const waiting = scene.under_way.filter(({ id }) => !gone.includes(id));
   const choices = STORY_WITHOUT_CHOICES.has(view) ? [] : storyChoices(scene, places, before, around);
   const isPointing = around.length > 0;
+  // The majority that chose a value keeps its colour, so that two lines can be told apart.
+  const colourOf = (members) => {
+    const choice = scene.chosen.find(({ by }) => by.toSorted().join() === members.toSorted().join());
+    return choice ? `choice is-${choice.value}` : "";
+  };
   svg.setAttribute("viewBox", `0 -12 ${places.width} ${places.height + 12}`);
   svg.classList.toggle("is-pointing", isPointing);
   svg.replaceChildren(
     ...storyWalls(scene, places),
-    ...around.map((members, index) => storyOutline(places, members, storyOverlaps(around, index), { class: "outline is-pointed" })),
+    ...around.map((members, index) => storyOutline(places, members, storyOverlaps(around, index), { class: `outline is-pointed ${colourOf(members)}` })),
     ...(isPointing ? [] : choices.map(({ outline }) => outline)),
     ...scene.under_way.map((message) => storyTrack(message, places)),
     ...places.names.map((name) => storyServer(name, scene, { since, before, places, view, lit })),

@@ -56,11 +56,11 @@ export function storyLine(parts, x, y, { size = STORY_FONT, weight = 400 } = {})
 
 /** Draw a message around its middle, the point 0, 0. */
 export function storyMessage(parts, isSmall) {
-  const size = isSmall ? 16 : 18;
+  const size = isSmall ? 15 : 18;
   const half = size;
   const measured = storyLine(parts, 0, 0, { size, weight: 600 }).width;
   const { nodes } = storyLine(parts, -measured / 2, 0, { size, weight: 600 });
-  const width = measured + 1.6 * size;
+  const width = measured + 1.3 * size;
   return domSvg(
     "g", { class: "message" },
     domSvg("rect", { x: -width / 2, y: -half, width, height: 2 * half, rx: half }),
