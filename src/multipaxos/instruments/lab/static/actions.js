@@ -115,7 +115,7 @@ export function createActions(store, api) {
     const all = [...(beside ? state.branches : kept()), branch];
     branches.show(all, all.length - 1, { at });
   };
-  /** What is done at the end of a branch of one's own goes on there: no future is lost. */
+  /** A move at the end of the user's own branch extends it, since no future is lost. */
   const goOn = (payload) => {
     const place = state.branch;
     const branch = { ...state.branches[place], run: new RunModel(payload) };

@@ -14,7 +14,7 @@ export function createApi() {
   return run === null ? apiOf(createAskServer()) : apiOfFile(run);
 }
 
-/** Give the lab as *ask* answers for it. */
+/** Return the lab as *ask* answers for it. */
 function apiOf(ask) {
   return {
     offline: false,
@@ -57,7 +57,7 @@ function apiOfFile(run) {
   return api;
 }
 
-/** Give the page with *run* in it as a file, between the two parts that the server knows. */
+/** Return the page with *run* in it as a file, between the two parts that the server knows. */
 function apiPage({ before, after }, run) {
   // No "<" is left in it that could end the element which holds it.
   const json = JSON.stringify(run).replaceAll("<", "\\u003c");

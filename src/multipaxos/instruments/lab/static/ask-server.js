@@ -2,7 +2,7 @@
 
 const ASK_TOKEN_KEY = "multipaxos-lab-token";
 
-/** Give a function that asks the server for *name* with a *body*, and gives its answer. */
+/** Return a function that asks the server for *name* with a *body*, and gives its answer. */
 export function createAskServer() {
   const token = askToken();
   return (name, body) => askOverHttp(name, body, token);
@@ -19,7 +19,7 @@ function askToken() {
     address.searchParams.delete("token");
     history.replaceState(null, "", address);
   } catch {
-    // A browser may be told to remember nothing: then the address keeps it.
+    // Storage may be disabled; then the token stays in the address.
   }
   return given ?? "";
 }

@@ -1,6 +1,6 @@
 // Asks Python in a worker, on a site without a server: it answers as the lab's server would.
 
-/** Give the element that says where the worker is, and the lab; null if this page has no Python. */
+/** Return the element that says where the worker is, and the lab; null if this page has no Python. */
 export function wheelPlace() {
   // Browsers start no worker for a page from a disk.
   return location.protocol === "file:" ? null : document.querySelector("meta[name=wheel]");
@@ -14,7 +14,7 @@ function wheelStart(address) {
     worker.onmessage = ({ data: { failed } }) =>
       failed ? reject(new Error(`Python does not start in this browser: ${failed}`)) : resolve();
   });
-  // Whoever asks is told what went wrong.
+  // The error is reported to each request instead.
   python.begun.catch(() => {}).finally(() => (python.isLoading = false));
   return python;
 }

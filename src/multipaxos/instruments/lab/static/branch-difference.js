@@ -23,7 +23,7 @@ export function branchDifference(state) {
   return known.get(other);
 }
 
-/** Give the commands of the script behind a run; none behind a trace. */
+/** Return the commands of the script behind a run; none behind a trace. */
 function branchCommands({ payload }) {
   const [script] = payload.script.split("\n----\n", 1);
   return script.split("\n").map((line) => line.trim()).filter((line) => line !== "" && !/^(#|expect\b|show\b)/.test(line));
@@ -50,7 +50,7 @@ export function branchSameMoment(state, other) {
   if (at >= run.events.length) return other.events.length;
   if (at <= differs) return Math.min(at, other.events.length);
   const { time } = run.events[at - 1];
-  // While a person delivers, no time passes: so many events after they parted are the same moment.
+  // No time passes with manual delivery, so match by the number of events since the fork.
   if (time === run.events[differs].time) return Math.min(at, other.events.length);
   const before = other.events.findIndex((event) => event.time >= time);
   const after = other.events.findLastIndex((event) => event.time <= time);

@@ -21,13 +21,13 @@ function colourPlace(run, proposal) {
   return colourOrder(run).get(String(proposal)) ?? -1;
 }
 
-/** Give the colour of *proposal* in *run* as a CSS value; a quiet one for none. */
+/** Return the colour of *proposal* in *run* as a CSS value; a quiet one for none. */
 export function proposalColour(run, proposal) {
   const place = colourPlace(run, proposal);
   return place < 0 ? "var(--ink-dim)" : `var(--n${place % COLOUR_COUNT})`;
 }
 
-/** Give the dashes of *proposal*'s lines: they change where the colours begin anew. */
+/** Return the dash pattern of *proposal*; it changes each time the colours repeat. */
 export function proposalDash(run, proposal) {
   const place = colourPlace(run, proposal);
   return place < 0 ? "" : COLOUR_DASHES[Math.floor(place / COLOUR_COUNT) % COLOUR_DASHES.length];

@@ -35,7 +35,7 @@ export function domCut(text, length) {
   return length < 2 ? "…" : `${whole.slice(0, length - 1)}…`;
 }
 
-/** Give the first of *forms*, the longest one, that has no more than *length* characters; else cut the last. */
+/** Return the first of *forms*, the longest one, that has no more than *length* characters; else cut the last. */
 export function domFit(forms, length) {
   return forms.find((form) => form.length <= length) ?? domCut(forms.at(-1), length);
 }

@@ -35,7 +35,7 @@ export function gameMoves(game, payload) {
   }, 0);
 }
 
-/** Give the script without the player's last move; null if there was none. */
+/** Return the script without the player's last move; null if there was none. */
 export function gameTakeBack(game, payload) {
   const lines = gameLines(game, payload);
   return lines.length ? `${game.script}${lines.slice(0, -1).map((line) => `${line}\n`).join("")}` : null;
@@ -87,7 +87,7 @@ export function gameSaviours(payload) {
   return gameTelling(saviours.filter(Boolean));
 }
 
-/** Tell how far the link of the game is: what is chosen, and who knows it. */
+/** Return the state of the game's link: what is chosen, and who knows it. */
 export function gameStanding(payload, picture) {
   const decision = payload.decisions.find((each) => each.link === 1) ?? null;
   const knowing = Object.entries(picture.servers).filter(([, server]) => server.resolved && server.resolved.link >= 1);

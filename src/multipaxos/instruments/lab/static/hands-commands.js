@@ -2,7 +2,7 @@
 
 import { runStanding } from "./run-members.js";
 
-/** Give why *run* cannot be changed at all; empty if it can. */
+/** Return why *run* cannot be changed at all; empty if it can. */
 export function handsWhyNot(run, api) {
   if (!run) return "There is no run yet.";
   if (api.offline) return "This page was saved as a file: it has no server that could play another run.";
@@ -10,7 +10,7 @@ export function handsWhyNot(run, api) {
   return "";
 }
 
-/** Give the commands for *message*, as [words, command, why not]; nothing passes on the wires of *blocked*. */
+/** Return the commands for *message*, as [words, command, why not]; nothing passes on the wires of *blocked*. */
 export function handsOfMessage(message, blocked) {
   const number = `#${message.id}`;
   const isCut = blocked.some(([sender, receiver]) => sender === message.sender && receiver === message.receiver);
@@ -21,7 +21,7 @@ export function handsOfMessage(message, blocked) {
   ];
 }
 
-/** Give the commands for server *uid*, as [words, commands, why not]; *members* are those of this instant. */
+/** Return the commands for server *uid*, as [words, commands, why not]; *members* are those of this instant. */
 export function handsOfServer(uid, server, members) {
   const isMember = runStanding(members, uid) !== "outside";
   const isRunning = server.status === "up" || server.status === "paused";
@@ -41,13 +41,13 @@ export function handsOfServer(uid, server, members) {
   ];
 }
 
-/** Give the timers of *uid* that can be fired now. */
+/** Return the timers of *uid* that can be fired now. */
 export function handsTimersOf(run, at, uid, server) {
   const running = Object.keys(server.timers);
   return at >= run.events.length ? (run.payload.end.timers[uid] ?? running) : running;
 }
 
-/** Tell whether a person delivers the messages of *run* after *at* events: `hold` and `flow` change that. */
+/** Return whether a person delivers the messages of *run* after *at* events: `hold` and `flow` change that. */
 export function handsIsManual(run, at) {
   const { marks, manual } = run.payload;
   const isTurn = ({ command }) => command === "hold" || command === "flow";

@@ -4,7 +4,7 @@ import { domNode } from "./dom.js";
 import { handsAct, handsButton } from "./hands-act.js";
 import { handsIsManual } from "./hands-commands.js";
 
-/** Give what fills the network's menu: it keeps which server is in which group while it is open. */
+/** Return what fills the network's menu: it keeps which server is in which group while it is open. */
 export function createHandsNetwork(actions) {
   const groups = new Map();
   return (body, { run, at }) => {

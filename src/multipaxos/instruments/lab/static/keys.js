@@ -5,7 +5,7 @@ import { themeToggle } from "./theme.js";
 
 const KEYS_PANELS = ["why", "run", "scenarios", "game", "share", "live"];
 
-/** Give the table of keys: the key as the browser names it, how it is written, what it does. */
+/** Return the table of keys: the key as the browser names it, how it is written, what it does. */
 export function keysTable(store, actions, help) {
   const time = [
     ["Space", "space", "play or pause", () => actions.setPlaying(!store.state.playing)],
@@ -76,7 +76,7 @@ function keysEscape(store, actions) {
   else actions.select(null);
 }
 
-/** Tell whether *target* has a use for the key itself. */
+/** Return whether *target* has a use for the key itself. */
 function keysOwn(target, key) {
   if (!(target instanceof Element)) return false;
   if (target.closest("textarea, select, [contenteditable], dialog[open]")) return true;

@@ -9,7 +9,7 @@ const LIVE_LOOK_MILLISECONDS = 250;
 const LIVE_LINES_MAX = 200; // shown; the server keeps many more
 const LIVE_BRANCH = "live";
 const LIVE_FOLLOW_SECONDS = 3;
-const LIVE_FOLLOW_LOOKS = 3; // so many looks at the cluster for each new picture
+const LIVE_FOLLOW_LOOKS = 3; // polls of the cluster per picture
 const LIVE_FREEZE_SECONDS = [1, 5, 30];
 const LIVE_STORY = "The picture shows another run, not this cluster, until “follow” is ticked.";
 const LIVE_DEEDS = [["kill", "kill -9"], ["restart", "start"], ["pause", "pause"], ["resume", "go on"]];
@@ -189,7 +189,7 @@ function liveCard(name, wish) {
       domNode("button", { type: "button", class: "tool", text: words, "data-deed": deed, onclick: () => wish({ action: deed, server: name }) }))));
 }
 
-/** What the newest events tell of each server: its link, and whether it believes to be master. */
+/** Each server's link, and whether it thinks it is master, according to the latest events. */
 function liveKnown(events) {
   const known = new Map();
   for (const { event } of events) {

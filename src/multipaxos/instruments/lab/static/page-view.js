@@ -16,12 +16,12 @@ const PAGE_PANELS = [
 
 const PAGE_CAPTION_MAX = 220;
 
-/** Tell whether *state* shows a future that a person has made. */
+/** Return whether *state* shows a future that a person has made. */
 function pageIsOwn({ branches, branch }) {
   return (branches[branch]?.forkedAt ?? null) !== null;
 }
 
-/** Give the headline: a branch of one's own is called by what was done, and not by the story that it left. */
+/** Return the headline. A user's branch is named after the change, not after the original run. */
 function pageTitle({ run, branches, branch }) {
   if (!run) return "";
   const name = branches[branch]?.name ?? "";
@@ -67,7 +67,7 @@ function pageShowPanel(tabs, panel) {
   }
 }
 
-/** Give the function that draws the teacher's line; it is as high as the longest one of the run. */
+/** Return the function that draws the teacher's line; it is as high as the longest one of the run. */
 function pageCaption(element) {
   const words = domNode("span", { class: "caption-words", "aria-live": "polite" });
   const longest = domNode("span", { class: "caption-words caption-room", "aria-hidden": "true" });

@@ -10,7 +10,7 @@ const PICTURE_ROW = 1.75; // height of a row, in em of the page
 const PICTURE_WIDTH_MIN = 48; // in em of the page
 const PICTURE_BELOW = 2;
 
-/** Give the whole *run*, under *filter*, as the text of an SVG file. */
+/** Return the whole *run*, under *filter*, as the text of an SVG file. */
 export function pictureOfRun(run, filter) {
   const em = parseFloat(getComputedStyle(document.documentElement).fontSize) || 16;
   const shown = document.querySelector("#spacetime .st-scroll")?.clientWidth ?? 0;

@@ -22,7 +22,7 @@ const PICTURE_DRAWN =
 const PICTURE_PAINTS = new Set(["fill", "stroke"]);
 const PICTURE_PAGE_ONLY = /^(class|style|tabindex|role|focusable|data-.*|aria-.*)$/;
 
-/** Give *svg*, an element of the page, as the text of an SVG file, called *title*. */
+/** Return *svg*, an element of the page, as the text of an SVG file, called *title*. */
 export function pictureSvg(svg, title) {
   const copy = svg.cloneNode(true);
   const { width, height } = svg.getBoundingClientRect();
@@ -85,7 +85,7 @@ function pictureSet(copy, name, value) {
   }
 }
 
-/** Give a sheet in the colour that is behind *svg*: a picture in the dark needs it. */
+/** Return a sheet in the colour that is behind *svg*: a picture in the dark needs it. */
 function picturePaper(svg, width, height) {
   const paper = document.createElementNS(PICTURE_SVG, "rect");
   const own = svg.hasAttribute("viewBox") ? svg.viewBox.baseVal : null;
@@ -102,7 +102,7 @@ function picturePaper(svg, width, height) {
   return paper;
 }
 
-/** Give the SVG *text* as a PNG, as a blob. */
+/** Return the SVG *text* as a PNG, as a blob. */
 export async function picturePng(text) {
   const image = new Image();
   image.src = URL.createObjectURL(new Blob([text], { type: "image/svg+xml" }));

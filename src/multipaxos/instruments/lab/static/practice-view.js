@@ -19,7 +19,7 @@ function practiceKeep(progress) {
   try {
     localStorage.setItem(PRACTICE_KEY, JSON.stringify(progress));
   } catch {
-    // A browser may be told to remember nothing.
+    // Storage may be disabled.
   }
 }
 

@@ -5,7 +5,7 @@ import { domCut, domSvg } from "./dom.js";
 import { ringAlong, ringChord, ringLabelPlace } from "./ring-places.js";
 import { runMessageForms } from "./run-words.js";
 
-const RING_STANDING = 0.7; // of the way: where a message stands that has not ended when the run has
+const RING_STANDING = 0.7; // how far along its path a message is drawn if the run ends before it arrives
 const RING_LABEL_MAX = 21; // characters
 
 /** Draw what is in flight after *at* events, in a picture of this *size*. */

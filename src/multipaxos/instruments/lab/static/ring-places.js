@@ -1,14 +1,14 @@
-// Where things stand in the ring: servers on a circle, messages on the chords between them.
+// Layout of the ring: servers on a circle, messages on the chords between them.
 
 const RING_CARD = [280, 132];
-const RING_SMALL_CARD = [214, 108]; // without what stands on the disk, where the whole ones would overlap
+const RING_SMALL_CARD = [214, 108]; // omits the disk; used where full cards would overlap
 const RING_GAP = 4; // between two cards, at least
 const RING_SCALE_MIN = 0.4;
 const RING_MARGIN = 10;
 const RING_LETTER = 9.4; // width of a letter of a label
-const RING_HEIGHTS = [[3, 390], [5, 560], [9, 700]]; // for up to so many servers: the more, the smaller they look
+const RING_HEIGHTS = [[3, 390], [5, 560], [9, 700]]; // [maximum number of servers, height]
 
-/** Give the size of the picture for so many servers, in an element of this shape. */
+/** Return the picture's size for the number of servers and the element's shape. */
 export function ringSize(count, width, height) {
   const [, high] = RING_HEIGHTS.find(([most]) => count <= most) ?? RING_HEIGHTS.at(-1);
   const least = Math.max(1.15, (2.3 * RING_CARD[0]) / high); // two cards side by side, and a wire between them
@@ -17,7 +17,7 @@ export function ringSize(count, width, height) {
 }
 
 /**
- * Give the place and size of each server's card: on a circle that is stretched to fill *size*, and
+ * Return the place and size of each server's card: on a circle that is stretched to fill *size*, and
  * small enough that none lies over another.
  */
 export function ringPlaces(servers, size) {
@@ -32,7 +32,7 @@ export function ringPlaces(servers, size) {
   return places;
 }
 
-/** Tell whether any two of the cards at *places* touch. */
+/** Return whether any two of the cards at *places* touch. */
 function ringOverlap(places) {
   const cards = [...places.values()];
   const isClose = (one, other) =>
@@ -57,7 +57,7 @@ function ringStretch(values, length, card) {
   return values.map((value) => RING_MARGIN + card / 2 + (room * (value - least)) / (most - least));
 }
 
-/** Give the ends of the chord from one card to the other, at their edges, set off to the sender's right. */
+/** Return the ends of the chord from one card to the other, at their edges, set off to the sender's right. */
 export function ringChord(from, to) {
   const [dx, dy] = [to.x - from.x, to.y - from.y];
   const length = Math.hypot(dx, dy) || 1;
@@ -74,7 +74,7 @@ function ringEdge(card, dx, dy) {
   return { x: card.x + dx * part, y: card.y + dy * part };
 }
 
-/** Give the point at *part*, from 0 to 1, of the way along *chord*. */
+/** Return the point at *part*, from 0 to 1, of the way along *chord*. */
 export function ringAlong(chord, part) {
   return { x: chord.x1 + (chord.x2 - chord.x1) * part, y: chord.y1 + (chord.y2 - chord.y1) * part };
 }
@@ -113,7 +113,7 @@ export function ringSide(start, end, place) {
   return (end.x - start.x) * (place.y - start.y) - (end.y - start.y) * (place.x - start.x);
 }
 
-/** Give an arc around a centre, clockwise from the top, over *share* of the circle, as a path. */
+/** Return an arc around a centre, clockwise from the top, over *share* of the circle, as a path. */
 export function ringArc(x, y, radius, share) {
   const part = Math.max(0, Math.min(0.9999, share));
   const angle = 2 * Math.PI * part;

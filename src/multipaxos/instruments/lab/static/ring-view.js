@@ -12,7 +12,7 @@ export function createRingView(element, store, actions) {
   const [wires, cards, over] = [domSvg("g", {}), domSvg("g", {}), domSvg("g", {})];
   const svg = domSvg("svg", { class: "ring", role: "group", "aria-label": "The servers at this instant" }, cards, wires, over);
   element.append(svg);
-  // Its size is told when it changes: to ask for it at each step would lay the whole page out.
+  // Observe the size: reading it at each step would force a layout.
   let room = { width: 0, height: 0 };
   const draw = domOncePerFrame(() => ringDraw(store.state, room, svg, wires, cards));
   new ResizeObserver(([{ contentRect }]) => {
@@ -64,7 +64,7 @@ function ringLit(run, at, selection) {
   return new Set((selected ?? now)?.acceptors ?? []);
 }
 
-/** What had the focus before it was drawn anew has it again. */
+/** Restore the focus after a redraw. */
 function ringFocusAgain({ message, server }, wires, cards) {
   if (message !== undefined) wires.querySelector(`[data-message="${CSS.escape(message)}"]`)?.focus();
   else if (server !== undefined && document.activeElement === document.body) cards.querySelector(`[data-server="${CSS.escape(server)}"]`)?.focus();

@@ -1,6 +1,6 @@
 // Whose trace it is: which servers tell something in it, and where one stops telling without a word.
 
-/** Kinds that are worked out from the traces, and are told by no server. */
+/** Kinds of events that are derived from the traces, not reported by a server. */
 const RUN_WORKED_OUT = new Set(["chosen", "violated"]);
 const RUN_LAST_WORDS = new Set(["crashed", "stopped", "halted"]);
 const RUN_EVIDENCE = new WeakMap();
@@ -30,7 +30,7 @@ function runFindEvidence({ events, servers, source }) {
   events.forEach((event, index) => {
     if (!event.server || RUN_WORKED_OUT.has(event.kind)) return;
     if (event.kind === "started") {
-      // Whoever starts twice has stopped in between.
+      // A server that starts twice must have stopped in between.
       if (running.has(event.server)) end(newest.get(event.server));
       running.add(event.server);
     }

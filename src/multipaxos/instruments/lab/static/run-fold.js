@@ -47,7 +47,7 @@ function runStarted(server, event, isSimulated) {
   return { ...RUN_PROCESS_GONE, status: "up", disk, memory: { promised, accepted, value }, link };
 }
 
-/** What is on the disk was in memory before: a save may tell of a change ahead of the event that explains it. */
+/** Whatever is on disk was in memory first; a save may show a change before the event that explains it. */
 function runSaved(server, event) {
   const disk = {
     link: event.instance, promised: event.promised, accepted: event.accepted, value: runLinkWords(event.value), file: true,
@@ -95,7 +95,7 @@ function runTimers(server, event) {
   return { timers };
 }
 
-/** Stretch what is left of every hourglass: the clock's rate changes. */
+/** Rescale the remaining time of each lease timer when the clock's rate changes. */
 function runClockRate(server, event) {
   const turn = (glass) =>
     glass && { ...glass, until: event.time + ((glass.until - event.time) * server.clock) / (event.rate || 1) };
@@ -103,7 +103,7 @@ function runClockRate(server, event) {
   return { clock: event.rate, timers, own: turn(server.own), foreign: turn(server.foreign) };
 }
 
-/** Give what *event* changes of the *server* that tells it. */
+/** Return what *event* changes of the *server* that tells it. */
 function runServerPatch(server, event, isSimulated) {
   switch (event.kind) {
     case "trace":
@@ -168,12 +168,12 @@ function runCallAfter(known, event) {
   return { ...known, client: event.client, server: event.server, operation: event.operation, status, text: words };
 }
 
-/** Give the *picture* in which the server *uid* tells nothing more: what it was then is all that is known. */
+/** Return the *picture* in which the server *uid* tells nothing more: what it was then is all that is known. */
 export function runSilenced(picture, uid) {
   return { ...picture, servers: { ...picture.servers, [uid]: { ...picture.servers[uid], status: "silent" } } };
 }
 
-/** Give the picture after *event*: *isSimulated* where the engine knew what was on each disk. */
+/** Return the picture after *event*: *isSimulated* where the engine knew what was on each disk. */
 export function runFold(picture, event, isSimulated) {
   const next = { ...picture, time: typeof event.time === "number" ? event.time : picture.time };
   const server = Object.hasOwn(picture.servers, event.server) ? picture.servers[event.server] : null;

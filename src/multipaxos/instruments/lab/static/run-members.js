@@ -1,6 +1,6 @@
-// Who the members are: known as soon as any server tells of it.
+// The members, known as soon as any server reports them.
 
-/** Give what a `members` event says: from which link on whose votes count, and who is expected. */
+/** Parse a `members` event: who votes from which link on, and who is expected. */
 export function runMembersOf({ charter }) {
   const named = (isThere) => charter.members.filter(({ birth }) => Boolean(birth) === isThere).map(({ uid }) => uid);
   return { from: charter.since + 1, voters: named(true), expected: named(false) };
@@ -30,7 +30,7 @@ export function runStanding(members, uid, isUnnamed = false) {
 }
 
 /**
- * Tell whether a server is in a life that no link names yet, after *event* of its own; *before*: whether
+ * Return whether a server is in a life that no link names yet, after *event* of its own; *before*: whether
  * it was. Such a server has no vote, though its name stands among the members.
  */
 export function runIsUnnamed(before, event) {
@@ -49,7 +49,7 @@ export function runIsUnnamed(before, event) {
   }
 }
 
-/** Say who the members are, where it does not go without saying. */
+/** Describe the members, unless they are obvious. */
 export function runMembersWords({ from, voters, expected }) {
   const wait = expected.length ? `; ${expected.join(", ")} expected` : "";
   return `members from link ${from} on: ${voters.join(", ")}${wait}`;

@@ -1,10 +1,10 @@
-// A run as the views ask for it: what the picture is after so many events, and what is in flight.
+// A run for the views: its state after any number of events, and the messages in flight.
 
 import { runEvidence } from "./run-evidence.js";
 import { runBlankPicture, runFold, runSilenced } from "./run-fold.js";
 
 const RUN_CHECKPOINT_EVENTS = 32;
-/** Real servers see no network: what they do not tell of any more is taken for lost. */
+/** Real servers cannot see the network, so a message that is never mentioned again counts as lost. */
 const RUN_UNSEEN_SECONDS = 2;
 
 /** The run of a *payload*. Everything that it answers depends on the payload and the position only. */

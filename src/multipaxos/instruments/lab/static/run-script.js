@@ -27,7 +27,7 @@ function runMoreSettings(lines, place, settingNames) {
   return next !== undefined && settingNames.has(next.trim().split(" ", 1)[0]);
 }
 
-/** Give what the settings come to. */
+/** Return what the settings come to. */
 export function runScriptWishes(settings) {
   const of = (name) => settings.filter(([each]) => each === name).map(([, words]) => words);
   return {

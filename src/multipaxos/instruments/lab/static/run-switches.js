@@ -4,7 +4,7 @@ import { domNode } from "./dom.js";
 
 const RUN_NETWORKS = [["held", "held: a person delivers each message"], ["automatic", "delivers by itself"]];
 
-/** Make the switches for *wishes*; *rewrite* is told of each that changes. */
+/** Make the switches for *wishes*; *rewrite* is called on each change. */
 export function createRunSwitches(catalogue, wishes, rewrite) {
   const change = (patch) => rewrite({ ...wishes, ...patch });
   return [runBasics(catalogue, wishes, change), runStrategies(catalogue, wishes, change), runBugs(catalogue, wishes, change)];

@@ -45,7 +45,7 @@ function storiesGallery(stories, seen, open, guide, goOn) {
   return [lead, ...groups.filter(Boolean)];
 }
 
-/** Find who comes after the scenario *name*, and who has the same number. */
+/** Find the scenario after *name*, and those with the same number. */
 function storiesNeighbours(stories, name) {
   const index = stories.findIndex((story) => story.name === name);
   if (index < 0) return { next: null, beside: [] };
@@ -56,7 +56,7 @@ function storiesNeighbours(stories, name) {
   };
 }
 
-/** Who is to predict must not see what comes; in a branch of one's own, or after the answer, it is shown again. */
+/** Hide the future while the reader predicts it; show it after the answer, or in the reader's own branch. */
 function storiesFuture(view, guide, store, actions) {
   const isSecret = guide.run !== null && view.guided === guide.run && !guide.isAway && !view.seen.has(guide.run.payload.scenario.name);
   if (isSecret === view.isHidden || (isSecret && !store.state.diagram.future)) return;

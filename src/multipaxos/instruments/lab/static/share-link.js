@@ -1,14 +1,14 @@
-// The link that holds a run: its script and the position stand behind the #, which no server sees.
+// Links to runs. The script and the position are in the fragment, which no server sees.
 
 import { wheelPlace } from "./ask-wheel.js";
 import { domCut } from "./dom.js";
 
 export const SHARE_LINK_MAX = 30000; // characters; longer addresses do not survive mail and chat
 
-const SHARE_LAB = "http://127.0.0.1:7800/"; // where `multipaxos lab` is, unless it is told otherwise
+const SHARE_LAB = "http://127.0.0.1:7800/"; // the default address of `multipaxos lab`
 
 /**
- * Give the link to the run with this *script*, at the event *at*. It has no token: that is nobody
+ * Return the link to the run with this *script*, at the event *at*. It has no token: that is nobody
  * else's.
  */
 export function shareLink(script, at) {
@@ -22,7 +22,7 @@ const SHARE_KEYS = ["script", "scenario", "at"];
 const SHARE_SHOWN_MAX = 40;
 
 /**
- * Give what the address asks for: the `script` of a run or the name of a `scenario`, the position
+ * Return what the address asks for: the `script` of a run or the name of a `scenario`, the position
  * `at` where it says so, and `problems`, a sentence for each part that means nothing. Null where it
  * asks for nothing: the page's own marks, such as the one that leads to the picture, name no run.
  */

@@ -69,7 +69,7 @@ export function createShareView(element, store, actions) {
   draw(store.state);
 }
 
-/** Make the place where it is told what came of it, and shown what was copied. */
+/** Make the area that shows the outcome and the copied text. */
 function shareResult() {
   const done = domNode("p", { class: "share-done", role: "status", "data-share-done": "" });
   const text = domNode("textarea", {

@@ -7,7 +7,7 @@ import { spacetimeSign } from "./spacetime-marks.js";
 
 const SPACETIME_LETTER = 0.44; // width of a letter of a label, in em of the page
 
-/** Give how many letters of a label have room in so many *pixels*. */
+/** Return how many letters of a label fit in *pixels*. */
 export function spacetimeRoom(pixels, em) {
   return Math.max(3, Math.floor(pixels / (em * SPACETIME_LETTER)));
 }
@@ -19,7 +19,7 @@ function spacetimeHead(item, size) {
   return `M${item.x2},${item.y2} L${point(0.42, size)} L${point(-0.42, size)} Z`;
 }
 
-/** Give the bar that ends an arrow which was refused. */
+/** Return the bar that ends an arrow which was refused. */
 function spacetimeStop(item, size) {
   const angle = Math.atan2(item.y2 - item.y1, item.x2 - item.x1);
   const [dx, dy] = [Math.sin(angle) * size, -Math.cos(angle) * size];

@@ -4,7 +4,7 @@ import { runEvidence } from "./run-evidence.js";
 import { runIsUnnamed, runMemberChanges, runStanding } from "./run-members.js";
 import { spacetimeHeightOf } from "./spacetime-rows.js";
 
-/** So far below a server's last event stands the mark that its trace ends, in rows. */
+/** Rows between a server's last event and the mark for the end of its trace. */
 export const SPACETIME_END_ROWS = 0.6;
 
 const SPACETIME_STATUS = {
@@ -61,7 +61,7 @@ export function spacetimeLives(payload, rows) {
   const { unseen, ends } = runEvidence(payload);
   const changes = runMemberChanges(payload.events);
   const [[told, known] = [0, null]] = changes;
-  // Those of a chain that is there were its members before anybody told of them.
+  // The members of an existing chain were members before the first report of them.
   let members = payload.events.slice(0, told).some(({ kind }) => kind === "founded") ? null : known;
   const processes = new Map(payload.servers.map((name) => [name, unseen.has(name) ? "unknown" : "up"]));
   const unnamed = new Map();

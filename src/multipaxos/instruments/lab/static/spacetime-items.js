@@ -11,7 +11,7 @@ import { spacetimeMessagesAt, spacetimeSteps, spacetimeVisible } from "./spaceti
 /** How many items are drawn at once, at most. */
 export const SPACETIME_DRAWN_MAX = 900;
 
-/** Give the end of an arrow that does not reach its receiver: lost, or in flight at the end of the run. */
+/** Return the end of an arrow that does not reach its receiver: lost, or in flight at the end of the run. */
 function spacetimeArrowEnd(message, { x1, y1, x2, y2 }, place) {
   if (message.fate === "dropped") return { x: x1 + (x2 - x1) * 0.72, y: y2 };
   if (message.ended !== null) return { x: x2, y: y2 };
@@ -89,7 +89,7 @@ function spacetimeEventItem(payload, index, place, known) {
   return mark && { ...base, type: "mark", x, mark, side: spacetimeSide(payload, known.steps, index, place) };
 }
 
-/** Give the labels of the time axis: where time has moved, and there is room. */
+/** Return the labels of the time axis: where time has moved, and there is room. */
 function spacetimeTimes(payload, rows, place) {
   const items = [];
   let lastY = -Infinity;
@@ -145,7 +145,7 @@ function spacetimeOpenEnds(payload, visible) {
   return open;
 }
 
-/** Give the values that were chosen, by link and number, and by link alone. */
+/** Return the values that were chosen, by link and number, and by link alone. */
 function spacetimeValues(payload) {
   const values = new Map();
   for (const { link, proposal, value } of payload.decisions) {
@@ -155,7 +155,7 @@ function spacetimeValues(payload) {
   return values;
 }
 
-/** Give the event from which on two values are chosen for a link, by link. */
+/** Return the event from which on two values are chosen for a link, by link. */
 function spacetimeBroken({ violations }) {
   const agreement = violations.filter(({ name }) => name.startsWith("I1 "));
   return new Map(agreement.map(({ link, event }) => [link, event]));
@@ -229,7 +229,7 @@ export function spacetimePlace(layout, { width, row, em }) {
   return { ...place, items, height: head + rows.height * row };
 }
 
-/** Find the items between the heights *top* and *bottom*: at most so many, those that begin there first. */
+/** Find a limited number of items between *top* and *bottom*, preferring those that start there. */
 export function spacetimeInView(items, top, bottom) {
   const inside = items.filter((item) => item.bottom >= top && item.top <= bottom);
   if (inside.length <= SPACETIME_DRAWN_MAX) return inside;

@@ -133,13 +133,13 @@ function spacetimePath(sign, size) {
   }
 }
 
-/** Give the path of a *sign* around the origin, *size* pixels to each side, and whether it is filled. */
+/** Return the path of a *sign* around the origin, *size* pixels to each side, and whether it is filled. */
 export function spacetimeSign(sign, size) {
   const filled = ["play", "pause", "full", "crown", "disk", "dot"].includes(sign);
   return { path: spacetimePath(sign, size), filled };
 }
 
-/** Give the points of a star around the origin. */
+/** Return the points of a star around the origin. */
 export function spacetimeStar(radius) {
   const points = [];
   for (let corner = 0; corner < 10; corner += 1) {

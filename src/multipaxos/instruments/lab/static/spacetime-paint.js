@@ -26,7 +26,7 @@ function spacetimeMarkWords({ mark, side, x }, place, isBeside) {
   });
 }
 
-/** Tell whether the sign of *mark* stands beside the column, with its words, and not on it. */
+/** Return whether the sign of *mark* stands beside the column, with its words, and not on it. */
 function spacetimeIsBeside(mark) {
   const onColumn =
     mark.sign === "clock" || mark.sign === "play" || (mark.tone === "bad" && mark.sign !== "cross") || mark.tone === "warn";

@@ -65,7 +65,7 @@ function spacetimeOfProposal(layout, made) {
   return [...spacetimeOfEvent(layout, until), ...keys];
 }
 
-/** Give the keys of the items that belong to *selection*, the selected one first. */
+/** Return the keys of the items that belong to *selection*, the selected one first. */
 export function spacetimeRelated(selection, layout) {
   if (!selection || selection.index === undefined) return [];
   const { events, messages, decisions, proposals, violations } = layout.payload;

@@ -15,7 +15,7 @@ function spacetimeGap(event, before, { sameStep, belowOpenEnd }) {
   return SPACETIME_WORDLESS.has(before.kind) ? 0.3 : 0.68;
 }
 
-/** Tell whether time has moved so far between two events that the picture should say it. */
+/** Return whether time has moved so far between two events that the picture should say it. */
 function spacetimeLeap(event, before, clock) {
   return clock !== "steps" && before && event.time - before.time >= 0.1;
 }
@@ -66,7 +66,7 @@ export function spacetimeSearch(values, wanted, key = (value) => value) {
   return low;
 }
 
-/** Give the height at which *time* stands, between the rows of the events around it. */
+/** Return the height at which *time* stands, between the rows of the events around it. */
 export function spacetimeHeightOf(time, events, rows) {
   const next = spacetimeSearch(events, time, (event) => event.time);
   if (next >= events.length) return rows.height;
@@ -76,7 +76,7 @@ export function spacetimeHeightOf(time, events, rows) {
   return rows.y[next - 1] + (rows.y[next] - rows.y[next - 1]) * part;
 }
 
-/** Give the height of the line that stands below the first *at* events, and what belongs to them. */
+/** Return the height of the line that stands below the first *at* events, and what belongs to them. */
 export function spacetimePresent(at, rows) {
   const here = rows.y[Math.min(at, rows.y.length) - 1] ?? 0;
   const next = spacetimeSearch(rows.shown, at);

@@ -37,7 +37,7 @@ export class SpacetimeScene {
     this.isHeld = false; // while a person drags the position, the picture stands still
   }
 
-  /** Take over a new layout, placed anew: everything is drawn again. */
+  /** Adopt a new layout, and redraw everything. */
   show(layout, place, run) {
     Object.assign(this, { layout, place, run });
     this.nodes.clear();
@@ -47,7 +47,7 @@ export class SpacetimeScene {
     this.svg.classList.toggle("is-small", place.row < place.em);
   }
 
-  /** Give the height of the line between what has happened at *at* and what has not. */
+  /** Return the height of the line between what has happened at *at* and what has not. */
   presentAt(at) {
     return this.place.head + spacetimePresent(at, this.layout.rows) * this.place.row;
   }

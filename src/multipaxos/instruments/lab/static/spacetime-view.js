@@ -15,7 +15,7 @@ function spacetimeEm() {
   return parseFloat(getComputedStyle(document.documentElement).fontSize) || 16;
 }
 
-/** Give what the view shows: the run of the store, or that which it is compared with. */
+/** Return what the view shows: the run of the store, or that which it is compared with. */
 function spacetimeShown(state, compared) {
   if (!compared) return { run: state.run, at: state.at };
   const run = state.branches[state.compare]?.run ?? null;
@@ -68,7 +68,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     scroller.scrollTop = Math.round(scene.presentAt(at) - height * share);
   };
 
-  // Two runs are compared from where they part: there it stands at the same height in both.
+  // Align two compared runs at their fork.
   const showFork = (event, run, height) => {
     scroller.scrollTop = scene.place.top(Math.min(event, run.events.length - 1)) - height * SPACETIME_FORK;
   };
@@ -81,7 +81,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     if (inside < scene.place.head || inside > height - 20) scroller.scrollTop = y - height / 2;
   };
 
-  // What stands still when the picture is laid out anew: the present line, or what is in the middle.
+  // The anchor for a new layout: the present line, or else the middle of the view.
   const anchor = (run, height) => {
     if (known.run !== run) return null;
     const inside = scene.presentAt(known.at) - scroller.scrollTop;
@@ -116,7 +116,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     if (svg.contains(document.activeElement)) scroller.focus({ preventScroll: true });
     scene.show(layout, placed, run);
     scene.resize(height); // before anything scrolls: the height of all depends on it
-    // Beside a longer run a short one has room below it, so that both can stand where they part.
+    // Pad the shorter run, so that both can scroll to the fork.
     const least = state.compare === null ? height : height * SPACETIME_FORK;
     spacer.style.height = `${Math.max(0, placed.height - least)}px`;
     spacer.style.width = `${placed.width}px`;

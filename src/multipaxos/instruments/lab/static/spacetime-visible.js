@@ -22,7 +22,7 @@ const SPACETIME_TRIGGERS = new Set([
 ]);
 const SPACETIME_CARRIERS = new Set(["sent", "delivered", "dropped"]);
 
-/** Give for each event the first event of its step: what made its server act. */
+/** Return for each event the first event of its step: what made its server act. */
 export function spacetimeSteps(events) {
   const steps = new Int32Array(events.length);
   const current = new Map();
@@ -35,7 +35,7 @@ export function spacetimeSteps(events) {
   return steps;
 }
 
-/** Give for each event the messages that it sends, delivers or drops. */
+/** Return for each event the messages that it sends, delivers or drops. */
 export function spacetimeMessagesAt(payload) {
   const at = new Map();
   payload.messages.forEach((message, index) => {
@@ -74,7 +74,7 @@ function spacetimeMessageShown(filter) {
   };
 }
 
-/** Find the events that tell first of a change of members: who is one goes without saying at first. */
+/** Find the first report of each change of members, skipping the initial members. */
 function spacetimeChangesOf(payload) {
   const [first, ...changes] = runMemberChanges(payload.events);
   if (!first) return new Set();

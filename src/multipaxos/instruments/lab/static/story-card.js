@@ -5,7 +5,7 @@ import { storyChip, storyCrown, storyLine, storyText, storyTicket, storyWidth } 
 
 const STORY_SLOTS_SHOWN = 5;
 
-/** Give the rows of a card: each has a `key` by which a change is found, and draws itself. */
+/** Return the rows of a card: each has a `key` by which a change is found, and draws itself. */
 function storyRows(server, view, size) {
   if (server.blank) return [{ key: "blank", draw: (x, y) => [storyText("empty", x, y, { size, class: "faint" })] }];
   if (view === "tickets") return [storyTicketRow(server, size)];

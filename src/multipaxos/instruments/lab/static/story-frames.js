@@ -4,7 +4,7 @@ import { createApi } from "./api.js";
 import { wheelPlace } from "./ask-wheel.js";
 
 /**
- * Give `titles()`, `chapter(number)`, and `wheel(chapter, frame)`: where the *lab* shows that instant.
+ * Return `titles()`, `chapter(number)`, and `wheel(chapter, frame)`: where the *lab* shows that instant.
  * Each chapter is asked for once. Where Python can run, `game(script)` is where that game is played.
  */
 export function createStoryFrames(lab) {

@@ -8,7 +8,7 @@ const STORY_PAUSE_MS = 650;
 const STORY_ALL_MS_MAX = 6500;
 const STORY_LOST_AT = 0.62;
 
-/** Tell whether the reader wants pictures to stand still. */
+/** Return whether the reader wants pictures to stand still. */
 function storyIsStill() {
   return matchMedia("(prefers-reduced-motion: reduce)").matches;
 }

@@ -4,7 +4,7 @@ import { domSvg } from "./dom.js";
 
 const STORY_BRIDGE = 14;
 
-/** Give the path along *corners*, each rounded by at most *radius*. */
+/** Return the path along *corners*, each rounded by at most *radius*. */
 function storyRounded(corners, radius) {
   const parts = corners.map((corner, index) => {
     const before = corners.at(index - 1);
@@ -30,7 +30,7 @@ function storyNeighbours(places, members) {
   return groups;
 }
 
-/** Give the corners of the shape, along the row and across it: who does not belong to it is passed on the near side. */
+/** Return the corners of the shape. It passes non-members on the near side. */
 function storyCorners(places, members, inset) {
   const edges = places.isTall
     ? { from: "top", to: "bottom", near: "right", far: "left" }
@@ -56,7 +56,7 @@ export function storyOutline(places, members, place, attributes) {
   return domSvg("path", { d: storyRounded(corners, places.isTall ? 26 : 40), pathLength: 1, ...attributes });
 }
 
-/** Give the point at which the star of a choice stands: on the line, where no message passes. */
+/** Return the point at which the star of a choice stands: on the line, where no message passes. */
 export function storyStarPlace(places, members, place) {
   const inOrder = places.names.filter((name) => members.includes(name));
   const { box } = places.at[inOrder[0]];

@@ -49,7 +49,7 @@ function storyOrders(scene, places) {
   });
 }
 
-/** Give the majorities that chose something, and their stars. */
+/** Return the majorities that chose something, and their stars. */
 function storyChoices(scene, places, before, around) {
   const isBroken = storyIsBroken(scene);
   // Where the picture points at another majority than the one that chose, the star is on that line.

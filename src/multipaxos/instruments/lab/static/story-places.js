@@ -50,7 +50,7 @@ export function storyPlaces(names, isTall, { rows, most }) {
   return { at, names, isTall: isColumn, isSmall: names.length > 3, ...shape };
 }
 
-/** Give the way of a message as three points: where it begins, what bends it, and where it ends. */
+/** Return the way of a message as three points: where it begins, what bends it, and where it ends. */
 export function storyWay(places, from, to) {
   const [one, other] = [places.at[from], places.at[to]];
   const steps = Math.abs(places.names.indexOf(from) - places.names.indexOf(to));
@@ -73,7 +73,7 @@ export function storyWay(places, from, to) {
   ];
 }
 
-/** Give the share of its way after which a message waits to be read: past all servers in between. */
+/** Return the share of its way after which a message waits to be read: past all servers in between. */
 export function storyRest(places, from, to) {
   const steps = Math.abs(places.names.indexOf(from) - places.names.indexOf(to));
   if (!places.isTall) return 0.5;
@@ -82,7 +82,7 @@ export function storyRest(places, from, to) {
   return (way - places.pitch / 2 - edge) / (way - 2 * edge);
 }
 
-/** Give the point of *way* after this *share* of it: a quadratic curve. */
+/** Return the point of *way* after this *share* of it: a quadratic curve. */
 export function storyPoint([begin, bend, end], share) {
   const rest = 1 - share;
   const on = (axis) => rest * rest * begin[axis] + 2 * rest * share * bend[axis] + share * share * end[axis];

@@ -25,7 +25,7 @@ function storySign(value) {
   return value.replace(/^add (\w+)$/, "+$1").replace(/^(\w+) is a member.*/, "$1");
 }
 
-/** Draw a value: it has a colour and a letter, so that neither alone must be told apart. */
+/** Draw a value with both a colour and a letter, so that neither has to suffice alone. */
 export function storyChip(value, x, y, radius = 15) {
   const sign = storySign(value);
   const name = STORY_COLOURS.has(value) ? `value is-${value}` : "value";

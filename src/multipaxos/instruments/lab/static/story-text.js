@@ -1,10 +1,10 @@
-// What is said below a picture: the words, a question with its answers, and a note for who wants more.
+// The text below a picture: the words, a question with its answers, and an optional note.
 
 import { domNode } from "./dom.js";
 
 const STORY_MARKS = /\*([^*]+)\*|\[([^\]]+)\]\((https:[^)\s]+)\)|(“?)(?<![\p{L}\d.])([w-z])(?![\p{L}\d])([\p{P}]*)/gu;
 
-/** Give *text* as nodes: `*so*` is emphasized, a value has its colour, a link leads out. */
+/** Return *text* as nodes: `*so*` is emphasized, a value has its colour, a link leads out. */
 export function storyMarked(text) {
   const nodes = [];
   let at = 0;

@@ -22,7 +22,7 @@ const STORY_TALK = {
   Forward: ({ value }) => ["For you:", { value }],
 };
 
-/** Give the parts of what *message* says: texts, and values as `{ value }`. */
+/** Return the parts of what *message* says: texts, and values as `{ value }`. */
 export function storyTalk(message, view) {
   const talk = (view === "tickets" ? STORY_SHOP_TALK[message.kind] : null) ?? STORY_TALK[message.kind];
   return talk ? talk(message) : [message.kind];

@@ -11,7 +11,7 @@ import { storyPlay } from "./story-motion.js";
 import { storyAnswers, storySay } from "./story-text.js";
 import { storyDescription } from "./story-words.js";
 
-const STORY_TALL = 1.5; // a picture that is less than so much wider than high stacks its servers
+const STORY_TALL = 1.5; // below this ratio of width to height, the servers are stacked
 
 const storyPart = (id) => document.getElementById(id);
 

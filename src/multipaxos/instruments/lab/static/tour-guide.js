@@ -1,4 +1,4 @@
-// Where the guided tour is: the scenario's run, the stop, and the way back from a branch of one's own.
+// The guided tour's position: its run, its stop, and the way back from the user's branch.
 
 import { tourScriptUntil, tourStopAt, tourStops } from "./tour-stops.js";
 
@@ -87,7 +87,7 @@ function tourFollow(guide, at, isSweeping) {
   if (!isSweeping) guide.stop = tourStopAt(guide.stops, at);
 }
 
-/** Make a branch of one's own that begins exactly here, and ends: its future is the person's. */
+/** Start a branch that ends at this event, for the user to continue. */
 function tourTakeWheel(guide, store, actions) {
   if (!guide.run || guide.isAway) return Promise.resolve(null);
   const { payload } = guide.run;

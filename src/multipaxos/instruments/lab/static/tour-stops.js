@@ -66,13 +66,13 @@ export function tourStopAt(stops, at) {
   return place < 0 ? stops.length - 1 : place;
 }
 
-/** Give the caption of the stop that the position *at* is on the way to, or at. */
+/** Return the caption of the stop that the position *at* is on the way to, or at. */
 export function tourCaption(payload, at) {
   const stops = tourStops(payload);
   return stops[tourStopAt(stops, at)].caption;
 }
 
-/** Give the lines of the script up to the stop's last command: they lead exactly there. */
+/** Return the lines of the script up to the stop's last command: they lead exactly there. */
 export function tourScriptUntil(payload, stop) {
   const lines = payload.script.split("\n");
   const isCommand = (line) => line.trim() !== "" && !line.startsWith("#");

@@ -2,7 +2,7 @@
 
 import { spacetimeSteps } from "./spacetime-visible.js";
 
-/** Kinds of events, the most telling first; a request is told by its message. */
+/** Kinds of events, most significant first. A request is represented by its message. */
 const WHY_KINDS = [
   "violated", "chosen", "halted", "forgot", "differs", "founded", "lease began", "resolved", "learned", "caught up",
   "refused", "round lost", "takeover", "Accept", "Prepare", "accepted", "promised", "crashed", "wiped", "returned", "called",

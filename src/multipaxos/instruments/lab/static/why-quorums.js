@@ -3,7 +3,7 @@
 import { domCut, domNode } from "./dom.js";
 import { whyLens } from "./why-lens.js";
 
-/** Give an element with *text*, cut to *most* characters; nothing for no text. */
+/** Return an element with *text*, cut to *most* characters; nothing for no text. */
 export function whyText(tag, name, text, most = 4000) {
   return text ? domNode(tag, { class: name, text: domCut(text, most) }) : null;
 }
