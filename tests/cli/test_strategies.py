@@ -8,6 +8,8 @@ from click.testing import CliRunner, Result
 from tests.lab.pages import Parsed, use_pages
 
 from multipaxos.cli import main
+from multipaxos.composition import needs_of, strategy_names
+from multipaxos.instruments.simulation.variety import draw_variety
 
 OWN = "tests.strategies.own"
 FILE = '''\
@@ -61,7 +63,7 @@ def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
 
 
 def test_a_campaign_leaves_out_nothing_that_is_needed() -> None:
-    """Its stacks, and its varieties, keep what an added strategy needs."""
+    """Its stacks keep what an added strategy needs."""
     campaign = ("--runs", "24", "--seconds", "1", "--jobs", "1", "--seed", "1")
 
     result = run("simulate", *campaign, "--with", "fixed-order")
@@ -69,6 +71,16 @@ def test_a_campaign_leaves_out_nothing_that_is_needed() -> None:
     assert result.exit_code == 0, result.output
     assert "no reads" in result.output
     assert "no forwarding" not in result.output
+
+
+def test_a_varied_server_keeps_what_an_added_strategy_needs() -> None:
+    """Whatever else it lacks."""
+    stack = strategy_names(master=True, extra=("fixed-order",))
+    varieties = [draw_variety(number, "ABC", stack) for number in range(100)]
+
+    for server in (server for variety in varieties for server in variety.servers.values()):
+        for name in {*stack} - server.without - {"express"}:
+            assert server.without.isdisjoint(needs_of(name)), name
 
 
 def test_a_chain_is_explored_with_them() -> None:
