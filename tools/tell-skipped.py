@@ -14,7 +14,7 @@ def tell(reasons: list[str]) -> str:
     if needy:
         packages = " ".join(sorted({package for names in needy for package in names.split()}))
         said.append(
-            f"{len(needy)} of them for want of programs that this installs: {INSTALL}{packages}"
+            f"{len(needy)} of them need programs that this command installs: {INSTALL}{packages}"
         )
     return "; ".join([*said, *others])
 

@@ -37,7 +37,7 @@ MONITORING = ROOT / "packaging/monitoring"
 PROMTOOL = shutil.which("promtool") or "promtool"
 
 needs_promtool = pytest.mark.skipif(
-    shutil.which(PROMTOOL) is None, reason="promtool is not installed: it comes with Prometheus"
+    shutil.which(PROMTOOL) is None, reason="needs promtool: apt-get install prometheus"
 )
 
 FROM_PROMETHEUS = {"up": set[str](), "ALERTS": {"alertname", "alertstate", "severity"}}
