@@ -47,7 +47,7 @@ COUNTED = {
     ),
     EventKind.FORWARDED: ("requests_forwarded", "Requests forwarded to the master."),
 }
-"""What the protocol says of itself, and the counter of each."""
+"""The counter for each kind of protocol event."""
 REFUSED = "Messages that the protocol ignored, by reason."
 SENT = "Messages to other servers, by type."
 RECEIVED = "Messages from other servers, by type."
@@ -66,7 +66,7 @@ class Metrics:
     """
     Counts what a driver and a client port do, as an observer of both.
 
-    State: the counts, in *registry*; and of the requests in hand, when each was called.
+    State: the counts, in *registry*; and when each pending request arrived.
     """
 
     def __init__(self, *, seconds: Callable[[], float], machine: StateMachine) -> None:
@@ -82,7 +82,7 @@ class Metrics:
         self._sent = _each(self._counter("messages_sent", SENT, "type"), types)
         self._received = _each(self._counter("messages_received", RECEIVED, "type"), types)
         self._requests = self._counter("requests", REQUESTS, "command", "outcome")
-        # A label that any stranger could invent would let him fill the memory.
+        # Labels that clients could invent would let them fill the memory.
         self._ended = {
             labels: self._requests.labels(*labels)
             for labels in product((*machine.forms, "other"), OUTCOMES.values())
@@ -92,10 +92,10 @@ class Metrics:
         self._save_seconds = self._histogram("save", SAVE_SECONDS, SAVE_BUCKETS)
 
     def render(self, accept: str) -> tuple[bytes, str]:
-        """Return all metrics as text and the type of that, by what the header *accept* asks for."""
+        """Return all metrics as text, and the content type, chosen by the *accept* header."""
         try:
             encode, content_type = choose_encoder(accept)
-        except (TypeError, ValueError):  # It asks for a version that is no number.
+        except (TypeError, ValueError):  # The requested version is not a number.
             encode, content_type = choose_encoder("")
         return encode(self.registry), content_type
 
@@ -114,7 +114,7 @@ class Metrics:
         self._received[type(envelope.message)].inc()
 
     def happened(self, event: Event) -> None:
-        """Count what the protocol says of itself."""
+        """Count a protocol event."""
         if event.kind is EventKind.REFUSED:
             self._refused[event.details["reason"]].inc()
         elif event.kind in self._happened:
@@ -123,7 +123,7 @@ class Metrics:
     # -- clients -----------------------------------------------------------------------------------
 
     def called(self, request_id: RequestID, command: Command) -> None:  # noqa: ARG002 - an observer
-        """Note when the request came; its repetition may come while it is in hand."""
+        """Record when the request arrived; a retry may arrive while it is pending."""
         self._called.setdefault(request_id, []).append(self._seconds())
 
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
@@ -159,5 +159,5 @@ class Metrics:
 
 
 def _each(counter: Counter, labels: Mapping[object, str]) -> dict[object, Counter]:
-    """Return the counter of each of *labels*: what never happened is shown, too, as a zero."""
+    """Return a counter for each of *labels*, so that unused ones are shown as zero."""
     return {value: counter.labels(label) for value, label in labels.items()}
