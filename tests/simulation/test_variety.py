@@ -45,8 +45,9 @@ def digest(plan: RunPlan) -> str:
 
 def test_a_variety_gives_the_same_run_again_and_another_variety_another_run() -> None:
     """Its number stands for all that is out of the ordinary."""
-    assert digest(VARIED) == digest(VARIED)
-    assert digest(VARIED) != digest(replace(VARIED, variety=6))
+    plan = replace(VARIED, seconds=3)
+
+    assert digest(plan) == digest(plan) != digest(replace(plan, variety=6))
     assert "--variety 5" in VARIED.command_line()
 
 
@@ -140,7 +141,7 @@ def test_a_lookalike_arrives_just_ahead_of_the_message_that_it_resembles() -> No
 
 def test_each_server_is_built_as_it_was_drawn() -> None:
     """From its own strategies, with its own settings, and the limits of all."""
-    run = RandomRun(VARIED)
+    run = RandomRun(replace(VARIED, seconds=1))
     run.play()
 
     assert run.variety is not None
