@@ -134,3 +134,23 @@ def test_no_fault_breaks_an_invariant_while_the_members_change(inherited: bool) 
         prefixes = run.cluster.invariants.applied.model.prefixes
         charters += len({prefix.charter for prefix in prefixes})
     assert charters > 10
+
+
+@pytest.mark.parametrize("removed", ["B", "AB"])
+def test_a_removed_server_without_a_disk_catches_up_only_through_a_member(removed: str) -> None:
+    """Only members answer newcomers, so I12 excuses a server that is configured with none."""
+    run = RandomRun(RunPlan(seed=1, servers=2, spares=1, faults="calm", founded=True, seconds=0))
+    cluster = run.cluster
+    cluster.start()
+    for change in (("ADD", "C", "c:1", "c:2"), *(("REMOVE", uid) for uid in removed)):
+        charter = cluster.invariants.applied.model.prefixes[-1].charter
+        assert charter is not None
+        command = ("MULTIPAXOS", "MEMBERS", change[0], str(charter.since), *change[1:])
+        cluster.submit("B", command)
+        cluster.run_for(3)
+    cluster.crash("B")
+    cluster.wipe("B")
+
+    run.play()
+
+    assert (cluster.servers["B"].replica.instance == 0) == ("A" in removed)

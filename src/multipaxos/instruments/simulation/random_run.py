@@ -299,8 +299,22 @@ class RandomRun:
         return [
             server.uid
             for server in self.cluster.live()
-            if server.replica.instance <= newest and server.uid not in self.mischief.gone
+            if server.replica.instance <= newest
+            and server.uid not in self.mischief.gone
+            and not self._is_stranded(server.replica)
         ]
+
+    def _is_stranded(self, replica: BaseReplicatedValue) -> bool:
+        """
+        Tell whether *replica* knows no chain, and its configuration lists no reachable member.
+
+        Only members tell a newcomer about their chain. A member lists itself, so it is not excused.
+        """
+        charter = self.cluster.invariants.applied.model.prefixes[-1].charter
+        if replica.founding is not None or charter is None:
+            return False
+        reachable = {*self.cluster.listed_by(replica.uid)} - {*self.mischief.gone}
+        return all(charter.member(uid) is None for uid in reachable)
 
     def _tell_unanswered(self) -> str:
         open_calls = [str(call.request_id) for call in self.cluster.unanswered]
