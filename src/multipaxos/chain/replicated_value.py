@@ -156,6 +156,9 @@ class BaseReplicatedValue(Voting):
             instance, message = self._to_self.popleft()
             if instance == self.instance:
                 self.receive_in_instance(message)
+            elif isinstance(message, Prepare):
+                # The link closed before this server promised the number to itself.
+                self.outbox.send = tuple(e for e in self.outbox.send if e.message is not message)
         self.outbox.save = self.take_save()
         outbox, self.outbox = self.outbox, Outbox()
         return outbox

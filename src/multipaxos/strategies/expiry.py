@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Link, RequestID, Update, Updates
+from multipaxos.chain.links import Founding, Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.state_machine import EXPIRED
@@ -101,6 +101,12 @@ class Expiring(BaseReplicatedValue):
             else:
                 self._last_at = self.now
         super().learn_link(link)
+
+    @override
+    def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
+        # First of all: a change of members in the snapshot may make this server propose at once.
+        self._last_at = self.now
+        super().install(instance, founding, snapshot)
 
     @override
     def time_to_read_at(self) -> int:
