@@ -12,7 +12,6 @@ from multipaxos.machines.expiry import (
     ExpiryCommand,
     apply_to_texts,
     dated,
-    end_of,
     expiry_fault,
     text_at,
 )
@@ -78,7 +77,7 @@ class FirstDictionary(StateMachine):
     @override
     def refusal(self, command: Command) -> str | None:
         """Return what is wrong with the form of *command*, its options included."""
-        if _PLAIN.get(command[0]) == len(command) and _is_key(command[1]):
+        if _PLAIN.get(command[0]) == len(command) and len(command[1]) <= KEY_CHARACTERS_MAX:
             return None
         return (
             super().refusal(command)
@@ -113,14 +112,19 @@ class FirstDictionary(StateMachine):
         results: list[Result] = []
         texts: MapMutation[str, str] | None = None
         for command in commands:
-            if command[0] == "SET" and _PLAIN["SET"] == len(command) and _is_key(command[1]):
+            name = command[0]
+            is_plain = _PLAIN.get(name) == len(command) and len(command[1]) <= KEY_CHARACTERS_MAX
+            if is_plain and name == "SET":
                 texts = state.mutate() if texts is None else texts
                 texts[command[1]] = command[2]
                 results.append(True)
                 continue
             if texts is not None:
                 state, texts = texts.finish(), None
-            state, result = apply_safely(self, state, command)
+            result: Result = state.get(command[1]) if is_plain and name == "GET" else None
+            # A text without an end is its own result, unless a subclass says otherwise.
+            if type(result) is not str or type(self) is not Dictionary:
+                state, result = apply_safely(self, state, command)
             results.append(result)
         return state if texts is None else texts.finish(), tuple(results)
 
@@ -193,6 +197,8 @@ class Dictionary(FirstDictionary):
     @override
     def apply(self, state: Any, command: Command) -> tuple[Any, Result]:
         """Do *command*, which has the form of one of :attr:`forms`."""
+        if command[0] == "SET" and len(command) == _PLAIN["SET"]:
+            return state.set(command[1], command[2]), True
         timed = _TIMED.get(command[0])
         if timed is None:
             return apply_to_texts(self.time, state, command)
@@ -203,7 +209,7 @@ class Dictionary(FirstDictionary):
         """Return the times at which keys end."""
         if keys is None:
             return [(entry[1], key) for key, entry in state.items() if isinstance(entry, tuple)]
-        return [(end, key) for key in keys if (end := end_of(state.get(key))) is not None]
+        return [(entry[1], key) for key in keys if type(entry := state.get(key)) is tuple]
 
     @override
     def changes(self, before: Any, after: Any, command: Command) -> tuple[Change, ...]:

@@ -8,6 +8,7 @@ then paid once for all.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, takewhile
+from operator import itemgetter
 
 from typing_extensions import override
 
@@ -55,8 +56,11 @@ def pack(commands: Sequence[Command], *, reads: bool) -> Command:
     >>> pack([("SET", "a", "1"), ("GET", "a")], reads=False)
     ('PIPELINE', '3', 'SET', 'a', '1', '2', 'GET', 'a')
     """
-    words = chain.from_iterable((str(len(command)), *command) for command in commands)
-    return (READS if reads else PIPELINE, *words)
+    words = [READS if reads else PIPELINE]
+    for command in commands:
+        words.append(str(len(command)))
+        words += command
+    return tuple(words)
 
 
 def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Command]) -> Command:
@@ -79,9 +83,9 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
     >>> unpack(("READS", "2", "GET", "a", "1", "DBSIZE"))
     (('GET', 'a'), ('DBSIZE',))
     """
-    newest = _newest[0]
-    if newest[0] is pipeline:
-        return newest[1]
+    known = _newest.get(id(pipeline))
+    if known is not None:
+        return known[1]
     commands = []
     place, end = 1, len(pipeline)
     while place < end:
@@ -91,12 +95,15 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
             raise ValueError(MALFORMED)
         commands.append(pipeline[begin:place])
     unpacked = tuple(commands)
-    _newest[0] = (pipeline, unpacked)
+    if len(_newest) >= _KEPT:
+        _newest.clear()
+    _newest[id(pipeline)] = (pipeline, unpacked)
     return unpacked
 
 
-_newest: list[tuple[Command, tuple[Command, ...]]] = [((), ())]
-"""The newest unpacked pipeline, cached because several callers unpack the same one."""
+_KEPT = 16
+_newest: dict[int, tuple[Command, tuple[Command, ...]]] = {}
+"""The newest unpacked pipelines, by identity: several callers unpack those of one link."""
 
 
 def commands_of(command: Command) -> tuple[Command, ...]:
@@ -208,6 +215,16 @@ class Pipelining(StateMachine):
                     return state, None
             commands = commands_of(command)
         return self.machine.apply_all(state, commands)
+
+    @override
+    def apply_all(
+        self, state: State, commands: Iterable[Command]
+    ) -> tuple[State, tuple[Result, ...]]:
+        """Apply *commands*; *machine* may know a quicker way if none is a pipeline."""
+        commands = tuple(commands)
+        if self._names.isdisjoint(map(itemgetter(0), commands)):
+            return self.machine.apply_all(state, commands)
+        return super().apply_all(state, commands)
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:

@@ -170,9 +170,9 @@ def is_bare(command: Command) -> bool:
 
 def _with_key(command: Command) -> Command:
     """Return *command* as a dictionary has it: for the empty key, if it names none."""
-    name, *arguments = command
     if not is_bare(command):
         return command
+    name, *arguments = command
     if name == "CAS" and len(arguments) == 1:
         return ("SET", "", *arguments, "NX")
     return (name, "", *arguments)

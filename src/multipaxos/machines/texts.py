@@ -30,7 +30,7 @@ def text_of(data: bytes) -> str:
     >>> text_of(b"\xff!")
     '\U0010ffff!'
     """
-    if _BEGINNING not in data:
+    if data.isascii() or _BEGINNING not in data:
         return data.decode(errors=_ERRORS)
     parts, place = [], 0
     for taken in _CHARACTER.finditer(data):

@@ -9,6 +9,8 @@ import sys
 import time
 from collections.abc import Callable
 from functools import partial
+from itertools import count
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -64,26 +66,41 @@ class BootTimeClock:
         """Take the time from *seconds* and let *reactor* wake us."""
         self.seconds = seconds
         self._reactor = reactor
+        self._pending: dict[int, tuple[float, Callable[[], None]]] = {}
+        self._numbers = count()
+        self._alarm: DelayedCall | None = None
+        self._alarm_at = inf
 
     def call_later(self, delay_seconds: float, action: Callable[[], None]) -> Callable[[], None]:
-        """Call *action* after at least *delay_seconds*; return a function that cancels the call."""
-        deadline = self.seconds() + delay_seconds
-        call: DelayedCall
+        """Call *action* in *delay_seconds* or later; return a function that cancels the call."""
+        number, deadline = next(self._numbers), self.seconds() + delay_seconds
+        self._pending[number] = deadline, action
+        # Nearly all timers are cancelled long before they end. Those never reach the reactor.
+        if deadline < self._alarm_at:
+            self._set_alarm(deadline)
+        return partial(self._cancel, number)
 
-        def wake() -> None:
-            nonlocal call
-            left_seconds = deadline - self.seconds()
-            if left_seconds > 0:
-                call = self._reactor.callLater(left_seconds, wake)
-            else:
-                action()
+    def _cancel(self, number: int) -> None:
+        self._pending.pop(number, None)
+        if not self._pending:
+            self._set_alarm(inf)
 
-        def cancel() -> None:
-            if call.active():
-                call.cancel()
+    def _set_alarm(self, deadline: float) -> None:
+        if self._alarm is not None and self._alarm.active():
+            self._alarm.cancel()
+        self._alarm_at = deadline
+        if deadline < inf:
+            self._alarm = self._reactor.callLater(max(0.0, deadline - self.seconds()), self._wake)
 
-        call = self._reactor.callLater(max(0.0, delay_seconds), wake)
-        return cancel
+    def _wake(self) -> None:
+        now, pending = self.seconds(), self._pending
+        due = sorted((at, number) for number, (at, _) in pending.items() if at <= now)
+        try:
+            for _, number in due:
+                if number in pending:
+                    pending.pop(number)[1]()
+        finally:
+            self._set_alarm(min((at for at, _ in pending.values()), default=inf))
 
 
 def make_count(reactor: Any, seconds: Callable[[], float] = boot_seconds) -> None:

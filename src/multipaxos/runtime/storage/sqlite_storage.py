@@ -82,7 +82,7 @@ class SqliteStorage(FileStorage):
     The database runs in WAL mode with ``synchronous=FULL``: a commit returns once it is on disk.
     The latest commits are in ``<uid>.sqlite3-wal``, which is part of the state. The first save
     builds the database under a temporary name and renames it, so a crash never leaves a database
-    without a state. There is only one connection, in one thread.
+    without a state. There is only one connection, which one thread uses at a time.
 
     Additional state: what the next save needs to know about the tables. A failed save invalidates
     it, but no save follows a failed one.
@@ -320,6 +320,8 @@ class SqliteStorage(FileStorage):
         # The threshold differs between servers: see Checkpoint.
         pages = LOG_PAGES + crc32(self.identity.uid.encode()) % (LOG_PAGES // 4)
         database.execute(f"PRAGMA wal_autocheckpoint = {pages}")
+        # Some builds, such as Debian's, would write each deleted link twice more, as zeros.
+        database.execute("PRAGMA secure_delete = FAST")
         database.execute(f"PRAGMA journal_size_limit = {LOG_BYTES_MAX}")
 
     @override
@@ -333,7 +335,7 @@ class SqliteStorage(FileStorage):
 def _connect(path: Path) -> sqlite3.Connection:
     # mode=rw: never make a new database in the place of one that somebody just removed.
     uri = f"{path.absolute().as_uri()}?mode=rw"
-    database = sqlite3.connect(uri, uri=True, isolation_level=None)
+    database = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
     # Decode leniently, so that it is the checksum that reports damaged text.
     database.text_factory = partial(str, encoding="utf-8", errors="replace")
     return database
