@@ -187,8 +187,6 @@ INTERNAL = frozenset(
         "AT_ONCE_MAX",
         "BACKUP_SECONDS_MAX",
         "BIRTH_LENGTH_MAX",
-        "CHARACTERS_MAX",
-        "COMMANDS_MAX",
         "DIGESTS_MAX",
         "DIGEST_MAX",
         "END_SECONDS_MAX",

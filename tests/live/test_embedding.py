@@ -32,7 +32,8 @@ from multipaxos.recipes import AsyncLock
 from multipaxos.runtime.config import Config
 from multipaxos.runtime.options import NotStartedError
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.server import GATHERED_MAX, Server
+from multipaxos.runtime.requests import GATHERED_MAX
+from multipaxos.runtime.server import Server
 
 pytestmark = pytest.mark.live
 

@@ -1,92 +1,81 @@
 """Joint requests: what clients ask in one turn goes through the chain as one."""
 
-from multipaxos.chain.links import Chosen, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.joint_requests import CHARACTERS_MAX, READS_MAX, JointRequests
+from multipaxos.runtime.client_port.replies import results_of
+from multipaxos.runtime.joint_requests import READS_MAX, JointRequests
 
-ANN, BOB, CY = (RequestID(name, 7) for name in ("ann", "bob", "cy"))
-
-
-def joint_of(*commands: Command) -> tuple[JointRequests, list[Command]]:
-    """Return joint requests of ann, bob and cy, and the commands that they lead to."""
-    joint = JointRequests(Dictionary())
-    joint.waits += zip((ANN, BOB, CY), commands, strict=False)
-    return joint, [command for _, command in joint.take()]
+TWO: dict[int, Command] = {1: ("SET", "a", "1"), 2: ("INCR", "b")}
 
 
-def test_each_client_is_told_its_own_result() -> None:
-    """They share a name, and a name is used again once its request has an outcome."""
-    joint = JointRequests(Dictionary())
-    joint.waits += [(ANN, ("SET", "a", "1")), (BOB, ("INCR", "b"))]
-    ((name, command),) = joint.take()
+def silent() -> JointRequests[int]:
+    """Return joint requests whose outcomes go nowhere."""
+    return JointRequests(Dictionary(), lambda *_: None)
+
+
+def joined(*commands: Command) -> list[Command]:
+    """Return the commands that *commands* are joined into."""
+    return [command for _, command, _ in silent().join(dict(enumerate(commands)))]
+
+
+def test_clients_share_an_id_and_its_outcome() -> None:
+    """The id is used again, with the next number, once its request has an outcome."""
+    told: list[tuple[dict[int, Command], Outcome]] = []
+    joint = JointRequests[int](Dictionary(), lambda asked, end: told.append((asked, end)))
+    outcome = Chosen(link=5, result=(True, 8))
+    ((name, command, _),) = joint.join(TWO)
 
     assert command == ("PIPELINE", "3", "SET", "a", "1", "2", "INCR", "b")
-    assert list(joint.outcomes(name, Chosen(link=5, result=(True, 8)))) == [
-        (ANN, Chosen(link=5, result=True)),
-        (BOB, Chosen(link=5, result=8)),
-    ]
-    joint.waits.append((CY, ("GET", "a")))
-    assert joint.take() == [(RequestID(name.client, name.sequence + 1), ("GET", "a"))]
+    assert not joint.answer(RequestID("other", 1), outcome)
+    assert joint.answer(name, outcome)
+    assert told == [(TWO, outcome)]
+    assert next(joint.join(TWO))[0] == RequestID(name.client, name.sequence + 1)
 
 
-def test_what_is_told_of_all_is_told_each() -> None:
-    """So it is with an outcome that nobody knows, and a result that was too long to remember."""
-    for outcome in (Unknown(reason="who knows"), Chosen(link=5, result="too long")):
-        joint = JointRequests(Dictionary())
-        joint.waits += [(ANN, ("SET", "a", "1")), (BOB, ("SET", "b", "2"))]
-        ((name, _),) = joint.take()
-
-        assert list(joint.outcomes(name, outcome)) == [(ANN, outcome), (BOB, outcome)]
-
-
-def test_a_request_of_another_kind_keeps_its_outcome() -> None:
-    """It went alone, under its own name."""
-    outcome = Chosen(link=5, result=(1, 2))
-
-    assert list(JointRequests(Dictionary()).outcomes(ANN, outcome)) == [(ANN, outcome)]
+def test_each_client_gets_its_own_result() -> None:
+    """If the results were too long to remember, each is told that."""
+    assert results_of(Chosen(link=5, result=(True, 8)), 2) == (True, 8)
+    assert results_of(Chosen(link=5, result=("a",)), 1) == (("a",),)
+    assert results_of(Chosen(link=5, result="too long"), 2) == ("too long", "too long")
 
 
 def test_reads_and_writes_go_apart() -> None:
     """A master answers reads alone, if nothing else is among them."""
-    _, commands = joint_of(("GET", "a"), ("SET", "a", "1"), ("GET", "b"))
+    commands = joined(("GET", "a"), ("SET", "a", "1"), ("GET", "b"))
 
     assert commands == [("SET", "a", "1"), ("READS", "2", "GET", "a", "2", "GET", "b")]
 
 
 def test_joint_requests_stay_short() -> None:
-    """A long value goes alone; and so many values as are read together fit one message."""
-    long = "x" * CHARACTERS_MAX
-    _, commands = joint_of(("SET", "a", long), ("SET", "b", "1"), ("SET", "c", "2"))
-    joint = JointRequests(Dictionary())
-    joint.waits += [(RequestID("c", n), ("GET", "a")) for n in range(READS_MAX + 1)]
+    """A long value goes alone, and the values that are read together fit one message."""
+    writes = joined(
+        ("SET", "a", "x" * PIPELINE_CHARACTERS_MAX), ("SET", "b", "1"), ("SET", "c", "2")
+    )
+    reads = joined(*[("GET", "a")] * (READS_MAX + 1))
 
-    assert list(map(len, commands)) == [3, 9]
-    assert [len(command) for _, command in joint.take()] == [1 + 3 * READS_MAX, 2]
+    assert list(map(len, writes)) == [3, 9]
+    assert list(map(len, reads)) == [1 + 3 * READS_MAX, 2]
 
 
-def test_a_joint_request_is_dropped_when_all_have_given_up() -> None:
+def test_a_joint_request_is_withdrawn_when_all_have_given_up() -> None:
     """While one of them still waits, it goes on."""
-    joint = JointRequests(Dictionary())
-    joint.waits += [(ANN, ("SET", "a", "1")), (BOB, ("SET", "b", "2")), (CY, ("SET", "c", "3"))]
-    assert joint.leave(CY) == CY
-    ((name, _),) = joint.take()
+    joint = silent()
+    withdrawn: list[RequestID] = []
+    ((name, _, _),) = joint.join(TWO)
 
-    assert joint.leave(ANN) is None
-    told = joint.outcomes(name, Chosen(link=5, result=(True, True)))
-    assert list(told) == [(BOB, Chosen(link=5, result=True))]
-
-    joint.waits += [(ANN, ("SET", "a", "1")), (BOB, ("SET", "b", "2"))]
-    ((name, _),) = joint.take()
-    assert [joint.leave(ANN), joint.leave(BOB)] == [None, name]
+    assert joint.leave(1, withdrawn.append) == TWO[1]
+    assert withdrawn == []
+    assert joint.leave(2, withdrawn.append) == TWO[2]
+    assert withdrawn == [name]
 
 
 def test_those_that_find_no_room_wait_on() -> None:
     """The oldest go first."""
-    joint = JointRequests(Dictionary())
-    waits = [(RequestID("c", number), ("GET", str(number))) for number in range(3)]
-    joint.waits += waits
+    joint = silent()
+    joint.waits.update(TWO)
 
-    assert joint.take(-1) == []
-    assert joint.take(2, joined=False) == waits[:2]
-    assert joint.waits == waits[2:]
+    assert joint.pop(-1) == {}
+    assert joint.pop(1) == {1: TWO[1]}
+    assert joint.waits == {2: TWO[2]}

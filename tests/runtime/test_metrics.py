@@ -13,7 +13,6 @@ from tests.runtime.watched import HTTP, Watched, samples
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.instruments.simulation.observers import TraceList
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.pipelines import pack
@@ -378,10 +377,8 @@ def test_trace_and_metrics_both_see_everything() -> None:
 def test_without_an_address_nothing_stands_between_the_server_and_its_ports() -> None:
     """What is not measured costs nothing."""
     off = Unmonitored()
-    storage = SimulatedDisk().open()
 
     assert off.watching(Silence()) is None
-    assert off.timed(storage) is storage
 
 
 def test_a_server_imports_only_what_it_needs() -> None:

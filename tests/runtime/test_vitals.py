@@ -8,7 +8,7 @@ from tests.runtime.watched import Watched
 
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.runtime.monitoring.readings import failures_tolerated
-from multipaxos.runtime.vitals import WINDOW_SECONDS, Lately, TimedStorage, room_for
+from multipaxos.runtime.vitals import WINDOW_SECONDS, Lately, room_for
 
 
 def founded(server: Watched) -> Watched:
@@ -85,23 +85,6 @@ def test_what_is_counted_is_told_for_some_minutes() -> None:
         lately.look()
 
     assert told == [3, 4, 1, 0]
-
-
-def test_a_timed_storage_does_what_the_storage_does() -> None:
-    """And tells how long each save took."""
-    server = Watched()
-    took: list[float] = []
-    server.disk.stall = server.stall
-    storage = TimedStorage(server.driver.storage, server.reactor.seconds, took.append)
-    server.driver.storage = storage
-
-    server.driver.start()
-
-    assert took[0] == 0.3
-    assert storage.load() is not None
-    assert [link.number for link in storage.history(1)] == [0]
-    storage.close()
-    assert server.disk.open().load() is not None
 
 
 def test_the_room_for_a_state_counts_all_its_files(tmp_path: Path) -> None:

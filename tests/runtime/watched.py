@@ -18,6 +18,7 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
+from multipaxos.runtime.observing import together
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.readiness import why_not_ready
 from multipaxos.runtime.vitals import Vitals
@@ -80,7 +81,8 @@ class Watched:
         self.port = ClientPort(server, clock=self.reactor, observer=self.watching)
         self.driver = Driver(
             self.replica,
-            storage=self.monitor.timed(self.vitals.timed(self.disk.open())),
+            storage=self.disk.open(),
+            on_saved=together([self.vitals.count_save, self.monitor.note_save]),
             messenger=self.messenger,
             clock=clock,
             observer=self.watching,

@@ -58,6 +58,14 @@ from multipaxos.runtime.address import Address
     type=HostAndPort(),
     help="Serve metrics and health there, over HTTP; by default where the configuration says.",
 )
+@click.option(
+    "--fronts",
+    metavar="N",
+    type=click.IntRange(0, 32),
+    default=0,
+    help="Serve busy Redis clients in N more processes. Use it when the server fills one core and "
+    "N others are idle. Needs Linux and --quiet; not with TLS or --trace.",
+)
 @strategy_options
 @click.option(
     "--faults-from-stdin",
@@ -85,6 +93,7 @@ def server(  # noqa: PLR0917 - click passes them by name
     brief: bool,
     trace: Path | None,
     metrics: Address | None,
+    fronts: int,
     extra: tuple[str, ...],
     without: tuple[str, ...],
     takes_faults: bool,
@@ -121,6 +130,7 @@ def server(  # noqa: PLR0917 - click passes them by name
         extra=extra,
         trace=trace,
         metrics=metrics,
+        fronts=fronts,
         log_format=log_format,
         is_quiet=quiet,
         is_brief=brief,

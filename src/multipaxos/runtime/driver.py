@@ -4,7 +4,7 @@ The driver: it hands events to the protocol and performs their effects in a safe
 The same driver runs on a real server and, with simulated ports, in the simulator.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol, TypeVar, TypeVarTuple
 
 from multipaxos.chain.effects import (
@@ -20,7 +20,7 @@ from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.ports import Clock, Messenger, Storage, StorageError
 
 T = TypeVar("T")
@@ -83,6 +83,7 @@ class Driver:
         on_fault: Callable[[], None] = lambda: None,
         on_charter: Callable[[Charter], None] = lambda _: None,
         on_warning: Callable[[str], None] = lambda _: None,
+        on_saved: Callable[[float], None] = lambda _: None,
     ) -> None:
         """
         Store the ports and the optional *observer*; nothing happens before :meth:`start`.
@@ -91,6 +92,7 @@ class Driver:
         state changes of decided links, and *on_warning* warnings for the operator. *on_charter*
         receives the chain's members before anything is sent to them. *on_fault* is called when an
         exception stops the driver; the exception still propagates.
+        *on_saved* gets the seconds that each save took.
         """
         self.replica = replica
         self.storage = storage
@@ -103,6 +105,8 @@ class Driver:
         self.on_fault = on_fault
         self.on_charter = on_charter
         self.on_warning = on_warning
+        self.on_saved = on_saved
+        self.save_seconds = 0.0
         self.halted = False
         self.halted_for_good = False
         self.is_saving = False
@@ -167,11 +171,21 @@ class Driver:
             event(*arguments)
             self._perform(self.replica.take_outbox(), started_at)
         except Exception:
-            # A bug has left the event half done, so the state can no longer be trusted.
-            if not self.halted:
-                self.stop()
-                self.on_fault()
+            self._stop_for_fault()
             raise
+
+    def read_at_once(self, commands: Mapping[T, Command]) -> dict[T, Result]:  # noqa: ARG002 - for QuickDriver
+        """Return the results of those *commands* that need no event. By default all need one."""
+        return {}
+
+    def wait_for_save(self) -> None:
+        """Return when no save runs in the background. By default none does."""
+
+    def _stop_for_fault(self) -> None:
+        # A bug has left an event half done. Nothing may be built on that state.
+        if not self.halted:
+            self.stop()
+            self.on_fault()
 
     def _perform(self, outbox: Outbox, started_at: float) -> None:  # noqa: C901 - a flat sequence
         if outbox.charter is not None:
@@ -206,22 +220,31 @@ class Driver:
 
     def _save(self, outbox: Outbox, started_at: float) -> bool:
         """Perform the early effects, then save; return whether both completed."""
-        assert outbox.save is not None
         self.is_saving = True
         if outbox.early is not None:
             self._perform(outbox.early, started_at)
         if self.halted:
             return False  # An answer's callback stopped the server.
+        return self._write(outbox, self._timed_save)
+
+    def _write(self, outbox: Outbox, save: Callable[[Outbox], float]) -> bool:
         try:
-            self.storage.save(outbox.save)
-            self.is_saving = False
+            self.save_seconds = save(outbox)
         except StorageError as error:
             # Memory may now be ahead of the disk, and must never be exposed.
             self._halt(str(error))
             return False
+        self.is_saving = False
+        self.on_saved(self.save_seconds)
         if self.observer is not None:
             self.observer.saved(outbox)
         return True
+
+    def _timed_save(self, outbox: Outbox) -> float:
+        assert outbox.save is not None
+        began = self.clock.seconds()
+        self.storage.save(outbox.save)
+        return self.clock.seconds() - began
 
     def _halt(self, reason: str) -> None:
         self.stop(reason)

@@ -1,124 +1,107 @@
 """
-Joint requests: the requests of one reactor turn go through the chain as a single request.
+Joint requests: commands of several clients go through the chain as one request.
 
-The per-request overhead (an id, a session, a queue entry, part of a message) is then paid only
-once. Requests with a client-supplied id are never joined, because the client may retry with that
-id.
+They share its overhead: an id, a session, a place in the queue, a part of a message. A client that
+gives its request an id may retry under that id, so such requests go alone.
 """
 
 import secrets
-from collections.abc import Iterable, Sequence
-from typing import TypeAlias
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from typing import Generic, TypeVar
 
-from multipaxos.chain.links import Chosen, Outcome, RequestID
+from multipaxos.chain.links import Outcome, RequestID
 from multipaxos.machines import pipelines
+from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, StateMachine
 
-COMMANDS_MAX = 64
+K = TypeVar("K")
+
 READS_MAX = 16
-"""A peer may have to return all the results in one message; this many values fit."""
-CHARACTERS_MAX = 16 * 1024
-
-Waiting: TypeAlias = tuple[RequestID, Command]
+"""The master may have to send all their results in one message, which holds this many values."""
 
 
-class JointRequests:
+class JointRequests(Generic[K]):
     """
-    Joins requests that have no client-supplied id, and splits the outcome among them.
+    Joins commands, each of which has a key that says who asked.
 
-    State: the requests waiting for the end of the turn; the members of each joint request *under
-    way*, with None for one that was withdrawn; and the free client names, each with its last
-    sequence number.
+    State: the commands that *wait*; the joint requests *under way*, each with its commands and the
+    keys of those who gave up; and the ids that are free for the next ones.
     """
 
-    def __init__(self, machine: StateMachine) -> None:
-        """Join commands of *machine*."""
-        self.waits: list[Waiting] = []
+    def __init__(
+        self, machine: StateMachine, tell: Callable[[dict[K, Command], Outcome], None]
+    ) -> None:
+        """Join commands of *machine*; *tell* gets those of a joint request with its outcome."""
+        self.waits: dict[K, Command] = {}
         self._machine = machine
-        self._under_way: dict[RequestID, list[RequestID | None]] = {}
-        self._free_names: list[RequestID] = []
+        self._tell = tell
+        self._under_way: dict[RequestID, tuple[dict[K, Command], set[K]]] = {}
+        self._free_ids: list[RequestID] = []
 
-    def take(self, at_most: int | None = None, *, joined: bool = True) -> list[Waiting]:
-        """
-        Remove the oldest *at_most* waiting requests, and return them as a few joint ones.
+    def pop(self, at_most: int) -> dict[K, Command]:
+        """Remove and return the oldest *at_most* commands that wait."""
+        if len(self.waits) > at_most:
+            return {key: self.waits.pop(key) for key in list(islice(self.waits, max(0, at_most)))}
+        waits, self.waits = self.waits, {}
+        return waits
 
-        If *joined* is false, return them unchanged.
-        """
-        end = len(self.waits) if at_most is None else max(0, at_most)
-        waits, self.waits = self.waits[:end], self.waits[end:]
-        if not (waits and joined):
-            return waits
-        if len(waits) == 1:
-            return [self._join(waits, reads=False)]
-        writes: list[Waiting] = []
-        reads: list[Waiting] = []
-        for each in waits:
-            (reads if self._machine.is_read(each[1]) else writes).append(each)
-        return [
-            *(self._join(some, reads=False) for some in self._apart(writes)),
-            *(
-                self._join(reads[first : first + READS_MAX], reads=True)
-                for first in range(0, len(reads), READS_MAX)
-            ),
-        ]
+    def join(self, commands: dict[K, Command]) -> Iterator[tuple[RequestID, Command, None]]:
+        """Yield *commands* as few requests, as the protocol takes them."""
+        groups = [(commands, False)] if len(commands) == 1 else self._groups(commands)
+        for group, are_reads in groups:
+            client, number = (
+                self._free_ids.pop() if self._free_ids else (f"joint-{secrets.token_hex(8)}", 0)
+            )
+            joint, each = RequestID(client, number + 1), tuple(group.values())
+            self._under_way[joint] = group, set()
+            yield joint, each[0] if len(each) == 1 else pipelines.pack(each, reads=are_reads), None
 
-    def outcomes(
-        self, request_id: RequestID, outcome: Outcome
-    ) -> Iterable[tuple[RequestID, Outcome]]:
-        """Split *outcome* among the members of *request_id*; pass an ordinary request's through."""
+    def answer(self, request_id: RequestID, outcome: Outcome) -> bool:
+        """Tell the *outcome* of a joint request; return False if *request_id* is not one."""
         joined = self._under_way.pop(request_id, None)
         if joined is None:
-            return ((request_id, outcome),)
-        self._free_names.append(request_id)
-        outcomes: Iterable[Outcome] = (outcome,) * len(joined)
-        if (
-            len(joined) > 1
-            and isinstance(outcome, Chosen)
-            and isinstance(outcome.result, tuple)
-            and len(outcome.result) == len(joined)
-        ):
-            outcomes = [Chosen(link=outcome.link, result=result) for result in outcome.result]
-        return [
-            (each, told) for each, told in zip(joined, outcomes, strict=True) if each is not None
-        ]
+            return False
+        self._free_ids.append(request_id)
+        self._tell(joined[0], outcome)
+        return True
 
-    def leave(self, request_id: RequestID) -> RequestID | None:
+    def leave(self, key: K, withdraw: Callable[[RequestID], None]) -> Command | None:
         """
-        Drop *request_id*, whose client gave up.
+        Return the command of a client that gives up; None if it has none here.
 
-        Return the request to withdraw from the protocol, which may be *request_id* itself, or None
-        if others still wait for it.
+        A joint request that nobody waits for any more is given to *withdraw*.
         """
-        self.waits = [each for each in self.waits if each[0] != request_id]
-        for joint, joined in self._under_way.items():
-            if request_id in joined:
-                joined[joined.index(request_id)] = None
-                if any(joined):
-                    return None
-                # Do not reuse its name: it may already have been proposed.
-                del self._under_way[joint]
-                return joint
-        return request_id
+        for joint, (commands, gone) in self._under_way.items():
+            if key in commands:
+                gone.add(key)
+                if len(gone) == len(commands):
+                    # Its id is never used again: it may be proposed already.
+                    del self._under_way[joint]
+                    withdraw(joint)
+                return commands[key]
+        return self.waits.pop(key, None)
 
-    def _apart(self, writes: Iterable[Waiting]) -> Iterable[Sequence[Waiting]]:
-        """Split *writes* into groups of limited size."""
-        groups: list[list[Waiting]] = []
-        characters = 0
-        for each in writes:
-            length = sum(map(len, each[1]))
-            characters += length
-            if not groups or characters > CHARACTERS_MAX:
-                groups.append([])
-                characters = length
-            groups[-1].append(each)
-        return groups
+    def _groups(self, commands: dict[K, Command]) -> Iterator[tuple[dict[K, Command], bool]]:
+        """Yield groups of writes, then groups of reads, which a master answers without a link."""
+        is_read = self._machine.is_read
+        reads = {key: command for key, command in commands.items() if is_read(command)}
+        writes = {key: commands[key] for key in commands if key not in reads} if reads else commands
+        yield from ((group, False) for group in _split(writes, PIPELINE_COMMANDS_MAX))
+        yield from ((group, True) for group in _split(reads, READS_MAX))
 
-    def _join(self, some: Sequence[Waiting], *, reads: bool) -> Waiting:
-        name, number = (
-            self._free_names.pop() if self._free_names else (f"joint-{secrets.token_hex(8)}", 0)
-        )
-        joint = RequestID(name, number + 1)
-        self._under_way[joint] = [request_id for request_id, _ in some]
-        commands = [command for _, command in some]
-        command = commands[0] if len(commands) == 1 else pipelines.pack(commands, reads=reads)
-        return joint, command
+
+def _split(commands: dict[K, Command], at_most: int) -> list[dict[K, Command]]:
+    """Return *commands* in short groups of *at_most*; a long command is a group by itself."""
+    characters = sum(map(len, chain.from_iterable(commands.values())))
+    if 0 < len(commands) <= at_most and characters <= PIPELINE_CHARACTERS_MAX:
+        return [commands]
+    groups: list[dict[K, Command]] = []
+    for key, command in commands.items():
+        length = sum(map(len, command))
+        characters += length
+        if not groups or characters > PIPELINE_CHARACTERS_MAX or len(groups[-1]) == at_most:
+            groups.append({})
+            characters = length
+        groups[-1][key] = command
+    return groups

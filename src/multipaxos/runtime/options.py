@@ -26,6 +26,8 @@ class ServerOptions:
     With *takes_faults*, the lab can inject network faults through standard input. With that or
     *ends_with_input*, the server exits when standard input closes. *is_managed* means that a
     service manager expects to be notified of readiness.
+
+    One that *owns its process* is not embedded; it may start *fronts* to serve its clients.
     """
 
     config: Config
@@ -46,6 +48,13 @@ class ServerOptions:
     takes_faults: bool = False
     ends_with_input: bool = False
     is_managed: bool = False
+    owns_process: bool = False
+    fronts: int = 0
+
+    @property
+    def takes_shortcuts(self) -> bool:
+        """Whether it may use threads, and serve clients in ways that no trace would show."""
+        return self.owns_process and self.is_quiet and self.trace is None
 
     @property
     def peer_address(self) -> Address:

@@ -109,3 +109,27 @@ class TcpTransport(Protocol):
         """Let the operating system detect a dead peer."""
 
     # ruff: enable[N802]
+
+
+def is_drained(transport: TcpTransport) -> bool:
+    """Tell whether bytes written straight to the socket of *transport* would overtake nothing."""
+    twisted: Any = transport
+    # Ask the class: a TLS transport would lend the method of the unencrypted one below it.
+    return hasattr(type(transport), "writeSomeData") and bool(
+        twisted.connected and not (twisted.dataBuffer or twisted._tempDataBuffer)  # noqa: SLF001 - it has no public name
+    )
+
+
+def send(transport: TcpTransport, data: bytes) -> None:
+    """
+    Send *data* now, as far as the network takes it, and the rest when it does.
+
+    A Twisted transport would keep it until the reactor's next turn. Waiting for a socket that is
+    nearly always ready costs more than sending.
+    """
+    twisted: Any = transport
+    sent = twisted.writeSomeData(data) if is_drained(transport) else 0
+    # Anything but a count is an error, which the transport will meet again and report.
+    sent = sent if isinstance(sent, int) and sent >= 0 else 0
+    if sent < len(data):
+        transport.write(data[sent:])

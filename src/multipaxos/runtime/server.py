@@ -2,20 +2,20 @@
 
 import os
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.error import CannotListenError
 
 from composable_paxos import PeerID
-from multipaxos.chain.effects import Answer, Applied, Changes, Timer
-from multipaxos.chain.links import Chosen, DecidedLink, Outcome, RequestID
+from multipaxos.chain.effects import Applied, Changes, Timer
+from multipaxos.chain.links import Chosen, DecidedLink
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Charter
-from multipaxos.machines.pipelines import inner, without_bounds
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
-from multipaxos.machines.walks import MAY_WALK, Steps
+from multipaxos.machines.walks import Steps
 from multipaxos.runtime import report
 from multipaxos.runtime.address import address_or_none
 from multipaxos.runtime.alarms import alarms_of
@@ -34,9 +34,8 @@ from multipaxos.runtime.cluster_key import names_of
 from multipaxos.runtime.config import Address
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.file_limit import make_room_for
-from multipaxos.runtime.joint_requests import JointRequests
+from multipaxos.runtime.fronts.loans import Loans, why_no_fronts
 from multipaxos.runtime.key_watch import KeyWatch
-from multipaxos.runtime.long_reads import LongReads
 from multipaxos.runtime.majority import Majority
 from multipaxos.runtime.messenger.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.messenger.peer_messenger import (
@@ -48,23 +47,17 @@ from multipaxos.runtime.messenger.peers import look_up_own
 from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import Storage
+from multipaxos.runtime.quick_driver import QuickDriver
 from multipaxos.runtime.readiness import Position, why_not_ready
+from multipaxos.runtime.requests import Requests
 from multipaxos.runtime.vitals import Vitals
+from multipaxos.speed.express import Express
 from multipaxos.trace import TraceObserver
 from multipaxos.trace.quorums import told_quorums
 
 if TYPE_CHECKING:
     from multipaxos.runtime.tls.certificate import ServerCertificate
 
-GATHERED_MAX = 64
-"""
-Once this many requests are gathered, they are submitted before the reactor turn ends.
-
-The peers then work on the first batch while this server reads the next. With a single link for all
-requests, the servers would take turns waiting for each other.
-"""
-ROOM_SECONDS = 0.002
-"""How often to check whether the protocol's queue has room for waiting requests."""
 BACKLOG = 4096
 """The listen backlog: thousands of clients may connect at once."""
 
@@ -84,10 +77,8 @@ class Server:
     """
     Wires one server's parts together, and is their interface to the client port.
 
-    State: when each peer was *last heard* from, and its position when *first heard*; the callbacks
-    *waiting* for each request's outcome, of connections or of an embedding program; the requests
-    *gathered* in this reactor turn; and whether a check for room in the queue is scheduled. A
-    stopped server cannot be restarted.
+    State: when each peer was *last heard*, and where it was when it was *first heard*. A server
+    that was stopped cannot be started again.
     """
 
     def __init__(  # noqa: PLR0913 - its parts and callbacks
@@ -118,10 +109,7 @@ class Server:
         self.reactor = reactor
         self.last_heard: dict[str, float] = {}
         self.first_heard_at: dict[str, Position] = {}
-        self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
-        self._gathered: list[tuple[RequestID, Command, int | None]] = []
-        self._looks_for_room = False
-        self._joint = JointRequests(inner(replica.newest_machine))
+        self.tell = tell
         self.replica = replica
         self.messenger = PeerMessenger(
             self.config,
@@ -129,6 +117,7 @@ class Server:
             self._receive,
             self.observer.datagram_refused,
             tcp_only=options.transport == "tcp",
+            uses_templates=isinstance(replica, Express),
             rng=replica.rng,
         )
         self.vitals = Vitals(replica, self.messenger.refused, clock.seconds)
@@ -143,20 +132,24 @@ class Server:
         self.port = ClientPort(
             self, clock=reactor, observer=watching, connections_max=make_room_for(CONNECTIONS_MAX)
         )
-        self.driver = Driver(
+        self.requests = Requests(replica, reactor, self.port.slices, joins=not observer.sinks)
+        self.submit = self.requests.submit
+        self.forget = self.requests.forget
+        self.withdraw = self.requests.withdraw
+        self.driver = self.requests.driver = self._driver_class()(
             self.replica,
-            storage=self.monitor.timed(self.vitals.timed(storage)),
+            storage=storage,
             messenger=self.faulty or self.messenger,
             clock=clock,
             observer=watching,
-            on_answer=self._answer,
+            on_answer=self.requests.answer,
+            on_saved=self._note_save,
             on_halt=on_halt,
             on_changes=self._take_changes,
             on_fault=self._stop_for_fault,
             on_charter=self._find_members,
             on_warning=tell,
         )
-        self._long_reads = LongReads(self.replica, self, self.port.slices, reactor)
         is_watched = self.monitor.is_watching or options.is_managed
         self._majority = Majority(
             self.replica,
@@ -179,6 +172,7 @@ class Server:
             port = self.encrypted(port, resp.error("ERR this server takes clients with TLS only"))
         self._tcp = self.listen_tcp(self.options.client_address, port)
         self.monitor.listen(self)
+        self._start_fronts()
 
     def encrypted(self, port: Any, to_others: bytes, *, is_for_anybody: bool = False) -> Any:
         """Wrap *port* in TLS; a client that connects without TLS is sent *to_others*."""
@@ -248,7 +242,7 @@ class Server:
         if self._tcp is not None:
             self._tcp.stopListening()
         self.port.close()
-        self._long_reads.close()
+        self.requests.long_reads.close()
         self.monitor.close()
         self.messenger.close()
         self.storage.close()
@@ -297,55 +291,6 @@ class Server:
         """Whether nothing can be decided now, as far as this server knows."""
         return self._majority.is_missing
 
-    def submit(
-        self,
-        request_id: RequestID,
-        command: Command,
-        on_outcome: Callable[[Outcome], None],
-        *,
-        since: int | None = None,
-        may_join: bool = False,
-    ) -> None:
-        """
-        Hand *command* to the protocol, batched with the other requests of this reactor turn.
-
-        *on_outcome* receives the outcome. With *may_join*, the request may share an id with others,
-        so its outcome cannot be asked for again. While tracing is on it keeps its own id, so that
-        the trace shows who asked for what. If the protocol's queue is full, such a request waits;
-        other requests are refused.
-        """
-        self._waiting.setdefault(request_id, []).append(on_outcome)
-        if command[0] in MAY_WALK and self._long_reads.takes(command):
-            self._long_reads.begin(request_id, command, partial(self._tell, request_id))
-            return
-        joins = self._joint.waits
-        if not (self._gathered or joins):
-            # The next turn starts at once, so a lone request is not delayed.
-            self.reactor.callLater(0, self._submit_gathered)
-        if may_join:
-            joins.append((request_id, command))
-        else:
-            self._gathered.append((request_id, command, since))
-        # A client that was answered early may submit again before that event's save.
-        if len(self._gathered) + len(joins) >= GATHERED_MAX and not self.driver.is_saving:
-            self._submit_gathered()
-
-    def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
-        """Unregister *on_outcome*; the request itself continues."""
-        waiting = self._waiting.get(request_id, [])
-        if on_outcome in waiting:
-            waiting.remove(on_outcome)
-        if not waiting:
-            self._waiting.pop(request_id, None)
-            self._long_reads.end(request_id)
-
-    def withdraw(self, request_id: RequestID) -> None:
-        """Withdraw a request, unless the protocol has already proposed it."""
-        self._gathered = [each for each in self._gathered if each[0] != request_id]
-        left = self._joint.leave(request_id)
-        if left is not None:
-            self.driver.run(self.replica.withdraw_update, left)
-
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's local state; return None while it has no memory."""
         replica = self.replica
@@ -357,9 +302,9 @@ class Server:
 
     def stale_steps(self, command: Command) -> Steps[Chosen] | None:
         """Return the steps of a stale read if *command* scans all keys, otherwise None."""
-        if self.replica.memoryless or not self._long_reads.takes(command):
+        if self.replica.memoryless or not self.requests.long_reads.takes(command):
             return None
-        return self._long_reads.steps(command)
+        return self.requests.long_reads.steps(command)
 
     def status(self) -> str:
         """Return the server's status as JSON."""
@@ -400,6 +345,7 @@ class Server:
         self._ask_around()
         self._majority.check_gone()
         self.driver.run(replica.go_on_alone)
+        self.driver.wait_for_save()
         if replica.chain_id == chain_id:
             raise CannotGoOnError(
                 f"server {self.uid} was started with --plain or without its strategy 'recovery': "
@@ -409,6 +355,7 @@ class Server:
 
     def history(self, count: int) -> str:
         """Return the newest *count* stored links as JSON, or as many as fit in a reply."""
+        self.driver.wait_for_save()
         return report.history(self._newest_links, count)
 
     def role(self) -> Role:
@@ -462,6 +409,30 @@ class Server:
         self.faulty.faults = parse_faults(line, self.replica.membership.servers)
 
     # -- internals ---------------------------------------------------------------------------------
+
+    def _driver_class(self) -> Callable[..., Driver]:
+        if not (self.options.takes_shortcuts and isinstance(self.replica, Express)):
+            return Driver
+        return partial(
+            QuickDriver,
+            thread=ThreadPoolExecutor(1, "save"),
+            call_from_thread=self.reactor.callFromThread,
+            on_idle=self.requests.hand_over,
+        )
+
+    def _start_fronts(self) -> None:
+        obstacle = why_no_fronts(self.options)
+        if obstacle is None:
+            try:
+                self.port.loans = Loans(self)
+            except OSError as error:
+                raise NotStartedError(f"cannot start a front: {error.strerror}") from error
+        elif self.options.fronts:
+            raise NotStartedError(f"--fronts {obstacle}")
+
+    def _note_save(self, seconds: float) -> None:
+        self.vitals.count_save(seconds)
+        self.monitor.note_save(seconds)
 
     def _make_faulty(self) -> FaultyMessenger:
         return FaultyMessenger(
@@ -526,34 +497,6 @@ class Server:
         links = [*self.storage.history(count), *self.replica.unsaved_links]
         return links[max(0, len(links) - min(count, self.config.history_max)) :]
 
-    def _submit_gathered(self) -> None:
-        gathered, self._gathered = self._gathered, []
-        if self._joint.waits:
-            room = self.replica.queue_max - len(self.replica.queue) - len(gathered)
-            taken = self._joint.take(room, joined=not self.observer.sinks)
-            gathered += [(name, command, None) for name, command in taken]
-        if self._joint.waits and not self._looks_for_room:
-            self._looks_for_room = True
-            self.reactor.callLater(ROOM_SECONDS, self._look_for_room)
-        if self.replica.founding is not None and self.replica.snapshot.charter is None:
-            # Servers of the first release may still be voting and applying links.
-            gathered = [(name, without_bounds(asked), since) for name, asked, since in gathered]
-        if gathered:
-            self.driver.run(self.replica.propose_updates, gathered)
-
-    def _look_for_room(self) -> None:
-        self._looks_for_room = False
-        self._submit_gathered()
-
     def _take_changes(self, news: Changes | Applied) -> None:
         self.change_log.take(news)
-        self._long_reads.take(news)
-
-    def _answer(self, answer: Answer) -> None:
-        for request_id, outcome in self._joint.outcomes(answer.request_id, answer.outcome):
-            self._tell(request_id, outcome)
-
-    def _tell(self, request_id: RequestID, outcome: Outcome) -> None:
-        # Nobody waits if the client went away.
-        for on_outcome in self._waiting.pop(request_id, ()):
-            on_outcome(outcome)
+        self.requests.long_reads.take(news)

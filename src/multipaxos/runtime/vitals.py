@@ -11,13 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DecidedLink, DurableState
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.runtime.clock_rates import ClockRates
 from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.ports import Storage
 
 T = TypeVar("T")
 
@@ -90,35 +87,6 @@ class Lately(Generic[T]):
         return self._counts - self._before
 
 
-class TimedStorage:
-    """A *storage* that tells *take* how long each save took, by the clock *seconds*."""
-
-    def __init__(
-        self, storage: Storage, seconds: Callable[[], float], take: Callable[[float], None]
-    ) -> None:
-        self._storage = storage
-        self._seconds = seconds
-        self._take = take
-
-    def load(self) -> DurableState | None:
-        """Return what was saved last."""
-        return self._storage.load()
-
-    def save(self, save: Save) -> None:
-        """Save, and tell how long it took."""
-        began = self._seconds()
-        self._storage.save(save)
-        self._take(self._seconds() - began)
-
-    def history(self, count: int) -> list[DecidedLink]:
-        """Return the newest links."""
-        return self._storage.history(count)
-
-    def close(self) -> None:
-        """Close it."""
-        self._storage.close()
-
-
 class Vitals:
     """
     One server's health: its *lag*, the rate of its *clock*, and recent events.
@@ -133,16 +101,11 @@ class Vitals:
         seconds: Callable[[], float],
     ) -> None:
         """Watch *replica*, and the messages that its server has *refused*, by *seconds*."""
-        self._seconds = seconds
         self._are_slow: Counter[bool] = Counter()
         self.lag = Lag(replica, seconds)
         self.clocks = ClockRates(seconds)
         self.saves = Lately(self._are_slow, seconds)
         self.refused = Lately(refused, seconds)
-
-    def timed(self, storage: Storage) -> Storage:
-        """Return *storage*, with its saves measured."""
-        return TimedStorage(storage, self._seconds, self._count_save)
 
     def heard(self, envelope: Envelope, answer: IAmAt) -> None:
         """Handle a peer's position report in *envelope*."""
@@ -156,7 +119,8 @@ class Vitals:
         self.saves.look()
         self.refused.look()
 
-    def _count_save(self, seconds: float) -> None:
+    def count_save(self, seconds: float) -> None:
+        """Count a save that took so many *seconds*."""
         self._are_slow[seconds > SLOW_SAVE_SECONDS] += 1
 
 

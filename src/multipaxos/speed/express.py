@@ -10,10 +10,10 @@ A step leaves the same state, and the same effects, as the strategies would. Two
 the same events, one of them without this file, show that in tests/strategies/test_express.py.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from types import FunctionType
-from typing import Any
+from typing import Any, TypeVar
 
 from typing_extensions import override
 
@@ -25,7 +25,8 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.strategy import Strategy
 from multipaxos.chain.voting import MASTERS_NUMBER
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.state_machine import Command, Result
 from multipaxos.speed.batching import Batching
 from multipaxos.speed.brevity import Brevity
 from multipaxos.speed.courtesy import Courtesy
@@ -45,6 +46,8 @@ from multipaxos.strategies.resolution import Resolving
 from multipaxos.strategies.sync import Synchronization
 from multipaxos.strategies.upgrade import Upgrading
 from multipaxos.strategies.vouching import Vouching
+
+K = TypeVar("K")
 
 HARMLESS = frozenset({"choose_quorums", "first_rules", "roles"})
 """Hooks that another strategy may extend: they are asked for here as well, or long before."""
@@ -79,7 +82,7 @@ class Express(
 
     State: whether it *stands for all* strategies of its server; whether an event *has begun*; and
     the rest of its step, which *completes* the outbox. Of several messages that are one event, it
-    takes none but the first, and leaves the outbox to the strategies.
+    takes the first and late votes; after any other it leaves the outbox to the strategies.
     """
 
     strategy = Strategy(
@@ -99,6 +102,9 @@ class Express(
         super().__init__(**arguments)
         self._stands_for_all = _is_all_there_is(type(self))
         self._has_begun = False
+        self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
+        self.save_decides = True
+        """Whether the newest save holds a vote that helped to decide a link."""
         self._complete: Callable[[], None] | None = None
 
     # -- what is usual -----------------------------------------------------------------------------
@@ -217,16 +223,18 @@ class Express(
     def receive(self, envelope: Envelope) -> None:
         """Vote for the master's link, or count a vote for one's own."""
         message = envelope.message
-        if not self._is_first():
+        if isinstance(message, Accepted) and self._is_late_as_usual(envelope, message):
+            # It has no effects, so it may stand anywhere in an event.
+            self._hear_by_the_way(envelope)
+            self._hear(message.acceptor, envelope.instance, message.proposal_id)
+            if not self._has_begun:
+                self._complete = _do_nothing
+        elif not self._is_first():
             super().receive(envelope)
         elif isinstance(message, Accept) and self._follows_as_usual(envelope, message):
             self._vote(envelope, message)
         elif isinstance(message, Accepted) and self._is_counted_as_usual(envelope, message):
             self._count(envelope, message)
-        elif isinstance(message, Accepted) and self._is_late_as_usual(envelope, message):
-            self._hear_by_the_way(envelope)
-            self._hear(message.acceptor, envelope.instance, message.proposal_id)
-            self._complete = _do_nothing
         else:
             super().receive(envelope)
 
@@ -238,6 +246,51 @@ class Express(
         complete()
         outbox, self.outbox = self.outbox, Outbox()
         return outbox
+
+    @override
+    def take_save(self) -> Save | None:
+        self.save_decides = self.votes_are_at_stake
+        return super().take_save()
+
+    # -- reading between events --------------------------------------------------------------------
+
+    def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:
+        """
+        Return the results of those *commands* that are reads and need not wait. Changes nothing.
+
+        They are good if :attr:`lease` still runs afterwards; the caller must check that. Then only
+        this server's links are chosen, so the newest state is its own, or the one after the link in
+        flight. A key that this link does not name is the same in both (Linearizable, I11).
+        """
+        machine = self.machine
+        reads = {key: command for key, command in commands.items() if machine.is_read(command)}
+        if not (reads and self._leads_as_usual()):
+            return {}
+        now, first_end = self.snapshot.time + self._passed(), self._first_end()
+        if first_end is not None and first_end <= now:
+            return {}  # A link must remove that key first.
+        if not self.is_untouched:
+            changing = self._keys_in_flight()
+            reads = {key: read for key, read in reads.items() if self._avoids(read, changing)}
+        _, results = machine.at(now).apply_all(self.snapshot.value, reads.values())
+        return dict(zip(reads, results, strict=True))
+
+    def _keys_in_flight(self) -> frozenset[str] | None:
+        """Return the keys that the link in flight may change; None if it may change anything."""
+        paxos = self.paxos
+        updates = paxos.wish.updates if isinstance(paxos.wish, Updates) else ()
+        is_own = paxos.state.promised_id == paxos.proposal_id == (MASTERS_NUMBER, self.uid)
+        if not (is_own and self.machine.is_keyed and _are_plain(updates)):
+            return None
+        if self._in_flight[0] is not updates:
+            keys = self.machine.keys_of_all(update.command for update in updates)
+            self._in_flight = updates, None if keys is None else frozenset(keys)
+        return self._in_flight[1]
+
+    def _avoids(self, read: Command, changing: frozenset[str] | None) -> bool:
+        """Tell whether *read* looks at no key that is *changing*; without keys it looks at all."""
+        keys = [self.machine.keys(command) for command in commands_of(read)] or [()]
+        return changing is not None and all(keys) and all(map(changing.isdisjoint, keys))
 
     # -- the three steps ---------------------------------------------------------------------------
 
@@ -384,6 +437,7 @@ class Express(
             snapshot=self.snapshot,
         )
         self.saved = self._durable = state
+        self.save_decides = False
         outbox.save = Save(state=state, decided=tuple(self.unsaved_links))
         self.unsaved_links = []
         requests: tuple[Envelope, ...] = ()

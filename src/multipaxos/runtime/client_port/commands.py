@@ -122,13 +122,11 @@ def interpret(request: Sequence[bytes], *, session: Session, rules: Rules) -> Ac
 
     *session* describes the client, and *rules* the available commands.
     """
+    command = plain_command(request, rules) if session.is_trusted else None
+    if command is not None:
+        propose = Propose(None, command, session.encoding)
+        return propose if session.queued is None else queue(propose, session)
     name, *arguments = request
-    known = rules.names.get(name)
-    if known is not None and session.is_trusted:
-        command = _plain_command(known, request, rules)
-        if command is not None:
-            propose = Propose(None, command, session.encoding)
-            return propose if session.queued is None else queue(propose, session)
     try:
         action = _interpret(name, arguments, session, rules)
     except RefusedError as refused:
@@ -138,14 +136,14 @@ def interpret(request: Sequence[bytes], *, session: Session, rules: Rules) -> Ac
     return queue(action, session)
 
 
-def _plain_command(name: str, request: Sequence[bytes], rules: Rules) -> Command | None:
-    """Return the state machine command by the fast path, or None if it needs the full checks."""
+def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
+    """Return the state machine's command in *request*; None if it needs a closer look."""
+    name, whole = rules.names.get(request[0]), b"".join(request)
     # As JSON, no character takes more bytes than a control character, which takes six.
-    if name in TABLE or 6 * sum(map(len, request)) > rules.value_bytes_max:
+    if name is None or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
         return None
-    # Nearly all requests are ASCII, which decodes faster.
-    decode = bytes.decode if all(map(bytes.isascii, request)) else text_of
-    command = (name, *map(decode, request[1:]))
+    # Nearly all requests are plain ASCII, which is decoded faster.
+    command = (name, *map(bytes.decode if whole.isascii() else text_of, request[1:]))
     command = rules.machine.bounded(command, rules.value_bytes_max)
     return command if rules.machine.refusal(command) is None else None
 

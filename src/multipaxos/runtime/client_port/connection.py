@@ -3,6 +3,7 @@
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeGuard, cast
 
 from twisted.internet.interfaces import IHalfCloseableProtocol
@@ -42,11 +43,10 @@ from multipaxos.runtime.client_port.backups import (
     OutgoingBackup,
 )
 from multipaxos.runtime.client_port.commands import Intake
-from multipaxos.runtime.client_port.replies import Question, reply_at_once, welcome
+from multipaxos.runtime.client_port.replies import Question, replies_to, reply_at_once, welcome
 from multipaxos.runtime.client_port.sentinel import SwitchFeed, own_address
-from multipaxos.runtime.client_port.shared import within_bounds
 from multipaxos.runtime.client_port.watch_feed import WatchFeed
-from multipaxos.runtime.reactor import DelayedCall, TcpTransport
+from multipaxos.runtime.reactor import DelayedCall, TcpTransport, is_drained, send
 
 if TYPE_CHECKING:
     from multipaxos.runtime.client_port.port import ClientPort
@@ -62,6 +62,11 @@ A client that closes its stream after waiting this long has given up; its reques
 Only the timing distinguishes it from a client that half-closes right after sending, and then reads
 the replies.
 """
+
+SIMPLE_IN_A_ROW = 16
+"""After this many simple requests in a row, a connection is lent to a front ..."""
+LOAN_SECONDS = 10.0
+"""... for this long. A front keeps no time, so it would not notice an idle client."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +111,9 @@ class ClientConnection(Protocol):
         self._is_closing = False
         self._end_composing: Callable[[], None] | None = None
         self._silence: DelayedCall
+        self._silent_since = port.clock.seconds()
+        self._simple_in_a_row = 0
+        self._loan: DelayedCall | None = None
 
     # -- Twisted's events --------------------------------------------------------------------------
 
@@ -124,7 +132,7 @@ class ClientConnection(Protocol):
             own=_address_text(self.tcp.getHost()),
         )
         self.intake.become(session)
-        self._silence = self.port.clock.callLater(IDLE_SECONDS_MAX, self.abort)
+        self._silence = self.port.clock.callLater(IDLE_SECONDS_MAX, self._check_silence)
 
     @override
     def dataReceived(self, data: bytes) -> None:
@@ -135,8 +143,7 @@ class ClientConnection(Protocol):
     def readConnectionLost(self) -> None:  # noqa: N802 - Twisted's name
         """Handle a half-close: serve the rest and close, or abort if the client has given up."""
         self._input_has_ended = True
-        left_seconds = self._silence.getTime() - self.port.clock.seconds()
-        waited_seconds = ANSWER_SECONDS_MAX - left_seconds
+        waited_seconds = self.port.clock.seconds() - self._silent_since
         if self.in_protocol is not None and waited_seconds >= GIVEN_UP_SECONDS:
             self.abort()
         else:
@@ -189,7 +196,7 @@ class ClientConnection(Protocol):
             ((_, _, encoding, _),) = asked.proposes
             self._compose(resp.list_in_steps(outcome.link, outcome.result, encoding))
         else:
-            self._reply(_replies(asked.proposes, outcome))
+            self._reply(replies_to(asked.proposes, outcome))
 
     def _compose(self, steps: Steps[resp.Reply]) -> None:
         """Reply with the result of *steps*; serve nothing else until then."""
@@ -210,6 +217,8 @@ class ClientConnection(Protocol):
             self.port.clock.callLater(0, self._serve)
         elif self._input_has_ended:
             self.close()
+        elif self._simple_in_a_row >= SIMPLE_IN_A_ROW:
+            self._lend()
 
     def majority_lost(self) -> None:
         """
@@ -230,6 +239,8 @@ class ClientConnection(Protocol):
         # connection, which discards replies in transit.
         if not (self._is_closing or self._input_has_ended):
             self._input_has_ended = True
+            if self._loan is not None and self._loan.active():
+                self._loan.reset(0)
             self._serve()
 
     def close(self) -> None:
@@ -247,6 +258,8 @@ class ClientConnection(Protocol):
         self.tcp.abortConnection()
 
     def _serve(self) -> None:
+        if self._loan is not None:
+            return
         self._is_serving, has_served = True, False
         try:
             while self.in_protocol is None and not (
@@ -259,6 +272,7 @@ class ClientConnection(Protocol):
                     break
                 has_served = True
                 self.port.requests += 1
+                self._simple_in_a_row = self._simple_in_a_row + 1 if self._is_simple(action) else 0
                 self._perform(action)
         finally:
             self._is_serving = False
@@ -372,7 +386,7 @@ class ClientConnection(Protocol):
 
         def reply(outcome: Outcome) -> resp.Reply:
             if not isinstance(outcome, Chosen):
-                return _replies([propose], outcome)
+                return replies_to([propose], outcome)
             self._hold(OutgoingBackup(self.port.service.replica, outcome.link))
             return resp.integer(outcome.link)
 
@@ -403,7 +417,7 @@ class ClientConnection(Protocol):
 
         def reply(outcome: Outcome) -> resp.Reply:
             if not isinstance(outcome, Chosen):
-                return _replies([propose], outcome)
+                return replies_to([propose], outcome)
             self.intake.become(transactions.noted(session, propose.command, outcome))
             return resp.OK
 
@@ -421,7 +435,7 @@ class ClientConnection(Protocol):
                 outcome = Chosen(link=outcome.link, result=result)
                 held = Chosen(link=outcome.link, result=texts)
             self.intake.become(transactions.noted(session, look, held))
-            return _replies([propose], outcome)
+            return replies_to([propose], outcome)
 
         self._submit(self._pack([propose.command, look]), [propose], reply)
 
@@ -447,7 +461,7 @@ class ClientConnection(Protocol):
             lambda outcome: (
                 reply_to(outcome.result)
                 if isinstance(outcome, Chosen)
-                else _replies([propose], outcome)
+                else replies_to([propose], outcome)
             ),
         )
 
@@ -497,6 +511,9 @@ class ClientConnection(Protocol):
             feed.stop()
 
     def _give_up(self) -> None:
+        if self._loan is not None and self.port.loans is not None:
+            self._end_loan()
+            self.port.loans.drop(self.intake.session.number)
         if self._end_composing is not None:
             self._end_composing()
             self._end_composing = None
@@ -528,53 +545,50 @@ class ClientConnection(Protocol):
                 self.tcp.resumeProducing()
 
     def _begin_silence(self) -> None:
-        if self._silence.active():
-            self._silence.reset(
-                IDLE_SECONDS_MAX if self.in_protocol is None else ANSWER_SECONDS_MAX
-            )
+        # To move the timer instead would make Twisted search all timers, for each request.
+        self._silent_since = self.port.clock.seconds()
 
-
-def send(transport: TcpTransport, data: bytes) -> None:
-    """
-    Write as much of *data* as the socket takes now, and buffer the rest.
-
-    A Twisted transport buffers writes until the next reactor turn, and polling a socket that is
-    nearly always ready costs more than the send. A direct write keeps the order as long as the
-    transport's buffer is empty. ``writeSomeData`` is looked up on the class, because a TLS wrapper
-    would delegate it to the underlying transport and send plaintext.
-    """
-    twisted: Any = transport
-    # A lost connection has no socket; Twisted drops writes to it.
-    if (
-        not hasattr(type(transport), "writeSomeData")
-        or twisted.dataBuffer
-        or twisted._tempDataBuffer  # noqa: SLF001 - it has no public name
-        or not twisted.connected
-    ):
-        transport.write(data)
-        return
-    sent = twisted.writeSomeData(data)
-    # Anything but a count is an error, which the transport will hit again and report.
-    sent = sent if isinstance(sent, int) and sent >= 0 else 0
-    if sent < len(data):
-        transport.write(data[sent:])
-
-
-def _replies(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply:
-    """Return the replies to requests that went through the chain together with *outcome*."""
-    if not isinstance(outcome, Chosen):
-        return _not_done(outcome) * len(proposes)
-    results = outcome.result if len(proposes) > 1 else (outcome.result,)
-    if not isinstance(results, tuple) or len(results) != len(proposes):
-        # A retry whose results were too large to remember gets the same notice for each command.
-        results = (results,) * len(proposes)
-    replies = b""
-    for (_, command, encoding, _), result in zip(proposes, results, strict=True):
-        if encoding is None:
-            replies += resp.link_and_result(outcome.link, within_bounds(command, result))
+    def _check_silence(self) -> None:
+        is_idle = self.in_protocol is None and self._loan is None
+        allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
+        left_seconds = self._silent_since + allowed_seconds - self.port.clock.seconds()
+        if left_seconds <= 0:
+            self.abort()
         else:
-            replies += encoding.result(result)
-    return replies
+            seconds = min(left_seconds, IDLE_SECONDS_MAX)
+            self._silence = self.port.clock.callLater(seconds, self._check_silence)
+
+    # -- lending the socket to a front -------------------------------------------------------------
+
+    def take_back(self, *, unread: bytes, unsent: bytes) -> None:
+        """Serve the client again, where a front left off."""
+        self._end_loan()
+        self._begin_silence()
+        self.tcp.resumeProducing()
+        self.tcp.write(unsent)
+        self.intake.feed(unread)
+        self.port.clock.callLater(0, self._serve)
+
+    def _is_simple(self, action: Action) -> bool:
+        """Tell whether a front could have served *action*: one command, sent by itself."""
+        return (
+            isinstance(action, Propose)
+            and action.encoding is not None
+            and self.intake.came_alone
+            and not self.intake.session.watched
+        )
+
+    def _lend(self) -> None:
+        loans, self._simple_in_a_row = self.port.loans, 0
+        if loans is not None and not self._is_closing and is_drained(self.tcp) and loans.lend(self):
+            self.tcp.pauseProducing()
+            recall = partial(loans.recall, self.intake.session.number)
+            self._loan = self.port.clock.callLater(LOAN_SECONDS, recall)
+
+    def _end_loan(self) -> None:
+        loan, self._loan = self._loan, None
+        if loan is not None and loan.active():
+            loan.cancel()
 
 
 def _is_long(result: Result) -> TypeGuard[tuple[Result, ...]]:
@@ -586,14 +600,6 @@ def _stale_reply(reading: Steps[Chosen]) -> Steps[resp.Reply]:
     if _is_long(read.result):
         return (yield from resp.list_in_steps(read.link, read.result, None))
     return resp.link_and_result(read.link, read.result)
-
-
-def _not_done(outcome: Refused | Unknown) -> resp.Reply:
-    if isinstance(outcome, Unknown):
-        return resp.error(f"UNKNOWN {outcome.reason}")
-    if outcome.reason == NO_MAJORITY:
-        return resp.error(f"CLUSTERDOWN not done: {outcome.reason}")
-    return resp.error(f"REFUSED {outcome.reason}")
 
 
 def _address_text(address: Any) -> str:

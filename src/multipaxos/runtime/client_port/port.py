@@ -19,6 +19,7 @@ from multipaxos.runtime.reactor import Scheduler, TcpTransport
 from multipaxos.runtime.slices import Slices
 
 if TYPE_CHECKING:
+    from multipaxos.runtime.fronts.loans import Loans
     from multipaxos.runtime.server import Server
 
 CONNECTIONS_MAX = 10_000
@@ -57,6 +58,7 @@ class ClientPort(Factory):
         self._telling = Slices(clock)
         self._to_be_told: deque[Callable[[], None]] = deque()
         self.connections: set[ClientConnection] = set()
+        self.loans: Loans | None = None
         self._opened = 0
         self._turned_away = 0
         self.requests = 0
@@ -107,15 +109,18 @@ class ClientPort(Factory):
         self.has_lost_majority = True
         for connection in tuple(self.connections):
             connection.majority_lost()
+        if self.loans is not None:
+            self.loans.majority_lost()
 
     def info(self) -> Info:
         """Return the INFO sections on the server, its clients and their requests."""
+        blocked = sum(each.in_protocol is not None for each in self.connections)
         return {
             **self.service.info(),
             "Clients": {
                 "connected_clients": len(self.connections),
                 "maxclients": self.connections_max,
-                "blocked_clients": sum(each.in_protocol is not None for each in self.connections),
+                "blocked_clients": blocked + (0 if self.loans is None else len(self.loans.waiting)),
             },
             "Stats": {
                 "total_connections_received": self._opened,
@@ -133,6 +138,8 @@ class ClientPort(Factory):
         """Abort all connections; the outcome of pending requests is unknown."""
         for connection in tuple(self.connections):
             connection.abort()
+        if self.loans is not None:
+            self.loans.close()
 
 
 def _alone(machine: StateMachine) -> StateMachine:

@@ -1,5 +1,5 @@
 """
-Immediate replies, which need no link and do not change the connection.
+Replies: to questions that need no link, and for the outcomes of requests.
 
 HELLO, ROLE and INFO describe the server in Redis' terms.
 """
@@ -7,20 +7,23 @@ HELLO, ROLE and INFO describe the server in Redis' terms.
 import os
 import resource
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from immutables import Map
 
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime import report
 from multipaxos.runtime.address import Address
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
+    NO_MAJORITY,
     GoOnAlone,
+    Propose,
     ReadStale,
     Say,
     Session,
@@ -35,6 +38,7 @@ from multipaxos.runtime.client_port.actions import (
 from multipaxos.runtime.client_port.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.client_port.sentinel import sentinel_reply
 from multipaxos.runtime.client_port.service import CannotGoOnError, Info, Role
+from multipaxos.runtime.client_port.shared import within_bounds
 from multipaxos.runtime.ports import StorageError
 
 if TYPE_CHECKING:
@@ -235,3 +239,35 @@ def _lease(replica: BaseReplicatedValue, role: Role) -> str:
     if replica.lease is not None:
         return "held"
     return "respected" if role.is_followed else "none"
+
+
+def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply:
+    """Return the replies to requests that went through the chain together with *outcome*."""
+    if not isinstance(outcome, Chosen):
+        return not_done(outcome) * len(proposes)
+    results = results_of(outcome, len(proposes)) if len(proposes) > 1 else (outcome.result,)
+    replies = b""
+    for (_, command, encoding, _), result in zip(proposes, results, strict=True):
+        if encoding is None:
+            replies += resp.link_and_result(outcome.link, within_bounds(command, result))
+        else:
+            replies += encoding.result(result)
+    return replies
+
+
+def results_of(outcome: Chosen, count: int) -> Sequence[Result]:
+    """Return the result of each of *count* commands that went through the chain as one."""
+    results = outcome.result
+    if count > 1 and isinstance(results, tuple) and len(results) == count:
+        return results
+    # There is one command; or the results were too long to remember, and each is told so.
+    return (results,) * count
+
+
+def not_done(outcome: Refused | Unknown) -> resp.Reply:
+    """Return the error for a request that was refused, or whose outcome is unknown."""
+    if isinstance(outcome, Unknown):
+        return resp.error(f"UNKNOWN {outcome.reason}")
+    if outcome.reason == NO_MAJORITY:
+        return resp.error(f"CLUSTERDOWN not done: {outcome.reason}")
+    return resp.error(f"REFUSED {outcome.reason}")

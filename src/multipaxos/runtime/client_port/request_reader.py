@@ -41,7 +41,7 @@ PASSED_BYTES_MAX = 512 * 1024 * 1024
 """A larger request also closes the connection. This is Redis' limit for an argument."""
 
 _HEADER_BYTES_MAX = 32
-_PIECE_BYTES = 4096
+PIECE_BYTES = 4096
 """How much the parser is fed at a time without checking the headers."""
 
 _ARRAY = ord("*")
@@ -107,6 +107,8 @@ class RequestReader:
         """Start with an empty buffer. The *limits* may be changed between requests."""
         self.limits = limits
         self._stream = bytearray()
+        self.came_alone = False
+        """Whether the newest bytes were one short request, with nothing waiting before it."""
         self._begin = 0
         self._parser = hiredis.Reader()
         self._fed = 0
@@ -124,11 +126,13 @@ class RequestReader:
         self._begin = 0
         is_first = not self._stream and self._headers.arguments is None
         self._stream += received
-        if is_first and len(received) <= _PIECE_BYTES:
-            alone = _read_alone(received)
+        self.came_alone = False
+        if is_first and len(received) <= PIECE_BYTES:
+            alone = read_alone(received)
             if alone and self._is_allowed(alone, received):
                 self._ready.append((alone, len(received)))
                 self._fed = len(received)
+                self.came_alone = True
 
     def next_request(self) -> list[bytes] | None:
         """
@@ -152,7 +156,7 @@ class RequestReader:
     # -- arrays ------------------------------------------------------------------------------------
 
     def _next_array(self) -> list[bytes] | None:
-        if self._headers.excess is not None:
+        if self._headers.excess is not None or self._headers.is_long:
             return self._follow_headers()
         # Authenticating changes the limits, so until then requests are parsed one at a time.
         if self.limits is not LIMITS_OF_STRANGERS and self._parse_all():
@@ -210,7 +214,7 @@ class RequestReader:
         return request
 
     def _feed_parser(self) -> None:
-        end = min(len(self._stream), self._fed + _PIECE_BYTES)
+        end = min(len(self._stream), self._fed + PIECE_BYTES)
         large_count = _LARGE_COUNT.search(self._stream, self._fed, end)
         if large_count is not None:
             end = large_count.start()
@@ -242,8 +246,8 @@ class RequestReader:
 
     def _parse_alone(self, end: int) -> list[bytes]:
         """Return the request that ends at *end*, whose headers have been validated."""
-        parser = hiredis.Reader()
-        parser.feed(bytes(self._stream[self._begin : end]))
+        parser: Any = hiredis.Reader()  # It takes any buffer, though its type hint says bytes.
+        parser.feed(self._stream, self._begin, end - self._begin)
         request = parser.gets() if self._headers.arguments else []
         assert isinstance(request, list), "what the headers say, the parser finds"
         self._begin = end
@@ -278,18 +282,15 @@ class RequestReader:
         self._fed = self._begin
 
 
-def _read_alone(received: bytes) -> list[bytes] | None:
+def read_alone(received: bytes) -> list[bytes] | None:
     """
     Return the arguments if *received* is clearly one complete request, otherwise None.
 
     Most clients send one request at a time, and splitting it into lines is five times faster than
     parsing it. If an argument contains a line ending, the headers will not match.
     """
-    lines = received.split(b"\r\n")
-    arguments = lines[2:-1:2]
-    if lines[0] != b"*%d" % len(arguments) or lines[-1]:
-        return None
-    return arguments if lines[1:-1:2] == [b"$%d" % len(each) for each in arguments] else None
+    arguments = received.split(b"\r\n")[2::2]
+    return arguments if arguments and _pack(tuple(arguments)) == received else None
 
 
 class _Headers:
@@ -309,6 +310,11 @@ class _Headers:
         self._passed = 0
         self._place = 0
         self._forgotten = 0
+
+    @property
+    def is_long(self) -> bool:
+        """Whether the request is known to be longer than what the parser is given at a time."""
+        return self._place > PIECE_BYTES
 
     def follow(self, stream: bytearray, begin: int, limits: Limits) -> int | None:
         """Return the end of the request that starts at *begin*, or None while it is incomplete."""

@@ -92,12 +92,14 @@ class Encoding:
     def result(self, told: Result) -> Reply:
         """Encode a state machine's result: True as ``OK``, False and None as the null reply."""
         match told:
+            case str():
+                return bulk(told)
             case bool():
                 return OK if told else self.null
             case int():
                 return integer(told)
-            case str() | None:
-                return self.bulk(told)
+            case None:
+                return self.null
             case Failure(text=text):
                 return error(text)
             case tuple():

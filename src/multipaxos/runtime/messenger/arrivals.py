@@ -32,7 +32,7 @@ class Refusal(StrEnum):
 class Arrivals(Protocol):
     """What the TCP connections between servers need of their messenger."""
 
-    def receive(self, arrived: Iterable[Arrived], *, any_port: bool = False) -> None:
+    def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
         """Deliver or refuse the messages that *arrived*."""
 
     def seal(self, text: bytes, receiver: str) -> list[bytes]:

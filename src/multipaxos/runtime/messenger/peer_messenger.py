@@ -6,7 +6,7 @@ Both transports use the host and port of the configured peer address.
 
 import socket
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from random import Random, SystemRandom
 from typing import Any
@@ -16,14 +16,19 @@ from twisted.internet.protocol import DatagramProtocol
 from typing_extensions import override
 
 from composable_paxos import Accept, Prepare
-from multipaxos.chain.messages import CatchUp, Envelope
-from multipaxos.runtime.codec import MalformedDatagramError, decode_envelope, encode_envelope
+from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
+from multipaxos.runtime.codec import (
+    MalformedDatagramError,
+    decode_envelope,
+    encode_envelope,
+    templates,
+)
 from multipaxos.runtime.config import Address, Config
 from multipaxos.runtime.messenger.arrivals import Arrivals, Arrived, Refusal
 from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.messenger.peers import PeerAddresses, SocketAddress, look_up_own
 from multipaxos.runtime.messenger.questions import Questions
-from multipaxos.runtime.messenger.seals import SealError, Seals
+from multipaxos.runtime.messenger.seals import MARK, SealError, Seals
 from multipaxos.runtime.messenger.stream_port import StreamPort
 from multipaxos.runtime.messenger.stream_sender import Message, StreamSender
 from multipaxos.runtime.reactor import Reactor
@@ -34,6 +39,9 @@ PACKET_BYTES_MAX = 65_536
 """Larger than any valid datagram, so that an oversized one is detected instead of truncated."""
 AT_ONCE_MAX = 64
 """The limit on datagrams read per reactor turn, so that other sockets are not starved."""
+
+
+_MARKED = (WhereAreYou, IAmAt)
 
 
 class ListenError(Exception):
@@ -65,6 +73,7 @@ class PeerMessenger:
         *,
         addresses: PeerAddresses | None = None,
         tcp_only: bool = False,
+        uses_templates: bool = False,
         rng: Random | None = None,
     ) -> None:
         self._uid = uid
@@ -73,6 +82,8 @@ class PeerMessenger:
             {peer: server.peer for peer, server in config.servers.items() if peer != uid}
         )
         self._cluster = config.cluster
+        self._encode = templates.encode_envelope if uses_templates else encode_envelope
+        self._decode = templates.decode_envelope if uses_templates else decode_envelope
         self.seals = Seals(config.cluster, uid)
         self._questions = Questions()
         self._on_envelopes = on_envelopes
@@ -125,13 +136,15 @@ class PeerMessenger:
             self.refuse(Refusal.UNREACHABLE, reason, receiver)
             return
         address = addresses[0]
+        if isinstance(envelope.message, _MARKED):
+            envelope = self._questions.marked(envelope)
         try:
-            text = encode_envelope(self._questions.marked(envelope))
+            text = self._encode(envelope)
         except MalformedDatagramError as error:
             self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", address)
             return
         if len(text) + self.seals.extra_bytes <= self._datagram_bytes_max:
-            for datagram in self.seals.seal(text, receiver):
+            for datagram in self.seals.seal(text, receiver) if self.seals.extra_bytes else (text,):
                 self.udp.send(datagram, receiver, address)
         elif len(text) <= MESSAGE_BYTES_MAX:
             # A catch-up supersedes any earlier one.
@@ -145,14 +158,17 @@ class PeerMessenger:
         """Seal *text* for *receiver*; during key rotation there may be several copies."""
         return self.seals.seal(text, receiver)
 
-    def receive(self, arrived: Iterable[Arrived], *, any_port: bool = False) -> None:
+    def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
         """
         Deliver or refuse the messages that *arrived*, each with its source address.
 
-        With *any_port*, only the source host must match the sender's address.
+        With *by_stream*, only the source host must match the sender's address.
         """
-        taken = [self._open(message, source, any_port=any_port) for message, source in arrived]
-        envelopes = [envelope for envelope in taken if envelope is not None]
+        envelopes = []
+        for message, source in arrived:
+            envelope = self._open(message, source, by_stream=by_stream)
+            if envelope is not None:
+                envelopes.append(envelope)
         if envelopes:
             self._on_envelopes(envelopes)
 
@@ -168,22 +184,30 @@ class PeerMessenger:
         text = where if isinstance(where, str) else str(Address(host=where[0], port=where[1]))
         self._on_refused(reason, text)
 
-    def _open(self, message: bytes, source: SocketAddress, *, any_port: bool) -> Envelope | None:
+    def _open(self, message: bytes, source: SocketAddress, *, by_stream: bool) -> Envelope | None:
         """Return the envelope in *message*, or None if it is refused."""
+        if len(message) > DATAGRAM_BYTES_MAX and not by_stream:
+            reason = f"malformed datagram: {len(message)} bytes, more than {DATAGRAM_BYTES_MAX}"
+            self.refuse(Refusal.MALFORMED, reason, source)
+            return None
         try:
-            text, key = self.seals.open(message)
-            envelope = decode_envelope(text)
+            is_bare = not (self.seals.extra_bytes or message.startswith(MARK))
+            text, key = (message, None) if is_bare else self.seals.open(message)
+            envelope = self._decode(text)
         except SealError as error:
             self.refuse(error.refusal, str(error), source)
             return None
         except MalformedDatagramError as error:
             self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
             return None
-        fault = self._find_fault(envelope, source, any_port=any_port)
+        fault = self._find_fault(envelope, source, by_stream=by_stream)
         if fault is not None:
             self.refuse(*fault, source)
             return None
-        self.seals.note(envelope.sender, key)
+        if not is_bare:
+            self.seals.note(envelope.sender, key)
+        if not isinstance(envelope.message, _MARKED):
+            return envelope
         unmarked = self._questions.unmarked(envelope)
         if unmarked is None:
             reason = f"an answer of {envelope.sender} to a question from before this start"
@@ -191,7 +215,7 @@ class PeerMessenger:
         return unmarked
 
     def _find_fault(
-        self, envelope: Envelope, source: SocketAddress, *, any_port: bool
+        self, envelope: Envelope, source: SocketAddress, *, by_stream: bool
     ) -> tuple[Refusal, str] | None:
         if envelope.cluster != self._cluster:
             return Refusal.OTHER_CLUSTER, f"a message from another cluster, {envelope.cluster}"
@@ -199,7 +223,7 @@ class PeerMessenger:
             return Refusal.OTHER_RECEIVER, f"a message to {envelope.receiver}, not {self._uid}"
         sender = envelope.sender
         known = self._addresses.known.get(sender, ())
-        if source not in known and not (any_port and source[0] in dict(known)):
+        if source not in known and not (by_stream and source[0] in dict(known)):
             if sender not in self._addresses:
                 return Refusal.UNKNOWN_SENDER, f"{sender} is not another server of this cluster"
             where = self._addresses.configured(sender)
@@ -260,21 +284,14 @@ class Datagrams(DatagramProtocol):
         Messages pile up while a server saves. If each caused its own save, a server with a slow
         disk would never catch up.
         """
-        arrived = [(datagram, addr), *self._take_waiting()]
-        for text, source in arrived:
-            if len(text) > DATAGRAM_BYTES_MAX:
-                reason = f"malformed datagram: {len(text)} bytes, more than {DATAGRAM_BYTES_MAX}"
-                self._arrivals.refuse(Refusal.MALFORMED, reason, source)
-        self._arrivals.receive(each for each in arrived if len(each[0]) <= DATAGRAM_BYTES_MAX)
-
-    def _take_waiting(self) -> Iterator[Arrived]:
-        if self._port is None:
-            return
-        handle: socket.socket = self._port.getHandle()
-        with suppress(OSError):  # The socket is drained.
-            for _ in range(AT_ONCE_MAX - 1):
-                datagram, source = handle.recvfrom(PACKET_BYTES_MAX)
-                yield datagram, source[:2]
+        arrived = [(datagram, addr)]
+        try:
+            while self._port is not None and len(arrived) < AT_ONCE_MAX:
+                text, source = self._port.getHandle().recvfrom(PACKET_BYTES_MAX)
+                arrived.append((text, source[:2]))
+        except OSError:
+            pass  # Nothing more waits.
+        self._arrivals.receive(arrived)
 
 
 def why_not_listening(error: OSError | CannotListenError) -> str:

@@ -63,17 +63,14 @@ class Seals:
         """Switch to *keys*; raise ConfigError if they cannot be used."""
         self._ciphers = _ciphers_of(keys)
         self.keys = keys
+        self.extra_bytes = 0 if keys == NO_KEY else SEAL_BYTES
+        """How much longer a seal makes a message; 0 if there is no key."""
 
     def turn(self) -> None:
         """Start a new turn, following any peer that has reverted to an older key."""
         self._used |= self._used_now
         self._used_now.clear()
         self._tried.clear()
-
-    @property
-    def extra_bytes(self) -> int:
-        """The most that sealing adds to a message."""
-        return 0 if self.keys == NO_KEY else SEAL_BYTES
 
     def seal(self, text: bytes, receiver: str) -> list[bytes]:
         """Seal *text* for *receiver*; a short text may also get copies under newer keys."""

@@ -3,6 +3,7 @@
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, cast
 from typing import Protocol as Interface
 
@@ -11,7 +12,7 @@ from twisted.python.failure import Failure
 from typing_extensions import override
 
 from multipaxos.runtime.messenger.frames import header
-from multipaxos.runtime.reactor import DelayedCall, Reactor, TcpTransport
+from multipaxos.runtime.reactor import DelayedCall, Reactor, TcpTransport, is_drained, send
 
 IDLE_SECONDS_MAX = 60.0
 """The idle timeout of a connection."""
@@ -78,13 +79,19 @@ class SendingConnection(Protocol):
 
     def wake(self) -> None:
         """Send the queued messages, unless some are already under way."""
-        if not self.under_way:
-            self.resumeProducing()
+        if self.under_way:
+            return
+        # Straight into the socket: the reactor's next turn may come only after a long save.
+        self._begin_next_messages(partial(send, self.tcp))
+        if is_drained(self.tcp):
+            with suppress(OSError):  # The transport will meet the error again.
+                self._left = self._left[self.tcp.getHandle().send(self._left) :]
+        self.resumeProducing()
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Write the next chunk: the transport's buffer is empty."""
         if not self._left:
-            self._begin_next_messages()
+            self._begin_next_messages(self.tcp.write)
         if not self.under_way:
             self._restart_time_out(IDLE_SECONDS_MAX, self.abort)
             return
@@ -100,14 +107,14 @@ class SendingConnection(Protocol):
         self._stop_time_out()
         self.tcp.abortConnection()
 
-    def _begin_next_messages(self) -> None:
+    def _begin_next_messages(self, write: Callable[[bytes], object]) -> None:
         self.under_way = self._source.take()
         sealed = [each for message in self.under_way for each in self._source.seal(message)]
         for message in sealed[:-1]:
-            self.tcp.write(header(message) + message)
+            write(header(message) + message)
         if sealed:
             last = sealed[-1]
-            self.tcp.write(header(last))
+            write(header(last))
             self._left = memoryview(last)
 
     def _set_option(self, option: int, value: int) -> None:

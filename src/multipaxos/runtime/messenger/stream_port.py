@@ -16,6 +16,9 @@ CONNECTIONS_MAX = 64
 SILENCE_SECONDS_MAX = 300.0
 """The idle timeout of a connection."""
 
+READ_BYTES = 2 * 2**20
+"""How much is read at a time. With Twisted's 64 KiB, a large value takes many turns."""
+
 
 class StreamPort(Factory):
     """
@@ -80,6 +83,7 @@ class StreamConnection(Protocol):
     def connectionMade(self) -> None:
         """Register the connection."""
         self._stream_port.connections.add(self)
+        cast("Any", self.transport).bufferSize = READ_BYTES
         self._restart_time_out()
 
     @override
@@ -93,11 +97,11 @@ class StreamConnection(Protocol):
             while (message := self._reader.next_message()) is not None:
                 arrived.append((message, self._source))
         except FrameTooLongError as error:
-            arrivals.receive(arrived, any_port=True)
+            arrivals.receive(arrived, by_stream=True)
             arrivals.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", self._source)
             self.abort()
         else:
-            arrivals.receive(arrived, any_port=True)
+            arrivals.receive(arrived, by_stream=True)
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:

@@ -51,6 +51,11 @@ class Message:
     text: bytes
     supersedes: bool
 
+    @override
+    def __hash__(self) -> int:
+        # The head says which link it is about. To hash a long value takes as long as to send it.
+        return hash((len(self.text), self.text[:512]))
+
 
 class Backoff:
     """
@@ -150,7 +155,7 @@ class Line(ClientFactory):
         self._waiting_bytes_max = waiting_bytes_max
         self._backoff = backoff
         self._address: SocketAddress = ("", 0)
-        self._waiting: OrderedDict[bytes, Message] = OrderedDict()
+        self._waiting: OrderedDict[Message, None] = OrderedDict()
         self._waiting_bytes = 0
         self._connection: SendingConnection | None = None
         self._connected_at = 0.0
@@ -169,13 +174,13 @@ class Line(ClientFactory):
         if self._is_paused():
             self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {self._trouble}")
             return
-        if self._is_on_its_way(message.text):
+        if self._is_on_its_way(message):
             # This retransmits a slow message; sending both would be slower still.
             return
         if message.supersedes:
-            for text in [text for text, each in self._waiting.items() if each.supersedes]:
-                self._forget(text)
-        self._waiting[message.text] = message
+            for superseded in [each for each in self._waiting if each.supersedes]:
+                self._forget(superseded)
+        self._waiting[message] = None
         self._waiting_bytes += len(message.text)
         self._make_room()
         if self._connection is not None:
@@ -185,16 +190,16 @@ class Line(ClientFactory):
 
     def take(self) -> list[bytes]:
         """Dequeue as many messages as fit in a chunk, but at least one if there is any."""
-        taken: list[bytes] = []
+        taken: list[Message] = []
         size = 0
-        for text in self._waiting:
-            size += len(text)
+        for message in self._waiting:
+            size += len(message.text)
             if taken and size > CHUNK_BYTES:
                 break
-            taken.append(text)
-        for text in taken:
-            self._forget(text)
-        return taken
+            taken.append(message)
+        for message in taken:
+            self._forget(message)
+        return [message.text for message in taken]
 
     def seal(self, message: bytes) -> list[bytes]:
         """Seal *message*. Messages are queued unsealed, so that duplicates can be recognized."""
@@ -209,23 +214,23 @@ class Line(ClientFactory):
         if self._attempt is not None:
             self._attempt.stopConnecting()
 
-    def _is_on_its_way(self, text: bytes) -> bool:
+    def _is_on_its_way(self, message: Message) -> bool:
         under_way = self._connection.under_way if self._connection is not None else []
-        return text in self._waiting or text in under_way
+        return message in self._waiting or message.text in under_way
 
     def _make_room(self) -> None:
         while self._waiting_bytes > self._waiting_bytes_max:
             oldest = next(iter(self._waiting))
             self._forget(oldest)
-            size = len(oldest)
+            size = len(oldest.text)
             reason = (
                 f"{self._peer} is too slow: a message of {size} bytes was dropped for newer ones"
             )
             self._refuse(Refusal.DISPLACED, reason)
 
-    def _forget(self, text: bytes) -> None:
-        del self._waiting[text]
-        self._waiting_bytes -= len(text)
+    def _forget(self, message: Message) -> None:
+        del self._waiting[message]
+        self._waiting_bytes -= len(message.text)
 
     def _forget_all(self) -> int:
         """Empty the queue; return the number of messages dropped."""

@@ -4,10 +4,12 @@ Whether and how a server is monitored.
 Most servers are not, and pay neither for measuring nor for the imports.
 """
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING, ClassVar
 
+from multipaxos.chain.links import Outcome
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.observing import Observers
-from multipaxos.runtime.ports import Storage
 from multipaxos.trace import TraceObserver
 
 if TYPE_CHECKING:
@@ -24,9 +26,11 @@ class Unmonitored:
         """Return the observer of the driver and the client port, including *trace*, or None."""
         return trace if trace.sinks else None
 
-    def timed(self, storage: Storage) -> Storage:
-        """Return *storage*, with its saves measured."""
-        return storage
+    def note_save(self, seconds: float) -> None:
+        """Measure a save that took so many *seconds*."""
+
+    def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
+        """Count a front's batch of *commands*, which ended in this *kind* of outcome."""
 
     def listen(self, server: "Server") -> None:
         """Start serving the metrics of *server*; NotStartedError if that fails."""

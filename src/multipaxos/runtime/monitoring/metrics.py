@@ -4,8 +4,7 @@ What a server counts and measures, in Prometheus' terms; docs/reference/metrics.
 Every server has a registry of its own: a process may hold several.
 """
 
-from collections import Counter as Tally
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import product
 from typing import get_args
 
@@ -22,10 +21,8 @@ from multipaxos.chain.links import (
     Unknown,
 )
 from multipaxos.chain.messages import ChainMessage, Envelope
-from multipaxos.machines.pipelines import READS, commands_of
+from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.runtime.ports import Storage
-from multipaxos.runtime.vitals import TimedStorage
 
 COUNTED = {
     EventKind.RESOLVED: (
@@ -53,7 +50,7 @@ SENT = "Messages to other servers, by type."
 RECEIVED = "Messages from other servers, by type."
 REQUESTS = "Finished requests of clients, by command and outcome."
 REQUEST_SECONDS = (
-    "Time from a client's request to its answer, for chosen ones; a pipeline counts once."
+    "Time from a client's request to its answer, for chosen ones; a batch counts once."
 )
 SAVE_SECONDS = "Time to make the state durable."
 
@@ -89,7 +86,7 @@ class Metrics:
         }
         requests = self._histogram("request", REQUEST_SECONDS, REQUEST_BUCKETS, "kind")
         self._read_seconds, self._write_seconds = requests.labels("read"), requests.labels("write")
-        self._save_seconds = self._histogram("save", SAVE_SECONDS, SAVE_BUCKETS)
+        self.save_seconds = self._histogram("save", SAVE_SECONDS, SAVE_BUCKETS)
 
     def render(self, accept: str) -> tuple[bytes, str]:
         """Return all metrics as text, and the content type, chosen by the *accept* header."""
@@ -98,10 +95,6 @@ class Metrics:
         except (TypeError, ValueError):  # The requested version is not a number.
             encode, content_type = choose_encoder("")
         return encode(self.registry), content_type
-
-    def timed(self, storage: Storage) -> Storage:
-        """Return *storage* with its saves measured."""
-        return TimedStorage(storage, self._seconds, self._save_seconds.observe)
 
     # -- the driver --------------------------------------------------------------------------------
 
@@ -127,23 +120,21 @@ class Metrics:
         self._called.setdefault(request_id, []).append(self._seconds())
 
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
-        """
-        Count the request, and measure it if it was chosen: a refusal is quick, an end is not.
-
-        Of a pipeline, each command is counted, and their time is measured once: it is the same.
-        """
-        ended = OUTCOMES[type(outcome)]
-        commands = commands_of(command)
-        # Most requests are one command: to tally that would cost more than to count it.
-        counts = {commands[0][0]: 1} if len(commands) == 1 else Tally(each[0] for each in commands)
-        for name, count in counts.items():
-            self._ended.get((name, ended), self._ended["other", ended]).inc(count)
+        """Count and measure the request."""
         calls = self._called[request_id]
         seconds = self._seconds() - calls.pop(0)
         if not calls:
             del self._called[request_id]
-        if isinstance(outcome, Chosen):
-            is_read = command[0] == READS or self._machine.is_read(command)
+        self.served(commands_of(command), type(outcome), seconds)
+
+    def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
+        """Count *commands* that ended together; measure their time once, if they were chosen."""
+        ended = OUTCOMES[kind]
+        names = [command[0] for command in commands]
+        for name in set(names):
+            self._ended.get((name, ended), self._ended["other", ended]).inc(names.count(name))
+        if kind is Chosen:
+            is_read = all(map(self._machine.is_read, commands))
             (self._read_seconds if is_read else self._write_seconds).observe(seconds)
 
     # -- own affairs -------------------------------------------------------------------------------

@@ -1,19 +1,19 @@
 """The monitor of a server: serves its metrics and its health over HTTP."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from prometheus_client import ProcessCollector
 from typing_extensions import override
 
-from multipaxos.machines.state_machine import StateMachine
+from multipaxos.chain.links import Outcome
+from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.address import Address
 from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.readings import Readings
 from multipaxos.runtime.observing import Observers
-from multipaxos.runtime.ports import Storage
 from multipaxos.trace import TraceObserver
 
 if TYPE_CHECKING:
@@ -46,8 +46,12 @@ class Monitor(Unmonitored):
         return Observers(*traces, self.metrics, self)
 
     @override
-    def timed(self, storage: Storage) -> Storage:
-        return self.metrics.timed(storage)
+    def note_save(self, seconds: float) -> None:
+        self.metrics.save_seconds.observe(seconds)
+
+    @override
+    def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
+        self.metrics.served(commands, kind, seconds)
 
     @override
     def listen(self, server: "Server") -> None:

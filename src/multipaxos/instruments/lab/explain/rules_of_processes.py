@@ -78,7 +78,7 @@ RULES_OF_PROCESSES = (
         text="A state that cannot be made durable must never be seen by anybody. The server stops "
         "before a message leaves that tells of it.",
         invariant=SAVED_BEFORE_SENT,
-        function=f"{_DRIVER}._save",
+        function=f"{_DRIVER}._write",
         mark="self._halt(str(error))",
     ),
     Rule(

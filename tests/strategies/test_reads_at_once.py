@@ -1,0 +1,153 @@
+"""A master answers reads past a link in flight, also while it saves in the background."""
+
+from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any
+
+import pytest
+from tests.strategies.support import others, running_with_master
+from typing_extensions import override
+
+from multipaxos.chain.effects import Outbox
+from multipaxos.chain.history import replay
+from multipaxos.chain.links import DecidedLink
+from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.machines.pipelines import Pipelining, pack
+from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.quick_driver import QuickDriver
+from multipaxos.speed.express import Express
+
+
+class SlowDiskDriver(QuickDriver):
+    """Is its own thread, in which each save takes 3 ms of virtual time."""
+
+    def __init__(self, replica: Any, **ports: Any) -> None:
+        thread: Any = type("Thread", (), {"submit": self.begin_save, "shutdown": lambda _: None})()
+        super().__init__(
+            replica,
+            thread=thread,
+            call_from_thread=lambda call: call(),
+            on_idle=lambda: None,
+            **ports,
+        )
+        self._done: list[Callable[[], None]] = []
+        self._call_from_thread = self._done.append
+
+    def begin_save(self, save: Callable[[Outbox], float], outbox: Outbox) -> Future[float]:
+        """Save later, unless the server crashes first."""
+        future: Future[float] = Future()
+
+        def complete() -> None:
+            try:
+                future.set_result(save(outbox))
+            except StorageError as error:
+                future.set_exception(error)
+            self._done.pop()()
+
+        self.clock.call_later(0.003, complete)
+        return future
+
+    @override
+    def _timed_save(self, outbox: Outbox) -> float:
+        return super()._timed_save(outbox) + 1
+
+    @override
+    def wait_for_save(self) -> None:
+        """Do not wait: the simulator stops a driver to crash it."""
+
+
+def probed(seed: int, faults: str) -> Counter[str]:
+    """Play a run; after each event, compare reads with the newest chosen state."""
+    plan = RunPlan(
+        seed=seed, faults=faults, master=True, state="dictionary", founded=True, seconds=4, rate=20
+    )
+    run = RandomRun(plan, driver_class=SlowDiskDriver)
+    cluster, seen = run.cluster, Counter[str]()
+    step = cluster.time.step
+
+    def probe_and_step(*arguments: Any) -> bool:
+        for server in cluster.live():
+            replica, driver = server.replica, server.driver
+            if driver is None or replica.lease is None or server.gate.closed:
+                continue
+            chosen = cluster.invariants.chosen
+            links = [
+                DecidedLink(number=n, link=chosen[n].value)
+                for n in sorted(chosen)
+                if n >= replica.instance
+            ]
+            true = replay(
+                replica.snapshot, links, machine=replica.machine, sessions_max=replica.sessions_max
+            )
+            reads = {key: ("GET", key) for key in {*true.value, *replica.snapshot.value}}
+            for key, result in driver.read_at_once(reads).items():
+                seen["stale"] += (
+                    result != replica.machine.at(true.time).apply(true.value, reads[key])[1]
+                )
+                seen["past a chosen link"] += bool(links)
+                seen["while saving"] += driver.is_saving
+        return step(*arguments)
+
+    vars(cluster.time)["step"] = probe_and_step
+    run.play()
+    return seen
+
+
+@pytest.mark.parametrize("seed, faults", [(1, "none"), (2, "calm"), (3, "rough")])
+def test_reads_find_the_newest_chosen_value(seed: int, faults: str) -> None:
+    """They do while the master saves, and while a link is chosen that it does not know yet."""
+    seen = probed(seed, faults)
+
+    assert seen["stale"] == 0
+    assert seen["past a chosen link"]
+    assert seen["while saving"]
+
+
+def test_a_master_that_ignores_the_keys_in_flight_is_caught(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The comparison can fail."""
+    monkeypatch.setattr(Express, "_keys_in_flight", lambda _: frozenset())
+
+    assert probed(1, "none")["stale"]
+
+
+@pytest.mark.parametrize(
+    "in_flight, answered",
+    [(("SET", "a", "1"), {"b"}), (("FLUSHALL",), set()), (("MULTIPAXOS", "RULES"), set())],
+)
+def test_reads_wait_for_a_link_that_may_change_their_result(
+    in_flight: Command, answered: set[str]
+) -> None:
+    """A read without keys always waits, and a follower answers nothing."""
+    cluster, uid = running_with_master()
+    cluster.run_for(0.1)
+    master, follower = (cluster.servers[each].replica for each in (uid, others(cluster, uid)[0]))
+    assert isinstance(master, Express)
+    assert isinstance(follower, Express)
+    reads: dict[str, Command] = {"a": ("GET", "a"), "b": ("GET", "b"), "size": ("DBSIZE",)}
+    master.machine = Pipelining(master.machine)
+    reads["together"] = pack([reads["b"], reads["size"]], reads=True)
+    assert master.read_at_once(reads).keys() == reads.keys()
+    assert master.read_at_once({1: reads["b"]}) == {1: None}
+
+    cluster.submit(uid, in_flight)
+
+    assert master.read_at_once(reads).keys() == answered
+    assert follower.read_at_once(reads) == {}
+
+
+def test_reads_wait_for_the_removal_of_an_expired_key() -> None:
+    """Only a link may end a key."""
+    cluster, uid = running_with_master()
+    cluster.submit(uid, ("SET", "a", "1", "EX", "5"))
+    cluster.run_for(0.1)
+    master = cluster.servers[uid].replica
+    assert isinstance(master, Express)
+    assert master.read_at_once({1: ("GET", "a")}) == {1: "1"}
+
+    master.now += 6
+
+    assert master.read_at_once({1: ("GET", "a")}) == {}
