@@ -33,7 +33,7 @@ tests:
           - exp_labels: {severity: critical, job: multipaxos}
             exp_annotations:
               summary: "multipaxos: nothing is decided"
-              description: "No server can decide anything with the others, or what clients asked for waits in vain."
+              description: "No server is ready, or requests are stuck."
               action: "Find out which servers are silent, and start them: a majority must run and reach each other."
 
   - name: the only server that runs is alone

@@ -14,7 +14,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: nothing is decided"
-          description: "No server can decide anything with the others, or what clients asked for waits in vain."
+          description: "No server is ready, or requests are stuck."
           action: "Find out which servers are silent, and start them: a majority must run and reach each other."
 
       - alert: MultipaxosServerMissing
@@ -25,7 +25,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not take part"
           description: "The server does not run, or runs and cannot decide with the others."
-          action: "If it runs, /readyz on its metrics port says what it waits for. If not, its last words say why."
+          action: "If it runs, /readyz on its metrics port says what it waits for. If not, read its log."
 
       - alert: MultipaxosNoSpareServer
         expr: |
@@ -66,7 +66,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }}: servers keep different states"
-          description: "Servers applied the same links and came to different states, so one of them answers what is not so."
+          description: "Servers applied the same links and came to different states, so one of them serves wrong data."
           action: "Read the servers' logs. The one that differs stops by itself if a majority agrees: do not restart it as it is."
 
       - alert: MultipaxosClocksDrift
@@ -90,7 +90,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} refuses messages: {{ $labels.reason }}"
-          description: "Somebody's configuration does not fit this server's, or an address has changed."
+          description: "A sender's configuration does not match this server's, or an address has changed."
           action: "Compare the configurations. End servers that were removed. The log names the address that sends."
 
       - alert: MultipaxosFilesRefused
@@ -109,7 +109,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }}: its certificate ends in {{ $value | humanizeDuration }}"
-          description: "Clients refuse a server whose certificate has ended."
+          description: "The certificate expires soon, and clients will then refuse the server."
           action: "Put a new certificate in the place of the old one. The server takes it without a restart."
 
       - alert: MultipaxosDiskNearlyFull

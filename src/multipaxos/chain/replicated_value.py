@@ -166,7 +166,7 @@ class BaseReplicatedValue(Voting):
     # -- messages ----------------------------------------------------------------------------------
 
     def take_hint(self, envelope: Envelope) -> None:
-        """Handle what the *envelope* of any message tells."""
+        """Handle the hints in any message's *envelope*."""
 
     def receive_from_behind(self, envelope: Envelope) -> None:
         """Refuse a request about a closed link, and help its sender; a reply may just be late."""
@@ -227,7 +227,7 @@ class BaseReplicatedValue(Voting):
         """Tell *uid*, which is only at *instance*, what it missed."""
 
     def ask_around(self) -> None:
-        """Ask every other server for an answer, whatever it is."""
+        """Probe every other server."""
 
     def go_on_alone(self) -> None:
         """Begin another chain with this server's state, and with this server only."""
@@ -241,7 +241,7 @@ class BaseReplicatedValue(Voting):
         return ()
 
     def newest_vote_of(self, uid: PeerID) -> tuple[int, ProposalID] | None:  # noqa: ARG002
-        """Return link and proposal of the newest vote that was heard of *uid*."""
+        """Return the link and proposal of the newest vote seen from *uid*."""
         return None
 
     # -- proposing ---------------------------------------------------------------------------------
@@ -292,7 +292,7 @@ class BaseReplicatedValue(Voting):
         return None
 
     def first_rules(self) -> Rules:
-        """Return the rules that a chain begins with, or from which on an old one knows them."""
+        """Return the initial rules of a new or upgraded chain."""
         # Not all servers of an old chain may have the newest version of somebody's own machine.
         machine = self.newest_machine
         version = machine.version if self.founding is None or machine.is_built_in else 1

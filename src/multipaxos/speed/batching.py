@@ -20,7 +20,7 @@ An Accept then mostly fits a datagram. That is some five hundred updates of a fe
 
 class Batching(BaseReplicatedValue):
     """
-    Makes one link of all updates that wait, the oldest first, up to a bound.
+    Combines waiting updates into one link, oldest first, up to a size limit.
 
     The batch is as large as the load: while a link is in flight, updates gather for the next one. A
     lone update waits for nobody. Links stay serial, one instance after the other, so there are no

@@ -15,7 +15,7 @@ from multipaxos.speed.quick import QuickValue
 
 class Brevity(QuickValue):
     """
-    Tells the proposer alone of an acceptance, by number; the proposer tells what was decided.
+    Sends acceptances, without their value, only to the proposer, which announces decisions.
 
     Every server is asked to accept, and a number stands for one value (OneValuePerNumber). So an
     acceptance needs no value; and whoever has accepted what was decided needs only hear of the

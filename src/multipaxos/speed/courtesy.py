@@ -12,7 +12,7 @@ from multipaxos.speed.quick import QuickValue
 
 class Courtesy(QuickValue):
     """
-    Finds out who must be told of each acceptance in full.
+    Detects peers that need every acceptance in full, such as plain servers.
 
     With brevity, an acceptance goes to its proposer only, and without the value; the others learn
     from the next message what was decided. A server that was started plain, or without brevity,

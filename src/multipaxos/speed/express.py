@@ -75,7 +75,7 @@ class Express(
     GroupCommit,
 ):
     """
-    Takes a short way through all other strategies while a master leads and nothing else happens.
+    Handles the common case under a stable master on a fast path.
 
     It stands for exactly these; where one is left out, it is left out, too, and where another is
     added, it is not used.

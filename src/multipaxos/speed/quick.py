@@ -68,7 +68,7 @@ class QuickValue(BaseReplicatedValue):
     # -- telling with fewer words ------------------------------------------------------------------
 
     def speaks_plainly(self, uid: PeerID) -> bool:  # noqa: ARG002 - for strategies
-        """Tell whether *uid* must be spoken to as in the textbook. By default nobody must."""
+        """Tell whether *uid* needs textbook messages. False by default."""
         return False
 
     # -- a large state -----------------------------------------------------------------------------

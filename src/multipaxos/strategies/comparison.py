@@ -19,7 +19,7 @@ DIGESTS_MAX = 4096
 
 class Comparison(BaseReplicatedValue):
     """
-    Tells the others a digest of this server's state, and compares theirs.
+    Exchanges and compares state digests with the other servers.
 
     Equal chains give equal states if all servers apply the links alike. A server with a different
     state machine, or with faulty memory, does not, and gives its clients wrong answers. A server

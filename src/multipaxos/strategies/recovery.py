@@ -16,7 +16,7 @@ from multipaxos.machines.charter import Charter, Member
 
 class Recovering(BaseReplicatedValue):
     """
-    Goes on alone if an operator says so, and notices when the others keep another chain.
+    Continues alone on an operator's request, and detects peers on another chain.
 
     State: the foreign chain that each peer last named, so as to halt when a quorum agrees on one;
     and whether this server *doubts* that its own chain continues, and is asking its peers.

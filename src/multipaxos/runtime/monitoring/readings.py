@@ -84,7 +84,7 @@ class Readings(Collector):
         )
         yield _gauge(
             "files_refused",
-            "Changed files, with keys or a certificate, that cannot be used: the old ones count.",
+            "Key or certificate files that failed to reload; the old ones stay in use.",
             len(server.refused_files()),
         )
         yield from self._room()
@@ -107,7 +107,7 @@ class Readings(Collector):
     def _room(self) -> Iterator[Metric]:
         room = room_for(self._server.options.state_path)
         if room is not None:
-            free = "Bytes that the disk with the state still has for this server."
+            free = "Free space on the disk that holds the state."
             yield _gauge("disk_free_bytes", free, room.free_bytes)
             yield _gauge("disk_size_bytes", "Bytes that this disk can hold.", room.size_bytes)
             yield _gauge("state_bytes", "Bytes that the state takes there.", room.state_bytes)

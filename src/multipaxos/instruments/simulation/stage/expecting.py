@@ -21,7 +21,7 @@ class ExpectCommand(StageBase):
     """Checks a script's claims against the cluster."""
 
     def expect(self, rest: str) -> None:
-        """``expect chosen 1 x``, ``expect not promised B 2.A``: go on only if it is so."""
+        """``expect chosen 1 x``, ``expect not promised B 2.A``: fail unless this holds."""
         words = rest.split()
         is_wanted = words[:1] != ["not"]
         match words if is_wanted else words[1:]:

@@ -15,7 +15,7 @@ class MemberCommands(StageBase):
         self._amend(asked, charter, "ADD", *uid, *_addresses(uid[0]))
 
     def remove(self, rest: str) -> None:
-        """``remove B``: let B be no member any more; ``remove B at A``: ask A for that."""
+        """``remove B``: remove member B; ``remove B at A``: ask A for that."""
         uid, charter, asked = self._change(rest, 1, "remove B, or: remove B at A")
         self._amend(asked, charter, "REMOVE", *uid)
 

@@ -39,7 +39,7 @@ class MessageCommands(StageBase):
                 self.hand.duplicate(envelope)
 
     def delay(self, rest: str) -> None:
-        """``delay #12 500ms``: it arrives so much later than now, when time passes."""
+        """``delay #12 500ms``: the message arrives 500 ms from now."""
         selector, _, duration = rest.rpartition(" ")
         if not selector:
             raise BadCommandError("write: delay #12 500ms, or: delay A->B Accept 500ms")

@@ -19,14 +19,14 @@ class TimeCommands(StageBase):
         time.run_until(end)
 
     def steps(self, rest: str) -> None:
-        """Let what is due next happen, whenever that is: ``steps 40``, so many things."""
+        """Run the next scheduled actions, as in ``steps 40``."""
         for _ in range(self._count(rest, 0, STEPS_MAX, "the number of steps")):
             if not self.cluster.time.step():
                 raise BadCommandError("nothing is due any more: no timer runs, nothing is sent")
             self._step("steps 1")
 
     def after(self, rest: str) -> None:
-        """``after 12s propose B y``: carry out a command later, when time has got there."""
+        """``after 12s propose B y``: schedule a command."""
         duration, _, command = rest.partition(" ")
         if command.partition(" ")[0] not in self.commands:
             raise BadCommandError("write: after 12s COMMAND")

@@ -59,11 +59,11 @@ class ServerCommands(StageBase):
         self.cluster.pause(self._uid(rest))
 
     def resume(self, rest: str) -> None:
-        """``resume A``: what waited comes first."""
+        """``resume A``: it continues, starting with the queued events."""
         self.cluster.resume(self._uid(rest))
 
     def stall(self, rest: str) -> None:
-        """``stall A 12s at reading 2``: it stops for 12 s at the second look at its clock."""
+        """``stall A 12s at reading 2``: it stops for 12 s at its second clock reading."""
         match rest.split():
             case [uid, duration, "at", "reading", count]:
                 self._check_uid(uid)

@@ -31,13 +31,13 @@ class SettingCommands(StageBase):
         self.setup.servers = names
 
     def newcomers(self, rest: str) -> None:
-        """``newcomers D E``: name servers that run, and are no members until they are added."""
+        """``newcomers D E``: run spare servers that can be added later."""
         names = tuple(rest.split())
         _check_names((*self.setup.servers, *names))
         self.setup.newcomers = names
 
     def seed(self, rest: str) -> None:
-        """``seed 7``: what all chance is drawn from."""
+        """``seed 7``: set the random seed."""
         self.setup.seed = self._count(rest, 0, SEED_MAX, "a seed")
 
     def master(self, rest: str) -> None:
@@ -70,7 +70,7 @@ class SettingCommands(StageBase):
         self.setup.bug = found.name
 
     def quorums(self, rest: str) -> None:
-        """``quorums 3 1``: ask for 3 promises, and take 1 acceptance for enough."""
+        """``quorums 3 1``: require 3 promises and 1 acceptance."""
         match rest.split():
             case [promises, acceptances]:
                 sizes = (
@@ -92,7 +92,7 @@ class SettingCommands(StageBase):
         self.setup.manual = False
 
     def faults(self, rest: str) -> None:
-        """``faults rough 20s``: let chance strike so long, and the network deliver by itself."""
+        """``faults rough 20s``: inject random faults for 20 s, and deliver automatically."""
         match rest.split():
             case [level, duration] if level in LEVELS:
                 seconds = self._no_longer(duration)
@@ -102,7 +102,7 @@ class SettingCommands(StageBase):
         self.setup.manual = False
 
     def clients(self, rest: str) -> None:
-        """``clients 3 2 20s``: 3 clients make 2 requests a second, together, for so long."""
+        """``clients 3 2 20s``: 3 clients send a total of 2 requests a second for 20 s."""
         match rest.split():
             case [count, rate, duration]:
                 number = self._count(count, 1, CLIENTS_MAX, "the number of clients")
