@@ -82,6 +82,7 @@ class Watched:
         self.driver = Driver(
             self.replica,
             storage=self.disk.open(),
+            stopwatch=clock.seconds,
             on_saved=together([self.vitals.count_save, self.monitor.note_save]),
             messenger=self.messenger,
             clock=clock,

@@ -83,6 +83,7 @@ class Driver:
         on_fault: Callable[[], None] = lambda: None,
         on_charter: Callable[[Charter], None] = lambda _: None,
         on_warning: Callable[[str], None] = lambda _: None,
+        stopwatch: Callable[[], float] = lambda: 0.0,
         on_saved: Callable[[float], None] = lambda _: None,
     ) -> None:
         """
@@ -92,7 +93,7 @@ class Driver:
         state changes of decided links, and *on_warning* warnings for the operator. *on_charter*
         receives the chain's members before anything is sent to them. *on_fault* is called when an
         exception stops the driver; the exception still propagates.
-        *on_saved* gets the seconds that each save took.
+        *on_saved* gets the seconds that each save took, by the *stopwatch*.
         """
         self.replica = replica
         self.storage = storage
@@ -105,6 +106,7 @@ class Driver:
         self.on_fault = on_fault
         self.on_charter = on_charter
         self.on_warning = on_warning
+        self.stopwatch = stopwatch
         self.on_saved = on_saved
         self.save_seconds = 0.0
         self.halted = False
@@ -242,9 +244,9 @@ class Driver:
 
     def _timed_save(self, outbox: Outbox) -> float:
         assert outbox.save is not None
-        began = self.clock.seconds()
+        began = self.stopwatch()
         self.storage.save(outbox.save)
-        return self.clock.seconds() - began
+        return self.stopwatch() - began
 
     def _halt(self, reason: str) -> None:
         self.stop(reason)

@@ -143,6 +143,7 @@ class Server:
             clock=clock,
             observer=watching,
             on_answer=self.requests.answer,
+            stopwatch=clock.seconds,
             on_saved=self._note_save,
             on_halt=on_halt,
             on_changes=self._take_changes,
