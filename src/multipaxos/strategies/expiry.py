@@ -104,7 +104,7 @@ class Expiring(BaseReplicatedValue):
 
     @override
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
-        # First of all: a change of members in the snapshot may make this server propose at once.
+        # instance_began comes too late: new members may make this server propose before it.
         self._last_at = self.now
         super().install(instance, founding, snapshot)
 

@@ -162,7 +162,7 @@ class PeerMessenger:
         """
         Deliver or refuse the messages that *arrived*, each with its source address.
 
-        With *by_stream*, only the source host must match the sender's address.
+        A message that came *by stream* may be longer than a datagram, and from any port.
         """
         envelopes = []
         for message, source in arrived:
