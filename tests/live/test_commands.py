@@ -211,7 +211,7 @@ def test_closed_terminal_leaves_nothing_of_the_demo(tmp_path: Path) -> None:
         )
     try:
         assert wait_until(
-            lambda: len(list(tmp_path.glob("multipaxos-demo-*/state/*.lock"))) == 3,
+            lambda: sum(bool(path.read_bytes()) for path in tmp_path.glob("*/state/*.lock")) == 3,
             seconds=WAIT_SECONDS_MAX,
         )
         pids = [int(path.read_bytes().split()[0]) for path in tmp_path.glob("*/state/*.lock")]
