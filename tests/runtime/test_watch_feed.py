@@ -31,6 +31,7 @@ class Watcher:
         *,
         prefix: str = "",
         version: int = 2,
+        soon: Callable[[Callable[[], None]], None] = lambda action: action(),
     ) -> None:
         """Begin to watch."""
         self.clock = Clock()
@@ -46,6 +47,7 @@ class Watcher:
             encoding=resp.Encoding(version),
             write=self._write,
             on_gap=self._end,
+            soon=soon,
         )
         self.feed.start()
 
@@ -155,6 +157,22 @@ def test_a_beat_says_that_the_server_is_there() -> None:
 
     assert watcher.told == [["beat", 7], ["beat", 7]]
     assert watcher.clock.getDelayedCalls() == []
+
+
+@pytest.mark.parametrize("beat_first", [False, True])
+def test_a_beat_never_overtakes_a_change(*, beat_first: bool) -> None:
+    """A watcher skips all links below a beat's, so it would drop a change that waits its turn."""
+    log = ChangeLog(6)
+    turns: list[Callable[[], None]] = []
+    watcher = Watcher(log, Position(5, END_OF_LINK), soon=turns.append)
+    events = [lambda: change(log, 6, (None, "a")), lambda: watcher.clock.advance(BEAT_SECONDS)]
+    for event in events[::-1] if beat_first else events:
+        event()
+
+    for turn in turns:
+        turn()
+
+    assert watcher.told == [["change", 6, 0, None, "a"], ["beat", 7]]
 
 
 def test_who_does_not_read_is_told_nothing_and_misses_nothing() -> None:

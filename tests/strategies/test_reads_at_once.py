@@ -9,7 +9,7 @@ import pytest
 from tests.strategies.support import others, running_with_master
 from typing_extensions import override
 
-from multipaxos.chain.effects import Outbox
+from multipaxos.chain.effects import Applied, Changes, Outbox
 from multipaxos.chain.history import replay
 from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
@@ -103,6 +103,35 @@ def test_reads_find_the_newest_chosen_value(seed: int, faults: str) -> None:
     assert seen["stale"] == 0
     assert seen["past a chosen link"]
     assert seen["while saving"]
+
+
+def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
+    """Heartbeats and scans look at the state during a save, and rely on the changes before it."""
+    seen = Counter[str]()
+
+    class ReportingDriver(SlowDiskDriver):
+        def __init__(self, replica: Any, **ports: Any) -> None:
+            self.links: set[int] = set()
+            super().__init__(replica, on_changes=self.take, **ports)
+
+        def take(self, news: Changes | Applied) -> None:
+            seen["twice"] += news.link in self.links
+            self.links.add(news.link)
+
+        @override
+        def _write(self, outbox: Outbox, save: Callable[[Outbox], float]) -> bool:
+            is_done = super()._write(outbox, save)
+            if self._background is not None and outbox.changes:
+                seen["in the background"] += 1
+                seen["unreported"] += outbox.changes[-1].link not in self.links
+            return is_done
+
+    plan = RunPlan(seed=1, faults="none", master=True, founded=True, seconds=3, rate=100)
+    RandomRun(plan, driver_class=ReportingDriver).play()
+
+    assert seen["in the background"]
+    assert not seen["unreported"]
+    assert not seen["twice"]
 
 
 def test_a_master_that_ignores_the_keys_in_flight_is_caught(

@@ -117,6 +117,9 @@ class QuickDriver(Driver):
         finish = partial(self._finish, running)
         self._background = running, outbox, self.clock.call_later(PATIENCE_SECONDS, finish)
         running.add_done_callback(lambda _: self._call_from_thread(finish))
+        # Whoever sees the new state must also have seen the changes that led to it.
+        for changes in outbox.changes:
+            self.on_changes(changes)
         return False
 
     def _finish(self, save: Future[float]) -> None:
@@ -129,7 +132,7 @@ class QuickDriver(Driver):
         try:
             if self.halted or not super()._write(outbox, lambda _: save.result()):
                 return
-            self._perform(replace(outbox, save=None, charter=None), self.event_began)
+            self._perform(replace(outbox, save=None, charter=None, changes=()), self.event_began)
         except Exception:
             self._stop_for_fault()
             raise

@@ -46,7 +46,10 @@ class Audit:
 
     def after_event(self, server: SimulatedServer) -> None:
         """I10: check that *server* will respect the lease it knows of until that lease ends."""
-        bid = None if server.driver is None else server.driver.replica.snapshot.master
+        # An event that saves in the background ends, and sets its timers, when the save does.
+        if server.driver is None or server.driver.is_saving:
+            return
+        bid = server.driver.replica.snapshot.master
         if bid is None or bid.uid == server.uid:
             return
         master = self._servers[bid.uid]

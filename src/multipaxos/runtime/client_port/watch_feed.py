@@ -32,6 +32,9 @@ class WatchFeed:
     Nothing is written while the feed is paused. Missed changes wait in the *log*; if they are
     evicted, the watch ends with a gap. State: the number of the next change, maintained only while
     the watcher lags; and whether the feed is scheduled, paused or over.
+
+    Invariant: a heartbeat follows all changes below the link that it names. The watcher relies on
+    that, and skips those links.
     """
 
     def __init__(
@@ -132,13 +135,18 @@ class WatchFeed:
         return not (self._is_paused or self._is_over)
 
     def _plan_beat(self) -> None:
-        self._beat = self._clock.callLater(BEAT_SECONDS, self._write_beat)
+        self._beat = self._clock.callLater(BEAT_SECONDS, self._queue_beat)
+
+    def _queue_beat(self) -> None:
+        self._plan_beat()
+        self._soon(self._write_beat)
 
     def _write_beat(self) -> None:
+        if not self._has_all:
+            self._tell()
         if self._may_write():
             link = resp.integer(self._instance())
             self._write(resp.array([resp.bulk("beat"), link]))
-        self._plan_beat()
 
 
 def _push(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
