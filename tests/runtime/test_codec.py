@@ -49,6 +49,7 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.runtime import codec
 from multipaxos.runtime.codec import MalformedDatagramError, templates, wire
+from multipaxos.runtime.codec.parts import REREAD_BYTES_MAX
 
 
 def set_to(value: str) -> Update:
@@ -457,6 +458,20 @@ def test_any_text_can_be_a_value(value: str) -> None:
     link = Updates(updates=(set_to(value),))
 
     assert codec.decode_link(codec.encode_link(link)) == link
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"command": ()}, {"command": ("SET", 7)}, {"command": ("SET", "\ud800")}, {"since": -1}],
+)
+def test_a_long_link_is_checked_like_a_short_one(change: dict[str, Any]) -> None:
+    """Its texts are not read back, but a link that could not be read is still refused."""
+    long = set_to("x" * REREAD_BYTES_MAX)
+    link = Updates(updates=(long, set_to("y")))
+    assert codec.decode_link(codec.encode_link(link)) == link
+
+    with pytest.raises(MalformedDatagramError):
+        codec.encode_link(Updates(updates=(long, replace(set_to("y"), **change))))
 
 
 @pytest.mark.parametrize("value", ["\ud800", "a\udfffb", "\udc00\ud800"])

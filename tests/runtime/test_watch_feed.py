@@ -165,7 +165,10 @@ def test_a_beat_never_overtakes_a_change(*, beat_first: bool) -> None:
     log = ChangeLog(6)
     turns: list[Callable[[], None]] = []
     watcher = Watcher(log, Position(5, END_OF_LINK), soon=turns.append)
-    events = [lambda: change(log, 6, (None, "a")), lambda: watcher.clock.advance(BEAT_SECONDS)]
+    events: list[Callable[[], object]] = [
+        lambda: change(log, 6, (None, "a")),
+        lambda: watcher.clock.advance(BEAT_SECONDS),
+    ]
     for event in events[::-1] if beat_first else events:
         event()
 

@@ -12,6 +12,7 @@ from typing import Any, TypeVar, assert_never
 
 import msgspec
 from immutables import Map
+from msgspec.structs import replace
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID, Value
 from multipaxos.chain import links
@@ -24,6 +25,8 @@ from multipaxos.runtime.codec import wire
 T = TypeVar("T")
 
 REASON_LENGTH_MAX = 200
+REREAD_BYTES_MAX = 256 * 1024
+"""A longer link is checked without its commands' texts: any text that was written can be read."""
 LINKS_MAX = 8
 """
 The size of the cache of encoded links.
@@ -54,13 +57,17 @@ class MalformedDatagramError(Exception):
 
 def encode(structure: msgspec.Struct, decoder: msgspec.json.Decoder[T]) -> bytes:
     """Return *structure* as JSON; MalformedDatagramError if *decoder* would not read it."""
-    try:
-        text = msgspec.json.encode(structure)
-    except UnicodeEncodeError as error:
-        raise MalformedDatagramError(str(error)) from error
+    text = _as_json(structure)
     # msgspec checks what it reads, not what it writes. What we send or save must be readable.
     decode(text, decoder)
     return text
+
+
+def _as_json(structure: msgspec.Struct) -> bytes:
+    try:
+        return msgspec.json.encode(structure)
+    except UnicodeEncodeError as error:
+        raise MalformedDatagramError(str(error)) from error
 
 
 def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
@@ -76,9 +83,23 @@ def encode_link(link: links.Link) -> bytes:
     known = _newest.get(id(link))
     if known is not None:
         return known[1]
-    written = encode(link_to_wire(link), _links)
+    structure = link_to_wire(link)
+    written = _as_json(structure)
+    if len(written) > REREAD_BYTES_MAX and isinstance(structure, wire.Updates):
+        encode(_without_texts(structure), _links)
+    else:
+        decode(written, _links)
     _remember(link, written)
     return written
+
+
+def _without_texts(link: wire.Updates) -> wire.Updates:
+    """Return *link* with each command cut down to one empty text, if it has only texts."""
+    updates = tuple(
+        replace(update, do=("",)) if {*map(type, update.do)} == {str} else update
+        for update in link.updates
+    )
+    return replace(link, updates=updates)
 
 
 def decode_link(written: bytes) -> links.Link:
