@@ -19,7 +19,7 @@ from rich.console import Console
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals.cases import CASES, COST, ETCD, FAILOVER, MEMORY, OURS, Case
-from benchmarks.rivals.etcd import Etcd, SharedEtcd, build_load
+from benchmarks.rivals.etcd import Etcd, PythonEtcd, SharedEtcd, build_load
 from benchmarks.rivals.findings import Cost, Findings
 from benchmarks.rivals.one_program import OneAsyncValue, OneValue
 from benchmarks.rivals.one_redis import OneRedis
@@ -45,6 +45,7 @@ SYSTEMS: tuple[type[System], ...] = (
     OneValue,
     Etcd,
     SharedEtcd,
+    PythonEtcd,
     OneRedis,
     PySyncObjNodes,
     UnbatchedPySyncObjNodes,
@@ -86,10 +87,11 @@ class Comparison:
     def _compare_loads(self) -> None:
         with ExitStack() as stack:
             started: dict[str, System] = {}
-            for kind in self.options.systems:
+            names = {name for case in self.options.cases for name in case.systems}
+            for kind in self._those_of(*names):
                 with self._noted(kind.name):
                     started[kind.name] = stack.enter_context(self._started(kind))
-            for case in CASES:
+            for case in self.options.cases:
                 for _ in range(self.options.repeat):
                     for name in case.systems:
                         if name in started:
@@ -183,7 +185,8 @@ class Comparison:
 
     def _make(self, kind: type[System], directory: Path, servers: int) -> System:
         if issubclass(kind, Ours):
-            return kind(directory, servers, options=self.options.server_options)
+            options, has_key = self.options.server_options, self.options.has_key
+            return kind(directory, servers, options=options, has_key=has_key)
         if issubclass(kind, Etcd):
             return kind(directory, load_program=self._load_program)
         return kind(directory)
@@ -243,12 +246,14 @@ def main() -> int:
         options = Options(
             directory=Path(name),
             phases=arguments.phases.split(","),
+            cases=[case for case in CASES if case.name in arguments.loads.split(",")],
             systems=systems,
             seconds=arguments.seconds,
             warm_up_seconds=arguments.warm_up,
             repeat=arguments.repeat,
             memory_writes=arguments.memory_writes,
             server_options=arguments.server_options.split(),
+            has_key=arguments.cluster_key,
         )
         machine = this_machine(Path(name))
         comparison = Comparison(options, progress)

@@ -1,5 +1,5 @@
 """
-Many callers in one program, which share one object of our client: ``callers.py tasks|threads``.
+Many callers in one program, which share one client: ``callers.py tasks|threads|aetcd``.
 
 It reads the same plan as a load process, and tells the same things. Each client of the plan is a
 task or a thread, and makes one call after the other.
@@ -12,6 +12,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from typing import Any
 
 import msgspec
 from typing_extensions import override
@@ -81,7 +82,7 @@ class Tasks(Callers):
         return asyncio.run(self._play())
 
     async def _play(self) -> LoadResult:
-        async with connect_async(self.addresses, timeout_seconds=TIMEOUT_SECONDS) as value:
+        async with self._connect() as value:
             wait_for_beginning()
             started, cpu_seconds = time.monotonic_ns(), time.process_time()
             callers = [
@@ -93,6 +94,9 @@ class Tasks(Callers):
             await asyncio.gather(*callers)
         return self.result(started, cpu_seconds)
 
+    def _connect(self) -> Any:
+        return connect_async(self.addresses, timeout_seconds=TIMEOUT_SECONDS)
+
     async def _call(self, value: AsyncValue, caller: int) -> None:
         for key, text, is_read in self.entries(caller):
             began = time.monotonic_ns()
@@ -102,6 +106,23 @@ class Tasks(Callers):
                 self.tally.fail(str(error))
             else:
                 self.note(began, is_read=is_read, is_right=right)
+
+
+class EtcdTasks(Tasks):
+    """Tasks that write to etcd."""
+
+    @override
+    def _connect(self) -> Any:
+        import aetcd  # noqa: PLC0415 - only this load needs it installed
+
+        return aetcd.Client(*self.plan.addresses[0])
+
+    @override
+    async def _call(self, value: Any, caller: int) -> None:
+        for key, text, _ in self.entries(caller):
+            began = time.monotonic_ns()
+            await value.put(key.encode(), text.encode())
+            self.note(began, is_read=False, is_right=True)
 
 
 class Threads(Callers):
@@ -152,7 +173,7 @@ def tell(what: dict[str, object]) -> None:
 def main() -> None:
     """Play one plan."""
     plan = msgspec.json.decode(sys.stdin.buffer.readline(), type=LoadPlan)
-    ways: dict[str, type[Callers]] = {"tasks": Tasks, "threads": Threads}
+    ways: dict[str, type[Callers]] = {"tasks": Tasks, "threads": Threads, "aetcd": EtcdTasks}
     try:
         result = ways[sys.argv[1]](plan).play()
     except ClientError as error:

@@ -6,7 +6,7 @@ from multipaxos.instruments.bench.plan import Content, Load
 
 OURS, ETCD, REDIS, PYSYNCOBJ = "multipaxos", "etcd", "Redis", "PySyncObj"
 UNBATCHED = "PySyncObj, unbatched"
-SHARED = "etcd, 4 connections"
+SHARED, AETCD = "etcd, 4 connections", "etcd, one Python client"
 TASKS, THREADS = "multipaxos, one AsyncValue", "multipaxos, one Value"
 
 
@@ -37,7 +37,7 @@ SOME = Case(
 MANY = Case(
     name="many",
     load=Load(clients=256),
-    systems=(OURS, TASKS, THREADS, ETCD, SHARED, REDIS, PYSYNCOBJ, UNBATCHED),
+    systems=(OURS, TASKS, THREADS, ETCD, SHARED, AETCD, REDIS, PYSYNCOBJ, UNBATCHED),
 )
 MOST = Case(name="most", load=Load(clients=1000), systems=(ETCD, SHARED, PYSYNCOBJ, UNBATCHED))
 """Only to find the best of those whose best is asked for."""

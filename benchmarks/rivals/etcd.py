@@ -1,14 +1,18 @@
 """Three servers of etcd, as they are by default: each write is on the disks of a majority."""
 
+import importlib.util
 import json
 import os
 import socket
 import subprocess
+import sys
 import urllib.request
 from dataclasses import replace
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any, ClassVar
 
+from benchmarks.rivals.one_program import PROGRAM
 from benchmarks.rivals.system import START_SECONDS_MAX, Child, ChildrenSystem, RivalError, said_by
 from benchmarks.rivals.system import installed as path_of
 from typing_extensions import override
@@ -116,6 +120,28 @@ class SharedEtcd(Etcd):
 
     name: ClassVar = "etcd, 4 connections"
     arguments: ClassVar = ["4"]
+
+
+class PythonEtcd(Etcd):
+    """etcd whose callers are tasks of one Python program, and share one client of aetcd."""
+
+    name: ClassVar = "etcd, one Python client"
+
+    @classmethod
+    @override
+    def missing(cls) -> str | None:
+        if importlib.util.find_spec("aetcd") is None:
+            return "aetcd is not installed: pip install aetcd."
+        return super().missing()
+
+    @classmethod
+    @override
+    def version(cls) -> str:
+        return f"{super().version()}, aetcd {version('aetcd')}"
+
+    @override
+    def load_process(self, plan: LoadPlan) -> LoadProcess:
+        return LoadProcess(plan, [sys.executable, str(PROGRAM), "aetcd"])
 
 
 def build_load(directory: Path) -> Path:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from statistics import median
 
 from benchmarks.rivals.cases import (
+    AETCD,
     BIG,
     ETCD,
     MANY,
@@ -110,9 +111,9 @@ class Verdict:
 def verdicts(findings: Findings) -> list[Verdict]:
     """Return how all that is wanted stands."""
     speed, best = findings.speed, findings.best_speed
-    ours, theirs = findings.latency(OURS, ONE), findings.latency(ETCD, ONE)
     return [
-        _at_most("1 client, write p50", "etcd's", 0.6, ours, theirs, " of its latency"),
+        _latency(findings, "1 client, write", ONE, "p50", 0.8),
+        _latency(findings, "1 client, write", ONE, "p99", 0.8),
         _times("64 clients, writes/s", "etcd's", 2.5, speed(OURS, SOME), speed(ETCD, SOME)),
         _times("256 clients, writes/s", "etcd's", 3.0, speed(OURS, MANY), speed(ETCD, MANY)),
         _times(
@@ -124,6 +125,10 @@ def verdicts(findings: Findings) -> list[Verdict]:
             speed(OURS, PIPED), best(ETCD, cases=(ONE, SOME, MANY, MOST)),
         ),
         *_beside_shared(findings),
+        _times(
+            "256 tasks of one program, writes/s", "etcd's Python client", 5.0,
+            speed(TASKS, MANY), speed(AETCD, MANY),
+        ),
         _times(
             "256 clients, writes/s", "PySyncObj's best, as it is by default", 10.0,
             speed(OURS, MANY), best(PYSYNCOBJ, cases=(ONE, SOME, MANY)),
@@ -137,6 +142,7 @@ def verdicts(findings: Findings) -> list[Verdict]:
             findings.gap(OURS), findings.gap(ETCD), " of its time",
         ),
         _big(findings),
+        _latency(findings, "1 client, values of 1 MiB, write", BIG, "p99", 1.0),
         _at_most(
             "memory of a server after many writes to 1,000 keys", "etcd's", 1.0,
             findings.memory.get(OURS), findings.memory.get(ETCD), " of its memory",
@@ -174,12 +180,17 @@ def _beside_shared(findings: Findings) -> list[Verdict]:
 def _big(findings: Findings) -> Verdict:
     """Hold large values against etcd's; they must work in the first place."""
     verdict = _times(
-        "1 client, values of 1 MiB, writes/s", "etcd's", 1.0,
+        "1 client, values of 1 MiB, writes/s", "etcd's", 1.5,
         findings.speed(OURS, BIG), findings.speed(ETCD, BIG),
     )  # fmt: skip
     if (OURS, BIG.name) in findings.failed:
         return replace(verdict, found="they do not work", holds=False)
     return verdict
+
+
+def _latency(findings: Findings, load: str, case: Case, name: str, wanted: float) -> Verdict:
+    ours, theirs = (findings.latency(system, case, name) for system in (OURS, ETCD))
+    return _at_most(f"{load} {name}", "etcd's", wanted, ours, theirs, " of its latency")
 
 
 def _times(

@@ -1,6 +1,6 @@
 """Our own servers: with masters, SQLite and the dictionary."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
@@ -15,6 +15,7 @@ from multipaxos.instruments.bench.measuring import Target
 from multipaxos.instruments.bench.plan import Content, LoadPlan
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
+from multipaxos.runtime.cluster_key import make_key, written
 
 
 class Ours(System):
@@ -29,12 +30,17 @@ class Ours(System):
         servers: int = 3,
         *,
         options: Sequence[str] = (),
-        settings: Mapping[str, str] | None = None,
+        has_key: bool = False,
     ) -> None:
         """Choose ports; start nothing yet."""
         self.servers = servers
+        key_file = None
+        if has_key:
+            key_file = directory / "cluster.key"
+            key_file.touch(mode=0o600)
+            key_file.write_text(written([make_key()]), encoding="utf-8")
         self._cluster = BenchCluster(
-            directory, servers, state="dictionary", options=options, settings=settings
+            directory, servers, state="dictionary", options=options, key_file=key_file
         )
 
     @override

@@ -42,9 +42,14 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         state: str,
         options: Sequence[str] = (),
         settings: Mapping[str, str] | None = None,
+        key_file: Path | None = None,
     ) -> None:
         """Choose ports, but start nothing yet. *options* are passed to each server."""
-        self.config = Config(cluster="bench", servers=_servers_with_metrics(UIDS[:servers]))
+        self.config = Config(
+            cluster="bench",
+            servers=_servers_with_metrics(UIDS[:servers]),
+            cluster_key_file=key_file,
+        )
         self.processes: dict[str, ServerProcess] = {}
         self.master = ""
         config_path = directory / "cluster.toml"

@@ -1,5 +1,6 @@
 """Servers as child processes, which always end with the program that started them."""
 
+import json
 import os
 import random
 import signal
@@ -303,8 +304,10 @@ def loopback_servers(uids: Sequence[str]) -> dict[str, ServerConfig]:
 def write_config(
     path: Path, config: Config, settings: Mapping[str, float | str] | None = None
 ) -> None:
-    """Write the servers of *config*, and *settings*, to *path* as TOML."""
+    """Write the servers and key file of *config*, and *settings*, to *path* as TOML."""
     lines = [f'cluster = "{config.cluster}"']
+    if config.cluster_key_file is not None:
+        lines.append(f"cluster_key_file = {json.dumps(str(config.cluster_key_file))}")
     for server in config.servers.values():
         lines += [
             "",
