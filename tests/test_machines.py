@@ -61,14 +61,14 @@ def test_a_class_of_ones_own_is_imported() -> None:
 @pytest.mark.parametrize(
     "name, sentence",
     [
-        ("list", "there is no state machine 'list': it is register or dictionary, or a class"),
+        ("list", "there is no state machine 'list': use register or dictionary, or a class"),
         ("", "there is no state machine ''"),
         ("a:", "there is no state machine 'a:'"),
         (":B", "there is no state machine ':B'"),
         ("no_such_module:B", "cannot import no_such_module: No module named"),
         ("json:JSON", "module json has no class JSON"),
-        ("json:JSONDecoder", "json:JSONDecoder names is no subclass of multipaxos.StateMachine"),
-        ("json:loads", "what json:loads names is no subclass"),
+        ("json:JSONDecoder", "json:JSONDecoder is not a subclass of multipaxos.StateMachine"),
+        ("json:loads", "json:loads is not a subclass"),
     ],
 )
 def test_another_name_is_refused(name: str, sentence: str) -> None:
@@ -79,7 +79,7 @@ def test_another_name_is_refused(name: str, sentence: str) -> None:
 
 def test_an_unfinished_class_is_refused() -> None:
     """It says what the class leaves out."""
-    with pytest.raises(UnknownMachineError, match="says nothing of kind, forms, apply, initial"):
+    with pytest.raises(UnknownMachineError, match="does not define kind, forms, apply, initial"):
         find_machine(f"{__name__}:Unfinished")
 
 
@@ -93,19 +93,21 @@ class Ill(Mine):
 
 def test_a_class_that_makes_no_machine_is_refused() -> None:
     """Before a server begins a chain with it."""
-    with pytest.raises(UnknownMachineError, match="Ill makes no state machine: the first state"):
+    with pytest.raises(
+        UnknownMachineError, match="Ill is not a valid state machine: the first state"
+    ):
         find_machine(f"{__name__}:Ill")
 
 
 @pytest.mark.parametrize(
     "name, value, sentence",
     [
-        ("kind", "my kind", "its kind is 1 to 32 letters, digits"),
-        ("kind", 7, "its kind is 1 to 32 letters, digits"),
-        ("kind", "register", "its kind 'register' is that of a built-in one"),
-        ("is_keyed", "yes", "its is_keyed is True or False, not 'yes'"),
-        ("forms", ["GET"], "its forms are a dict of CommandForms by name"),
-        ("forms", {"GET": {}}, "its forms are a dict of CommandForms by name"),
+        ("kind", "my kind", "its kind must be 1 to 32 letters, digits"),
+        ("kind", 7, "its kind must be 1 to 32 letters, digits"),
+        ("kind", "register", "its kind 'register' is the name of a built-in machine"),
+        ("is_keyed", "yes", "its is_keyed must be True or False, not 'yes'"),
+        ("forms", ["GET"], "its forms must be a dict of CommandForms by name"),
+        ("forms", {"GET": {}}, "its forms must be a dict of CommandForms by name"),
         ("forms", {"get": CommandForm(usage="get")}, "written in capitals, not 'get'"),
     ],
 )

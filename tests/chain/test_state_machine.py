@@ -117,7 +117,7 @@ NO_RESULTS: tuple[object, ...] = (1.5, {}, {"error": 7}, {"error": "x", "more": 
 @pytest.mark.parametrize("plain", NO_RESULTS)
 def test_anything_else_is_no_result(plain: object) -> None:
     """It is refused with a sentence."""
-    with pytest.raises(ValueError, match="is no result"):
+    with pytest.raises(ValueError, match="is not a valid result"):
         result_from_plain(plain)
 
 
@@ -330,7 +330,7 @@ def test_a_first_state_that_cannot_be_kept_is_refused(monkeypatch: pytest.Monkey
     """Before anything runs."""
     monkeypatch.setattr(Divider, "initial", lambda _: {1})
 
-    with pytest.raises(ValueError, match="the first state of a divider cannot be kept"):
+    with pytest.raises(ValueError, match="the first state of a divider cannot be saved"):
         GuardedMachine(Divider()).initial()
 
 
@@ -394,7 +394,7 @@ def test_the_first_state_of_a_keyed_machine_is_a_map(monkeypatch: pytest.MonkeyP
     """Before anything runs."""
     monkeypatch.setattr(Shelves, "initial", lambda _: ())
 
-    with pytest.raises(ValueError, match="the first state of a shelves, which is keyed, is no Map"):
+    with pytest.raises(ValueError, match="a shelves is keyed, so its first state must be a Map"):
         GuardedMachine(Shelves()).initial()
 
 

@@ -134,5 +134,5 @@ class Broken(CounterByTen):
 
 def test_an_upgraded_state_must_be_one() -> None:
     """It is saved and sent like any other."""
-    with pytest.raises(ValueError, match="the upgraded state of a counter cannot be kept"):
+    with pytest.raises(ValueError, match="the upgraded state of a counter cannot be saved"):
         GuardedMachine(Broken()).upgraded(3)

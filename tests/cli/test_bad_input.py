@@ -174,7 +174,10 @@ def test_a_file_keeps_its_name_in_an_error(
 @pytest.mark.parametrize(
     "name, sentence",
     [
-        ("json:loads", "Error: What json:loads names is no subclass of multipaxos.StateMachine."),
+        (
+            "json:loads",
+            "Error: The object json:loads is not a subclass of multipaxos.StateMachine.",
+        ),
         ("json:JSON", "Error: Module json has no class JSON."),
         ("nowhere:Mine", "Error: Cannot import nowhere: No module named 'nowhere'."),
     ],

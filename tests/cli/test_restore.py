@@ -36,6 +36,7 @@ def test_one_server_gets_a_checked_copy(config: Path, tmp_path: Path) -> None:
 
     assert given.exit_code == 0, given.output
     assert "Now start all servers of cluster new" in given.output
+    assert f"B with --state-dir {tmp_path / 'state'}, the others without state" in given.output
     assert (tmp_path / "state" / "B.backup").read_bytes() == backup.read_bytes()
     assert second.exit_code == 2
     assert "Server B was already given a backup" in second.output

@@ -28,7 +28,7 @@ def play(directory: Path, script: str) -> str:
         ("propose A x as ann", "'ann' is not a request id: write CLIENT/SEQUENCE"),
         ("ask A", "write: ask SERVER COMMAND"),
         ("ask A LPUSH n", "ERR unknown command 'LPUSH'"),
-        ("state list", "there is no state machine 'list': it is register or dictionary"),
+        ("state list", "there is no state machine 'list': use register or dictionary"),
         ("heal\nstate dictionary", "'state' must come before all events"),
         ("propose Z x", "'Z' is not a server; the servers are: A, B, C"),
         ("deliver A->B Prepare", "no Prepare from A to B is in flight; in flight: nothing"),

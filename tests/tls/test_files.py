@@ -96,7 +96,7 @@ def test_what_a_client_says_of_tls_must_fit_together(tmp_path: Path) -> None:
         connect("rediss://a:1, redis://b:1")
     with pytest.raises(BadArgumentError, match="write rediss://"):
         connect("redis://a:1", tls_ca_file=ca_file)
-    with pytest.raises(BadArgumentError, match="of no use without tls_certificate_file"):
+    with pytest.raises(BadArgumentError, match="requires tls_certificate_file"):
         connect("a:1", tls_ca_file=ca_file, tls_key_file="key")
     with pytest.raises(BadArgumentError, match="cannot read"):
         connect("a:1", tls_ca_file=tmp_path / "nothing")

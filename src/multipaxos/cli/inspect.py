@@ -26,9 +26,9 @@ JSON_STATE = b'{"checksum":'
 @json_option
 def inspect(path: Path, as_json: bool) -> None:
     """
-    Say what the backup FILE holds, and check every byte of it; "-" is standard input.
+    Describe the backup FILE and verify its checksum; "-" is standard input.
 
-    The file may be compressed with gzip. If FILE is a server's own state, this says whose.
+    The file may be compressed with gzip. If FILE is a server's state file, the error says so.
 
     Exit code 0: the backup is intact. Exit code 1: it is damaged, or not a backup.
     """

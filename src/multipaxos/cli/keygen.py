@@ -53,7 +53,7 @@ def keygen(
     config_path: Path | None,
 ) -> None:
     """
-    Make a cluster's key, in the new file FILE.
+    Create a cluster key in the new file FILE.
 
     Copy FILE to each server's host, and name it in the configuration: cluster_key_file = "FILE".
     Whoever can read it can speak as any of the servers.

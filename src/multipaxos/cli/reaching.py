@@ -161,8 +161,8 @@ def client_options(command: F) -> F:
         "--via",
         metavar="SERVERS",
         help="The servers to ask, in this order: names, as in A,B, or addresses, as HOST:PORT. An "
-        "address is not checked: the command goes to whichever cluster answers there. With "
-        "rediss://HOST:PORT it does so with TLS.",
+        "address is not checked: the command goes to whichever cluster answers there. Use "
+        "rediss://HOST:PORT for TLS.",
     )
     options = (via_option, timeout_option(TIMEOUT_SECONDS), json_option)
     with_options: Any = reaching

@@ -49,7 +49,7 @@ def restore(
     config_path: Path | None,
 ) -> None:
     """
-    Let SERVER begin a new cluster with the backup FILE; "-" is standard input.
+    Start a new cluster from the backup FILE, beginning with SERVER; "-" is standard input.
 
     Run this on the machine of one server, before any server of the new cluster is started. It
     checks FILE, and puts a copy into SERVER's state directory. When all servers run, they agree on
@@ -78,8 +78,9 @@ def restore(
     if not quiet:
         click.echo(f"done: {uid} has {in_words(reader.header)}")
         click.echo(
-            f"Now start all servers of cluster {config.cluster}, without state and for a "
-            f"{reader.header.machine}: {', '.join(config.servers)}"
+            f"Now start all servers of cluster {config.cluster} ({', '.join(config.servers)}) with "
+            f"the backup's state machine, {reader.header.machine}: {uid} with --state-dir "
+            f"{directory}, the others without state."
         )
 
 

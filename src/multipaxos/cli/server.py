@@ -56,7 +56,7 @@ from multipaxos.runtime.address import Address
     "--metrics",
     metavar="HOST:PORT",
     type=HostAndPort(),
-    help="Serve metrics and health there, over HTTP; by default where the configuration says.",
+    help="Serve metrics and health checks over HTTP. Default: the configured address.",
 )
 @click.option(
     "--fronts",
@@ -77,7 +77,7 @@ from multipaxos.runtime.address import Address
     "--end-with-stdin",
     "ends_with_input",
     is_flag=True,
-    help="End when standard input does: a program that starts servers leaves none behind.",
+    help="Exit when standard input closes, so that the server cannot outlive its parent.",
 )
 def server(  # noqa: PLR0917 - click passes them by name
     uid: str,

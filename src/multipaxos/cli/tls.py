@@ -18,7 +18,7 @@ OPTIONS = {
     "ca_file": "Use TLS, and trust servers whose certificate is from the CA in this file. Default: "
     "as the configuration says.",
     "certificate_file": "The certificate to show to servers that ask for one.",
-    "key_file": "The key of that certificate, if it is in a file of its own.",
+    "key_file": "That certificate's private key, if it is in a separate file.",
 }
 
 

@@ -42,7 +42,7 @@ class Server(Protocol):
     """The server through which the change is made."""
 
     def look(self, *, asks_around: bool) -> Asking[Roster]:
-        """Return what it knows about the members; if it *asks around*, the next look is newer."""
+        """Return its view of the members; with *asks_around*, it also probes them for next time."""
 
     def execute(self, command: Command) -> Asking[Outcome]:
         """Return the outcome of *command*."""

@@ -101,11 +101,11 @@ class AsyncMethods(ABC):
         return await self._call(calls.exists(*keys))
 
     async def expire(self, key: Text, seconds: float | None) -> bool:
-        """Let *key* be gone in *seconds*, or stay if that is None. See :meth:`Value.expire`."""
+        """Expire *key* in *seconds*, or never if that is None. See :meth:`Value.expire`."""
         return await self._call(calls.expire(key, seconds))
 
     async def seconds_left(self, key: Text) -> float | None:
-        """Return for how long *key* stays: inf if for good, None if there is none."""
+        """Return the time to live of *key*: inf without an expiry, None if it does not exist."""
         return await self._call(calls.seconds_left(key))
 
     async def increment(self, key: Text, amount: int = 1) -> int:
@@ -129,7 +129,7 @@ class AsyncMethods(ABC):
         watched: Mapping[str, Text | None] | Mapping[bytes, Text | None],
         *commands: Sequence[Text],
     ) -> list[Any] | None:
-        """Do *commands* in one step if the *watched* keys hold these texts: see :class:`Value`."""
+        """Run *commands* atomically if the *watched* keys have these values: see :class:`Value`."""
         return await self._call(calls.transaction(watched, commands))
 
     @overload

@@ -108,7 +108,7 @@ class AsyncValue(AsyncMethods):
     """
 
     def __init__(self, lanes: Lanes[AsyncShell], *, timeout_seconds: float) -> None:
-        """Begin without a connection. Use :func:`connect_async`."""
+        """Start without a connection. Use :func:`connect_async`."""
         self.timeout_seconds = timeout_seconds
         self._lanes = lanes
         self._sharing = AsyncSharing(lanes)

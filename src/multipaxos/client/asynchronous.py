@@ -182,5 +182,5 @@ class AsyncShell:
             if writer.get_extra_info("ssl_object") is None:
                 writer.close()
             else:
-                # TLS has a farewell that needs an answer, and the loop may end before that comes.
+                # A TLS shutdown waits for a reply, and the loop may end before that arrives.
                 writer.transport.abort()

@@ -86,8 +86,8 @@ class BlockingShell:
             # This wakes a thread that waits for a reply. That thread must close the socket itself:
             # the descriptor of a closed socket may belong to another file a moment later.
             with suppress(OSError):
-                # The method of a socket with TLS would first let go of that, and a thread that
-                # writes meanwhile would write as if there were none.
+                # A TLS socket's own method would drop its TLS state first, and a thread that
+                # writes meanwhile would send plain text.
                 socket.socket.shutdown(connected, socket.SHUT_RDWR)
         if self._running.acquire(blocking=False):
             self._discard()

@@ -29,7 +29,7 @@ from multipaxos.machines.state_machine import Command, Failure, Result
 A = TypeVar("A")
 
 Text: TypeAlias = str | bytes
-"""What a program gives, and gets: a call that is given any bytes returns bytes."""
+"""An argument or result. A call with any bytes argument returns bytes."""
 
 SCAN_COUNT = 100
 """The approximate number of keys to fetch at a time."""
@@ -58,21 +58,21 @@ class Call(Generic[A]):
 
 
 def as_texts(command: Sequence[Text]) -> Command:
-    """Return *command* as texts; a byte that cannot be decoded is a lone surrogate (PEP 383)."""
+    """Return *command* as strings; an undecodable byte is a lone surrogate (PEP 383)."""
     return tuple(
         one.decode(errors="surrogateescape") if isinstance(one, bytes) else one for one in command
     )
 
 
 def told(outcome: Outcome, command: Sequence[Text]) -> Outcome:
-    """Return the *outcome* as whoever gave *command* wants it: with bytes, if it has any."""
+    """Return *outcome* with bytes instead of strings if *command* has any bytes."""
     if isinstance(outcome, Chosen) and any(isinstance(one, bytes) for one in command):
         return Chosen(link=outcome.link, result=in_bytes(outcome.result))
     return outcome
 
 
 def in_bytes(value: Any) -> Any:
-    """Return *value* with bytes for each text in it."""
+    """Return *value* with each string in it converted to bytes."""
     if isinstance(value, str):
         return value.encode(errors="surrogateescape")
     return tuple(map(in_bytes, value)) if isinstance(value, tuple) else value
@@ -105,21 +105,21 @@ def set_value(
 
 
 def expire(key: Text, seconds: float | None) -> Call[bool]:
-    """Return the call that lets a key end in so many *seconds*; None: that lets it stay."""
+    """Return the call that expires a key in *seconds*, or never if that is None."""
     if seconds is None:
         return Call(("PERSIST", key), _some)
     return Call(("PEXPIRE", key, _milliseconds(seconds)), _some)
 
 
 def seconds_left(key: Text) -> Call[float | None]:
-    """Return the call that asks how long a key stays."""
+    """Return the call that reads a key's time to live."""
     return Call(("PTTL", key), _seconds_left)
 
 
 def _milliseconds(seconds: float) -> str:
     if not 0 < seconds < inf:
-        raise ValueError(f"a key ends in more than 0 seconds, not in {seconds!r}")
-    # Never earlier than was asked for.
+        raise ValueError(f"a time to live must be above 0 seconds, not {seconds!r}")
+    # Round up, so that a key never expires early.
     return str(ceil(seconds * 1000))
 
 
@@ -185,7 +185,7 @@ def get_many(*keys: Text) -> Call[list[Any]]:
 def transaction(
     watched: Mapping[Any, Any], commands: Sequence[Sequence[Any]]
 ) -> Call[list[Any] | None]:
-    """Return the call that does *commands* if the keys that are *watched* hold these texts."""
+    """Return the call that runs *commands* if the *watched* keys have these values."""
     return Call(pack_transaction(watched, [tuple(one) for one in commands]), _items_or_none)
 
 

@@ -25,7 +25,7 @@ from multipaxos.client.wire import Request, pack, refusal_of
 
 TIMEOUT_SECONDS = 5.0
 NOT_YET_SECONDS = 0.01
-"""So long the client waits before it asks again a server that says: not yet."""
+"""The pause before asking again when a server is not ready yet."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,10 +123,11 @@ class Client:
 
     def backup(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Iterator[bytes]:
         """
-        Yield the lines of a backup of the state, part by part, but for the last line.
+        Yield the lines of a backup, part by part, without the checksum line.
 
-        They hold every write that was acknowledged before, as of one link of one server. Each part
-        has *timeout_seconds*. Raises RefusedError if the server cannot give one now.
+        The backup is one server's state after one link, and includes every write acknowledged
+        before the call. *timeout_seconds* applies to each part. Raises RefusedError if the server
+        cannot make one now.
         """
         self._answer_to(pack("MULTIPAXOS", "BACKUP"), timeout_seconds)
         next_part = pack("MULTIPAXOS", "BACKUP", "NEXT")

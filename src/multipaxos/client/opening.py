@@ -1,4 +1,4 @@
-"""How a client opens its connections: as they are, or with TLS."""
+"""How a client opens its connections, with or without TLS."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -24,24 +24,24 @@ def tls_context(
     opens_itself: bool,
 ) -> "SSLContext | None":
     """
-    Return what makes TLS of connections to *addresses*; None if they are to be without.
+    Return the TLS context for connections to *addresses*; None if they do not use TLS.
 
-    An address with ``rediss://`` asks for TLS, and so does any file. BadArgumentError if a file
-    cannot be used, or where the caller *opens* the connections *itself*.
+    A ``rediss://`` address turns TLS on, and so does any file. Raises BadArgumentError if a file
+    cannot be used, or if TLS is requested but the caller opens the connections itself.
     """
     files = [None if file is None else Path(file) for file in (ca_file, certificate_file, key_file)]
     is_wanted = asks_for_tls(addresses)
     if is_wanted is False and any(files):
-        raise BadArgumentError("addresses with redis:// are without TLS: write rediss://")
+        raise BadArgumentError("redis:// addresses do not use TLS: write rediss://")
     if not (is_wanted or any(files)):
         return None
     if opens_itself:
         raise BadArgumentError(
-            "what opens the connections must see to TLS itself: leave out rediss:// and tls_..."
+            "your connection function must set up TLS itself: leave out rediss:// and tls_..."
         )
     ca, certificate, key = files
     if key is not None and certificate is None:
-        raise BadArgumentError("tls_key_file is of no use without tls_certificate_file")
+        raise BadArgumentError("tls_key_file requires tls_certificate_file")
     from multipaxos.client.tls import context_of  # noqa: PLC0415 - most clients need no TLS
 
     try:

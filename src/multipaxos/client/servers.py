@@ -17,15 +17,15 @@ REST_SECONDS_MAX = 0.5
 
 PATIENCE_SECONDS = 2.0
 """
-So long the first round of attempts waits for each server, and each further round twice as long.
+The wait for each server in the first round of attempts; it doubles in each further round.
 
-A server that hangs, or whose machine is gone, closes no connection. The others take over within
-such a time; asking one of them again does no harm, since it knows a request by its id.
+A server that hangs, or whose machine is gone, does not close its connections. The others take over
+in about this time. Asking one of them is harmless, because it recognizes a request by its id.
 """
 
 WITH_TLS = "rediss://"
 WITHOUT_TLS = "redis://"
-"""What may be before an address, as in the URLs of Redis."""
+"""The optional scheme of an address, as in Redis URLs."""
 
 NAME_LENGTH_MAX = 23
 """A client's name has at most 40 characters, and ends with a random part."""
@@ -191,9 +191,9 @@ def parse_addresses(addresses: str | Sequence[str]) -> tuple[Endpoint, ...]:
 
 def asks_for_tls(addresses: str | Sequence[str]) -> bool | None:
     """
-    Tell whether *addresses* want TLS, as ``rediss://host:port`` does; None if they do not say.
+    Tell whether *addresses* ask for TLS, as ``rediss://host:port`` does; None if they do not say.
 
-    What one of them says holds for all: BadArgumentError if another contradicts.
+    One address's scheme applies to all. Raises BadArgumentError if the schemes conflict.
 
     >>> asks_for_tls("rediss://10.0.0.1:7001, 10.0.0.2:7001")
     True

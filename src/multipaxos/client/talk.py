@@ -56,14 +56,14 @@ LEARN_SECONDS = 5.0
 """After this time, the next request asks for the members again."""
 
 SLOWEST_BYTES_A_SECOND = 2**20
-"""A server that takes and saves a large command more slowly than this counts as one that hangs."""
+"""A server that receives and saves a large command more slowly than this counts as hung."""
 
 TURNED_AWAY = {
     "ERR max number of clients": "it has too many clients",
     "ERR this server takes clients with TLS only": "it takes clients with TLS only: write "
     "rediss://HOST:PORT",
 }
-"""How the answers begin of a server that takes nobody, or not this client, and what they mean."""
+"""The error prefixes of a server that turns this client away, and their meanings."""
 
 
 def new_name(name: str) -> str:
@@ -146,7 +146,7 @@ class Talk:
         attempts.patience += sum(map(len, command)) / SLOWEST_BYTES_A_SECOND
         takes_long = command[0].upper() in WALKING
         if takes_long:
-            # A server that greets is not one that hangs. Any other would take as long to read.
+            # A server that answers a greeting is not hung, and any other would read as slowly.
             self._heard_at = -inf
 
         def propose(server: Endpoint, share: float) -> Steps[Outcome | None]:

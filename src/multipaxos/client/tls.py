@@ -1,5 +1,5 @@
 """
-Connections over TLS: the client knows whom it talks to, and shows who it is if it is asked.
+TLS connections: the client verifies the server, and shows its own certificate on request.
 
 Only a client that uses TLS imports this module.
 """
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def context_of(files: TlsFiles) -> ssl.SSLContext:
-    """Return what checks servers, and whom they may see; ConfigError if a file cannot be used."""
+    """Return the client's TLS context; ConfigError if a file cannot be used."""
     try:
         context = ssl.create_default_context(cafile=files.ca_file)
     except ssl.SSLError as error:
@@ -36,7 +36,7 @@ def context_of(files: TlsFiles) -> ssl.SSLContext:
 
 
 def opens_sockets(context: ssl.SSLContext) -> Connect:
-    """Return what opens a socket with TLS."""
+    """Return a function that opens a TLS socket."""
 
     def connect(server: Endpoint, timeout_seconds: float) -> socket.socket:
         with socket.create_connection(server, timeout_seconds) as opened:
@@ -46,7 +46,7 @@ def opens_sockets(context: ssl.SSLContext) -> Connect:
 
 
 def opens_streams(context: ssl.SSLContext) -> "ConnectStreams":
-    """Return what opens streams with TLS."""
+    """Return a function that opens TLS streams."""
     import asyncio  # noqa: PLC0415 - blocking clients do without
 
     async def connect(server: Endpoint) -> "Streams":

@@ -1,4 +1,4 @@
-"""What went wrong with TLS, in words for people; who does not use it need not import it."""
+"""Readable messages for TLS errors, usable without importing the TLS code."""
 
 from collections.abc import Mapping
 
@@ -29,7 +29,7 @@ HANDSHAKE: Mapping[str, str] = {
     "RECORD_LAYER_FAILURE": NO_TLS,
     "WRONG_VERSION_NUMBER": NO_TLS,
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": NO_CERTIFICATE,
-    # All that a server of TLS 1.2 says of a missing certificate.
+    # This is all that a TLS 1.2 server says about a missing certificate.
     "SSLV3_ALERT_HANDSHAKE_FAILURE": NO_CERTIFICATE,
     "SSLV3_ALERT_BAD_CERTIFICATE": NOT_OURS,
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": NOT_OURS,
@@ -40,7 +40,7 @@ HANDSHAKE: Mapping[str, str] = {
     "UNEXPECTED_EOF_WHILE_READING": "it closed the connection",
     "UNSUPPORTED_PROTOCOL": "it speaks no version of TLS that is accepted here",
 }
-"""Why TLS did not come about, by OpenSSL's word for it."""
+"""The causes of a failed handshake, by OpenSSL's reason code."""
 
 
 def why_refused(error: Exception) -> str | None:

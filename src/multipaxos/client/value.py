@@ -212,7 +212,7 @@ class Value:
 
     def expire(self, key: Text, seconds: float | None) -> bool:
         """
-        Let *key* be gone in *seconds*, or stay if that is None; tell whether that changed anything.
+        Expire *key* in *seconds*, or never if that is None; tell whether that changed anything.
 
         >>> dictionary.set("session", "ann", expires_seconds=60)
         True
@@ -224,7 +224,7 @@ class Value:
         return self._call(calls.expire(key, seconds))
 
     def seconds_left(self, key: Text) -> float | None:
-        """Return for how long *key* stays: inf if for good, None if there is none."""
+        """Return the time to live of *key*: inf without an expiry, None if it does not exist."""
         return self._call(calls.seconds_left(key))
 
     def increment(self, key: Text, amount: int = 1) -> int:
@@ -261,10 +261,10 @@ class Value:
         *commands: Sequence[Text],
     ) -> list[Any] | None:
         """
-        Do *commands* in one step, once, if each key that is *watched* still holds that text.
+        Run *commands* atomically and once, if each *watched* key still has its value.
 
-        Return their results; None if a key holds another, and nothing was done. To watch for None
-        is to expect that nothing is there.
+        Return their results, or None if a key differs and nothing was done. Watch for None to
+        require that a key does not exist.
 
         >>> dictionary.set("stock", "3")
         True

@@ -13,15 +13,15 @@ from multipaxos.machines.texts import as_given
 from multipaxos.machines.values import result_from_plain
 
 ARGUMENT_BYTES_MAX = 64 * 1024 * 1024
-"""No server accepts more. What a cluster's servers take may be less; they say how much."""
+"""No server accepts more. A cluster may have a lower limit, which its servers report."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
     """
-    A command under the names that it keeps through all its retries, so that it is applied once.
+    A command with the id that it keeps through all retries, so that it is applied once.
 
-    It is in no link below *since*: when it was made, all of those were decided.
+    It is in no link below *since*, because all of those were decided when it was created.
     """
 
     request_id: RequestID
@@ -36,7 +36,7 @@ class Request:
 
 def pack(*arguments: str | int) -> bytes:
     """Return a request's bytes."""
-    # Its type hint speaks of one argument; it takes any number.
+    # Its type hint declares one argument, but it takes any number.
     pack_command: Any = hiredis.pack_command
     packed: bytes = pack_command(
         tuple(
@@ -48,7 +48,7 @@ def pack(*arguments: str | int) -> bytes:
 
 
 def refusal_of(command: Command) -> Refused | None:
-    """Return why no server would read *command*, before anything is sent; None if one may."""
+    """Return why any server would reject *command*, or None. Nothing is sent."""
     if not command:
         return Refused(reason="ERR there is no command")
     for argument in command:
@@ -65,10 +65,10 @@ def refusal_of(command: Command) -> Refused | None:
 
 def outcome_of(reply: Any) -> Outcome:
     """
-    Return the outcome that the *reply* to a proposal tells.
+    Return the outcome in the *reply* to a proposal.
 
-    A malformed command is Refused, with its error as the reason, for it was not proposed.
-    ProtocolError for a reply that tells none.
+    A malformed command was not proposed, so it is Refused, with its error as the reason. Raises
+    ProtocolError if the reply holds no outcome.
     """
     match reply:
         case [int(link), bytes(result)]:
@@ -76,17 +76,17 @@ def outcome_of(reply: Any) -> Outcome:
         case hiredis.ReplyError():
             return _outcome_of_error(str(reply))
         case _:
-            raise ProtocolError(f"the server answers {reply!r}, which is no outcome")
+            raise ProtocolError(f"the server answered {reply!r}, which is not an outcome")
 
 
 def was_not_proposed(reply: Any) -> bool:
-    """Tell whether the server says that it did not propose what the chain may have forgotten."""
+    """Tell whether the server did not propose the request because it looked forgotten."""
     is_error = isinstance(reply, hiredis.ReplyError)
     return is_error and str(reply) == f"UNKNOWN {NOT_PROPOSED.reason}"
 
 
 TOO_LONG = "ERR Protocol error: invalid bulk length"
-"""What a server says of an argument that it does not read, for a value may have no more there."""
+"""A server's error for an argument that exceeds its size limit."""
 
 
 def text_or_none(argument: Any) -> str | None:
@@ -95,14 +95,14 @@ def text_or_none(argument: Any) -> str | None:
         return None
     if isinstance(argument, bytes):
         return argument.decode(errors="surrogateescape")
-    raise ProtocolError(f"the server answers {argument!r}, which is no text")
+    raise ProtocolError(f"the server answered {argument!r}, which is not a string")
 
 
 def _result(result: bytes) -> Any:
     try:
         return as_given(result_from_plain(json.loads(result)))
     except (ValueError, RecursionError) as error:
-        raise ProtocolError(f"the server answers {result!r}, which is no result") from error
+        raise ProtocolError(f"the server answered {result!r}, which is not a result") from error
 
 
 def _outcome_of_error(text: str) -> Outcome:
@@ -113,7 +113,7 @@ def _outcome_of_error(text: str) -> Outcome:
         case "UNKNOWN":
             return Unknown(reason=reason)
         case "ERR" if text == TOO_LONG:
-            return Refused(reason="the value is too large: this cluster's servers do not read it")
+            return Refused(reason="the value is too large: it exceeds this cluster's limit")
         case "ERR" | "NOAUTH":
             return Refused(reason=text)
         case _:

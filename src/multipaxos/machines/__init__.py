@@ -18,7 +18,7 @@ MACHINES: dict[str, type[StateMachine]] = {
 
 
 class UnknownMachineError(MultipaxosError, ValueError):
-    """There is no such state machine; the message says why, and which names there are."""
+    """There is no such state machine; the message says why and lists the valid names."""
 
 
 def find_machine(name: str) -> StateMachine:
@@ -38,12 +38,14 @@ def _make(name: str) -> StateMachine:
     found = _import_machine(name)
     fault = _class_fault(found)
     if fault is not None:
-        raise UnknownMachineError(f"the class {name} makes no state machine: {fault}")
+        raise UnknownMachineError(f"the class {name} is not a valid state machine: {fault}")
     try:
         machine = GuardedMachine(found())
         machine.initial()
     except Exception as error:
-        raise UnknownMachineError(f"the class {name} makes no state machine: {error}") from error
+        raise UnknownMachineError(
+            f"the class {name} is not a valid state machine: {error}"
+        ) from error
     return machine
 
 
@@ -51,7 +53,7 @@ def _import_machine(name: str) -> type[StateMachine]:
     if not is_class_name(name):
         kinds = " or ".join(MACHINES)
         raise UnknownMachineError(
-            f"there is no state machine {name!r}: it is {kinds}, or a class of your own, written "
+            f"there is no state machine {name!r}: use {kinds}, or a class of your own, written "
             "as package.module:Class"
         )
     try:
@@ -64,28 +66,28 @@ def _import_machine(name: str) -> type[StateMachine]:
 def _class_fault(machine: type[StateMachine]) -> str | None:
     kind: object = machine.kind
     if not isinstance(kind, str) or not re.fullmatch(r"[A-Za-z0-9_.:-]{1,32}", kind):
-        return f"its kind is 1 to 32 letters, digits, '_', '.', ':' or '-', not {kind!r}"
+        return f"its kind must be 1 to 32 letters, digits, '_', '.', ':' or '-', not {kind!r}"
     if kind in MACHINES:
-        return f"its kind {kind!r} is that of a built-in one"
+        return f"its kind {kind!r} is the name of a built-in machine"
     is_keyed: object = machine.is_keyed
     if not isinstance(is_keyed, bool):
-        return f"its is_keyed is True or False, not {is_keyed!r}"
+        return f"its is_keyed must be True or False, not {is_keyed!r}"
     forms: object = machine.forms
     if not isinstance(forms, Mapping) or not all(
         isinstance(form, CommandForm) for form in forms.values()
     ):
-        return "its forms are a dict of CommandForms by name"
+        return "its forms must be a dict of CommandForms by name"
     for command in forms:
         if not isinstance(command, str) or not command or command != command.upper():
-            return f"the name of a command is written in capitals, not {command!r}"
+            return f"a command's name must be written in capitals, not {command!r}"
     return None
 
 
 def _checked(name: str, found: object) -> type[StateMachine]:
     if not (isinstance(found, type) and issubclass(found, StateMachine)):
-        raise UnknownMachineError(f"what {name} names is no subclass of multipaxos.StateMachine")
+        raise UnknownMachineError(f"the object {name} is not a subclass of multipaxos.StateMachine")
     missing = [each for each in ("kind", "forms") if not hasattr(found, each)]
     missing += sorted(found.__abstractmethods__)
     if missing:
-        raise UnknownMachineError(f"the class {name} says nothing of {', '.join(missing)}")
+        raise UnknownMachineError(f"the class {name} does not define {', '.join(missing)}")
     return found

@@ -1,12 +1,11 @@
 """
 The charter: the members that vote, and the rules for applying links.
 
-The chain decides both.
-
-A server's own files never do: two servers that counted other quorums, or remembered other clients,
-would disagree for good. A command in a link changes the charter, and counts from the next link on.
-Whoever votes on a link has learned all links below it; so all its voters agree on who they are, and
-any change of members is safe. (Paxos Made Simple, 3: the servers' set is part of the state)
+The chain decides both, never a server's own files: two servers that used different quorums, or
+remembered different clients, would disagree for good. A command in a link changes the charter from
+the next link on. A server votes on a link only after learning all earlier ones, so all voters agree
+on the membership, and any change to it is safe. (Paxos Made Simple, 3: the set of servers is part
+of the state)
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,7 +15,7 @@ from composable_paxos import PeerID, Quorums
 from multipaxos.machines.state_machine import Command, Failure, Result
 
 MULTIPAXOS = "MULTIPAXOS"
-"""The name of the commands that change the charter. No state machine has one of that name."""
+"""The name of the commands that change the charter. No state machine uses this name."""
 MEMBERS_MAX = 9
 UID_LENGTH_MAX = 16
 BIRTH_LENGTH_MAX = 32
@@ -28,14 +27,13 @@ CHANGED_MEANWHILE = "ERR the members or rules changed at link {}: look at them, 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
     """
-    A server that votes, or is to vote once it is there.
+    A server that votes, or will vote once it has joined.
 
-    *birth* names the life that is a member: the one that began when the server had no memory. A
-    later life may have forgotten votes, so it counts as another server until a link names it. An
-    empty one says that the server is expected: it votes once it has caught up and was named; then
-    it takes the place of the server that it *replaces*, if any.
-
-    *peer* and *client* are its addresses; empty where the configuration has them.
+    *birth* identifies the life that is a member; a life begins when a server starts without state.
+    A later life may have forgotten votes, so it counts as a different server until a link admits
+    it. An empty *birth* means that the server is expected: it votes once it has caught up and been
+    admitted, and then takes the place of the server that it *replaces*, if any. *peer* and *client*
+    are its addresses, or empty if they come from the configuration.
     """
 
     uid: PeerID
@@ -48,10 +46,10 @@ class Member:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
     """
-    The numbers on which the result of a link depends, and how many votes decide one.
+    The settings that affect a link's result, and the number of votes that decide it.
 
-    The chain remembers *sessions_max* clients. The state machine steps as its version
-    *machine_version* does. *promise_size* and *accept_size* are the quorums' sizes; 0: majorities.
+    The chain remembers *sessions_max* clients, and applies commands with version *machine_version*
+    of the state machine. *promise_size* and *accept_size* are the quorum sizes; 0 means a majority.
     """
 
     sessions_max: int
@@ -62,7 +60,7 @@ class Rules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Charter:
-    """The *members* and the *rules*, as the link *since* left them."""
+    """The *members* and the *rules*, last changed by link *since*."""
 
     members: tuple[Member, ...]
     rules: Rules
@@ -99,7 +97,7 @@ class Charter:
         return "; ".join([f"the members are {', '.join(self.voters)}", *expected])
 
     def member(self, uid: PeerID) -> Member | None:
-        """Return the member *uid*; None if there is no such."""
+        """Return the member *uid*, or None if there is none."""
         return next((member for member in self.members if member.uid == uid), None)
 
 
@@ -109,7 +107,7 @@ def version_of_machine(charter: Charter | None) -> int:
 
 
 def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
-    """Return the quorums of *voters* under *rules*; ValueError if two of them need not meet."""
+    """Return the quorums of *voters* under *rules*; ValueError if they might not overlap."""
     majority = Quorums.majority(voters)
     return Quorums(
         acceptors=majority.acceptors,
@@ -122,23 +120,23 @@ def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
 
 
 def begin_command(births: Sequence[tuple[PeerID, str]], rules: Rules) -> Command:
-    """Return the command with which a chain of an older version learns its members and rules."""
+    """Return the command that records the members and rules in a chain from an older version."""
     numbers = (f"{each.name}={getattr(rules, each.name)}" for each in fields(rules))
     return (MULTIPAXOS, "BEGIN", *numbers, *(f"{uid}:{birth}" for uid, birth in births))
 
 
 def name_command(uid: PeerID, birth: str, before: str) -> Command:
-    """Return the command that names *uid* as it is now, where it was *before* another."""
+    """Return the command that admits the current life of *uid*, replacing the life *before*."""
     return (MULTIPAXOS, "NAME", uid, birth, before)
 
 
 def is_name_command(command: Command) -> bool:
-    """Tell whether *command* names a server that came, or came back."""
+    """Tell whether *command* admits a new or returning server."""
     return command[:2] == (MULTIPAXOS, "NAME")
 
 
 def named_by(command: Command) -> PeerID | None:
-    """Return the server that *command* names as it is now; None for any other command."""
+    """Return the server that *command* admits; None for any other command."""
     return command[2] if is_name_command(command) else None
 
 
@@ -146,8 +144,8 @@ def amend(charter: Charter | None, number: int, command: Command) -> tuple[Chart
     """
     Return the charter after *command* in the link *number*, and the command's result.
 
-    What cannot be done changes nothing, and is a Failure that says why. *charter* is None in a
-    chain of an older version.
+    An invalid command changes nothing, and returns a Failure that says why. *charter* is None in a
+    chain from an older version.
     """
     try:
         amended = _amended(charter, command)
@@ -161,7 +159,7 @@ def amend(charter: Charter | None, number: int, command: Command) -> tuple[Chart
 
 
 class _RefusedError(Exception):
-    """A command cannot be done; the message says why."""
+    """A command is invalid; the message says why."""
 
 
 def _amended(charter: Charter | None, command: Command) -> Charter:
@@ -216,7 +214,7 @@ def _begun(words: Sequence[str]) -> Charter:
 
 
 def _check_since(charter: Charter, since: str) -> None:
-    # Two operators do not undo each other: each change names the state that it was decided on.
+    # Each change names the charter it is based on, so two operators cannot undo each other.
     if since != str(charter.since):
         raise _RefusedError(CHANGED_MEANWHILE.format(charter.since))
 
@@ -229,9 +227,9 @@ def _check_there(charter: Charter, uid: PeerID) -> None:
 
 def _located(members: tuple[Member, ...], known: Sequence[str]) -> tuple[Member, ...]:
     """
-    Return *members*; those without addresses have them from *known*: ``A,peer,client``.
+    Return *members*, with missing addresses filled in from *known*: ``A,peer,client``.
 
-    Only the configuration says where founders are. A newcomer's own need not list them all.
+    The founders' addresses are only in the configuration, and a new server's may not list them all.
     """
     found = {}
     for text in known:
@@ -276,7 +274,7 @@ def _is_plain(text: str, length_max: int, signs: str) -> bool:
 
 
 def _named(members: tuple[Member, ...], uid: PeerID, birth: str, before: str) -> Iterator[Member]:
-    """Yield the members, *uid* in its new life; whom it replaces is gone."""
+    """Yield the members, with *uid* in its new life and without the server that it replaces."""
     is_birth = _is_plain(birth, BIRTH_LENGTH_MAX, "_.-")
     came = next((m for m in members if is_birth and (m.uid, m.birth) == (uid, before)), None)
     for member in members:

@@ -1,4 +1,4 @@
-"""The dictionary: texts by key, with Redis' commands for strings."""
+"""The dictionary: strings by key, with Redis's string commands."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Self
@@ -38,10 +38,10 @@ from multipaxos.machines.strings import (
 KEY_CHARACTERS_MAX = 4096
 
 _TIMED: Mapping[str, ExpiryCommand] = {**EXPIRY_COMMANDS, "EVALSHA": EVALSHA}
-"""Commands that say or ask how long a key stays."""
+"""Commands that set or read a key's time to live."""
 
 _PLAIN = {"SET": 3, "GET": 2, "INCR": 2, "APPEND": 4, "CAS": 4}
-"""How many words a command of one key has, as it is proposed, whose others may be any text."""
+"""The word count, as proposed, of single-key commands whose other arguments need no checks."""
 
 
 def _length_fault(keys: tuple[str, ...]) -> str | None:
@@ -56,12 +56,12 @@ def _is_key(text: str) -> bool:
 
 class FirstDictionary(StateMachine):
     """
-    Keeps texts by key.
+    Stores strings by key.
 
-    This is the dictionary of the first release, by which old chains go until a link says otherwise.
-    What a command means and returns, `Redis' own documentation <https://redis.io/commands>`_ says;
-    CAS, which Redis does not have, sets *key* if it holds the expected text; to set one that holds
-    none is what SET with NX does. An APPEND has a bound for the whole text, as JSON.
+    This is the dictionary of the first release; old chains use it until a link upgrades them.
+    `Redis's documentation <https://redis.io/commands>`_ describes the commands. CAS is an
+    extension: it sets *key* if it holds the expected value. To set a missing key, use SET with NX.
+    APPEND takes a limit on the size of the whole value, as JSON.
     """
 
     kind = "dictionary"
@@ -91,7 +91,7 @@ class FirstDictionary(StateMachine):
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:
-        """Return *command*; an APPEND and its like with *bytes_max*, or a lower bound."""
+        """Return *command*; APPEND and similar commands get a limit of at most *bytes_max*."""
         words = BOUNDED.get(command[0])
         if words is None or len(command) < words:
             return command
@@ -101,14 +101,14 @@ class FirstDictionary(StateMachine):
 
     @override
     def apply(self, state: Texts, command: Command) -> tuple[Texts, Result]:
-        """Do *command*, which has the form of one of :attr:`forms`."""
+        """Apply *command*, which matches one of :attr:`forms`."""
         return self.commands[command[0]].apply(state, command[1:])
 
     @override
     def apply_all(
         self, state: Texts, commands: Iterable[Command]
     ) -> tuple[Texts, tuple[Result, ...]]:
-        """Do *commands* one after the other: those that only set a key on one copy of the state."""
+        """Apply *commands* in order; plain SETs share one copy of the state."""
         results: list[Result] = []
         texts: MapMutation[str, str] | None = None
         for command in commands:
@@ -122,7 +122,7 @@ class FirstDictionary(StateMachine):
             if texts is not None:
                 state, texts = texts.finish(), None
             result: Result = state.get(command[1]) if is_plain and name == "GET" else None
-            # A text without an end is its own result, unless a subclass says otherwise.
+            # A value without an expiry is returned as it is, unless a subclass says otherwise.
             if type(result) is not str or type(self) is not Dictionary:
                 state, result = apply_safely(self, state, command)
             results.append(result)
@@ -130,7 +130,7 @@ class FirstDictionary(StateMachine):
 
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
-        """Return the keys that *commands* name; of the plain ones it is the first argument."""
+        """Return the keys that *commands* name; a plain command's key is its first argument."""
         keys: dict[str, None] = {}
         for command in commands:
             if _PLAIN.get(command[0]) == len(command):
@@ -143,7 +143,7 @@ class FirstDictionary(StateMachine):
 
     @override
     def changes(self, before: Texts, after: Texts, command: Command) -> tuple[Change, ...]:
-        """Return the keys whose text *command* changed, each with its new one."""
+        """Return the keys that *command* changed, each with its new value."""
         keys = sorted(before) if command[0] in CLEARING else self.keys(command)
         return tuple([(key, after.get(key)) for key in keys if before.get(key) != after.get(key)])
 
@@ -161,9 +161,9 @@ FORMS: dict[str, CommandForm] = {
 
 class Dictionary(FirstDictionary):
     """
-    Keeps texts by key, each for as long as its client said.
+    Stores strings by key, each with an optional expiry.
 
-    An instance is the dictionary at one *time* of the chain.
+    An instance represents the dictionary at one *time* of the chain.
     """
 
     version = 2
@@ -191,12 +191,12 @@ class Dictionary(FirstDictionary):
 
     @override
     def dated(self, command: Command, wall_milliseconds: int) -> Command:
-        """Return *command* with spans of time where it names moments."""
+        """Return *command* with absolute times converted to durations."""
         return dated(command, wall_milliseconds)
 
     @override
     def apply(self, state: Any, command: Command) -> tuple[Any, Result]:
-        """Do *command*, which has the form of one of :attr:`forms`."""
+        """Apply *command*, which matches one of :attr:`forms`."""
         if command[0] == "SET" and len(command) == _PLAIN["SET"]:
             return state.set(command[1], command[2]), True
         timed = _TIMED.get(command[0])
@@ -206,14 +206,14 @@ class Dictionary(FirstDictionary):
 
     @override
     def ends(self, state: Entries, keys: Iterable[str] | None = None) -> Sequence[tuple[int, str]]:
-        """Return the times at which keys end."""
+        """Return the expiry times of keys."""
         if keys is None:
             return [(entry[1], key) for key, entry in state.items() if isinstance(entry, tuple)]
         return [(entry[1], key) for key in keys if type(entry := state.get(key)) is tuple]
 
     @override
     def changes(self, before: Any, after: Any, command: Command) -> tuple[Change, ...]:
-        """Return the keys whose text *command* changed, each with its new one."""
+        """Return the keys that *command* changed, each with its new value."""
         changed = super().changes(before, after, command)
         texts = [(key, text_at(0, before.get(key)), text_at(0, entry)) for key, entry in changed]
         return tuple([(key, new) for key, old, new in texts if old != new])

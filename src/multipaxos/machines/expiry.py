@@ -1,8 +1,8 @@
 """
-Keys that end: Redis' commands for how long a key stays, by the chain's time.
+Expiring keys: Redis's time-to-live commands, measured in the chain's time.
 
-A text that ends is kept with its end, as a pair. The commands for texts know nothing of that: they
-see the text alone, or nothing where its time is over.
+An expiring value is stored as a pair with its expiry time. The string commands are unaware of this:
+they see only the value, or nothing once it has expired.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -17,46 +17,46 @@ from multipaxos.machines.strings import COMMANDS, INTEGER_MAX, NO_INTEGER, SYNTA
 from multipaxos.machines.usage import form_of
 
 Entry: TypeAlias = str | tuple[str, int] | None
-"""What is at a key: a text, or one with the time, in microseconds, from which on it is gone."""
+"""A stored string, or a pair of a string and its expiry time in microseconds."""
 Entries: TypeAlias = Map[str, Any]
-"""What is at each key: an :data:`Entry`."""
+"""The :data:`Entry` of each key."""
 _Applied: TypeAlias = tuple[Entries, Result]
 
 NO_KEY, NO_END = -2, -1
-"""What is told of a key's time if there is no such key, or if it stays."""
+"""The time to live reported for a missing key, and for one without an expiry."""
 MILLISECOND = 1000
 SECOND = 1000 * MILLISECOND
 UNITS = {"EX": SECOND, "PX": MILLISECOND}
-"""The options that say how long a key stays."""
+"""The options that give a duration."""
 MOMENTS = {"EXAT": SECOND, "PXAT": MILLISECOND}
-"""The options that say when it ends, by the time of day."""
+"""The options that give an absolute time."""
 TIME_MAX = INTEGER_MAX // 4
-"""A key stays for at most 73,000 years."""
+"""The maximum time to live, about 73,000 years."""
 
 NO_TIME_OF_DAY = "ERR the time of day is missing, which only a server that is asked can add"
 
 KEEPING = frozenset({"INCR", "INCRBY", "INCRBYFLOAT", "DECR", "DECRBY", "APPEND", "SETRANGE"})
-"""They change a text, and leave its end as it is. Whatever else writes a text writes it anew."""
+"""Commands that keep a key's expiry. Any other write clears it."""
 TRYING = frozenset({"SETNX", "MSETNX", "CAS"})
-"""They change nothing where they return 0 or False."""
+"""Commands that change nothing if they return 0 or False."""
 
 
 class ExpiryCommand(NamedTuple):
-    """How a command is written, and what it does at a time to entries, with its arguments."""
+    """A command's syntax, and its implementation in terms of time, entries and arguments."""
 
     form: CommandForm
     apply: Callable[[int, Entries, Command], _Applied]
 
 
 def text_at(time: int, entry: Entry) -> str | None:
-    """Return the text of *entry* at *time*; None if there is none any more."""
+    """Return the value of *entry* at *time*; None if it has expired."""
     if isinstance(entry, tuple):
         return entry[0] if time < entry[1] else None
     return entry
 
 
 def end_of(entry: Entry) -> int | None:
-    """Return the time from which on *entry* is gone; None if it stays."""
+    """Return the expiry time of *entry*; None if it has none."""
     return entry[1] if isinstance(entry, tuple) else None
 
 
@@ -68,7 +68,7 @@ def _ending(text: str, end: int | None) -> Entry:
 
 
 def apply_to_texts(time: int, entries: Entries, command: Command) -> _Applied:
-    """Do a *command* for texts, whatever ends the keys have that it names."""
+    """Apply a string *command*, taking the expiry of its keys into account."""
     name, *words = command
     arguments = tuple(words)
     form, apply = COMMANDS[name]
@@ -98,7 +98,7 @@ def _until(end: int, entries: Entries, key: str) -> Entries:
 
 
 def _without_gone(time: int, entries: Entries, name: str, result: Any) -> Result:
-    """Return the *result* of a command that tells keys, without those whose time is over."""
+    """Return the *result* of a command that lists keys, without the expired ones."""
     match name:
         case "KEYS":
             return tuple(key for key in result if text_at(time, entries[key]) is not None)
@@ -168,7 +168,7 @@ def _persist(time: int, entries: Entries, arguments: Command) -> _Applied:
 
 
 def _left(unit: int, time: int, entries: Entries, arguments: Command) -> _Applied:
-    """Return in how many units the key ends; counted from the moment that is given, if one is."""
+    """Return the key's time to live in these units, added to the given time if there is one."""
     key, *now = arguments
     before = entries.get(key)
     end = end_of(before)
@@ -177,7 +177,7 @@ def _left(unit: int, time: int, entries: Entries, arguments: Command) -> _Applie
     if end is None:
         return entries, NO_END
     since = int(now[0]) * MILLISECOND if now else 0
-    # As Redis does, to the nearest.
+    # Round to the nearest, as Redis does.
     return entries, (since + end - time + unit // 2) // unit
 
 
@@ -198,7 +198,7 @@ def _row(
     reads: bool = False,
 ) -> ExpiryCommand:
     form = form_of(usage, returns=returns, does=does, reads=reads)
-    # The reads among them all tell how much time is left.
+    # All of these reads report a time to live.
     return ExpiryCommand(replace(form, tells_time=reads), apply)
 
 
@@ -208,27 +208,27 @@ _ROWS = (
     _row(
         _set,
         f"SET key value [NX | XX] [GET] [{_WHEN} | KEEPTTL]",
-        "OK, or nil if not done; with `GET`, the old text",
-        "sets the text; with `NX` only a new key, with `XX` only an existing one",
+        "OK, or nil if not done; with `GET`, the old value",
+        "sets the value; with `NX` only a new key, with `XX` only an existing one",
     ),
-    _row(partial(_set_for, SECOND), "SETEX key seconds value", "OK", "sets a text that ends"),
+    _row(partial(_set_for, SECOND), "SETEX key seconds value", "OK", "sets an expiring value"),
     _row(
         partial(_set_for, MILLISECOND),
         "PSETEX key milliseconds value",
         "OK",
-        "sets a text that ends",
+        "sets an expiring value",
     ),
     _row(
         _get_and_end,
         f"GETEX key [{_WHEN} | PERSIST]",
-        "the text, or nil",
-        "reads, and says when the key ends",
+        "the value, or nil",
+        "reads, and sets the expiry",
     ),
     _row(
         partial(_expire, SECOND),
         f"EXPIRE key seconds {_IF}",
         "1, or 0 if not done",
-        "lets the key end; with `GT` only later than now, with `LT` only earlier",
+        "sets the expiry; with `GT` only to a later one, with `LT` only to an earlier one",
     ),
     _row(
         partial(_expire, MILLISECOND),
@@ -240,7 +240,7 @@ _ROWS = (
         partial(_expire, SECOND),
         f"EXPIREAT key time {_IF}",
         "1, or 0 if not done",
-        "the same, by the time of day in seconds",
+        "the same, with a Unix time in seconds",
     ),
     _row(
         partial(_expire, MILLISECOND),
@@ -248,40 +248,40 @@ _ROWS = (
         "1, or 0 if not done",
         "the same, in milliseconds",
     ),
-    _row(_persist, "PERSIST key", "1, or 0 if not done", "lets the key stay"),
+    _row(_persist, "PERSIST key", "1, or 0 if not done", "removes the expiry"),
     _row(
         partial(_left, SECOND),
         "TTL key",
-        "seconds; -1 if it stays, -2 if there is none",
-        "tells how long the key stays",
+        "seconds; -1 without an expiry, -2 without the key",
+        "returns the time to live",
         reads=True,
     ),
     _row(
         partial(_left, MILLISECOND),
         "PTTL key",
         "milliseconds, or as `TTL`",
-        "tells how long the key stays",
+        "returns the time to live",
         reads=True,
     ),
     _row(
         partial(_left, SECOND),
         "EXPIRETIME key [now]",
         "seconds, or as `TTL`",
-        "tells the time of day at which the key ends",
+        "returns the absolute expiry time",
         reads=True,
     ),
     _row(
         partial(_left, MILLISECOND),
         "PEXPIRETIME key [now]",
         "milliseconds, or as `TTL`",
-        "tells the time of day at which the key ends",
+        "returns the absolute expiry time",
         reads=True,
     ),
     _row(
         _remove,
         f"{EXPIRED} key [key ...]",
         "how many there were",
-        "deletes keys whose time is over; servers do that by themselves",
+        "deletes expired keys; servers issue it themselves",
     ),
 )
 
@@ -292,7 +292,7 @@ EXPIRY_COMMANDS: Mapping[str, ExpiryCommand] = {row.form.usage.split()[0]: row f
 
 
 def dated(command: Command, wall_milliseconds: int) -> Command:
-    """Return *command* with spans of time for moments, if it is now *wall_milliseconds*."""
+    """Return *command* with absolute times converted to durations from *wall_milliseconds*."""
     match command:
         case ("EXPIREAT" | "PEXPIREAT" as name, key, at, *conditions) if integer(at) is not None:
             unit = SECOND if name == "EXPIREAT" else MILLISECOND
@@ -322,7 +322,7 @@ def _span_to(at: str, unit: int, wall_milliseconds: int) -> int:
 
 
 def expiry_fault(command: Command) -> str | None:  # noqa: PLR0911 - a case for each form
-    """Return what is wrong with the options and numbers of *command*, one of those about ends."""
+    """Return what is wrong with the options and numbers of the expiry *command*."""
     name = command[0].lower()
     unit = MILLISECOND if name.startswith("p") else SECOND
     match command:
@@ -352,7 +352,7 @@ _GETEX_FLAGS = frozenset({"PERSIST"})
 
 
 def _options_in(words: Sequence[str]) -> dict[str, str] | None:
-    """Return the options by name, each with its number or none; None if they make no sense."""
+    """Return the options by name, each with its number if any; None if they are invalid."""
     options: dict[str, str] = {}
     left = iter(words)
     for word in left:

@@ -1,9 +1,9 @@
 """
 Guard a user's state machine, so that its errors cannot stop the servers.
 
-Every server applies every link. A machine that raised there, or returned what can be neither saved
-nor sent, would stop all of them at the same link, for ever. A pure function fails on every server
-alike; so its failure is a result, and all agree on it.
+Every server applies every link. A machine that raised an exception, or returned something that
+cannot be saved or sent, would stop them all at the same link, for ever. A pure function fails the
+same way on every server, so its failure can be a result that all agree on.
 """
 
 from collections.abc import Callable, Collection
@@ -36,11 +36,11 @@ _ABSENT = object()
 
 class GuardedMachine(StateMachine):
     """
-    Does what *machine* does, as long as that keeps to what is asked of a state machine.
+    Wraps *machine*, and enforces the requirements for state machines.
 
-    What depends on the server, such as its memory, is no result: it stops that one. Which commands
-    read, and which keys they name, the forms alone say: it must not depend on more. A machine that
-    says that it *is keyed* is held to it, for a storage saves only the keys that were named.
+    A failure that depends on the server, such as running out of memory, is not a result: it stops
+    that server. Only the forms decide which commands are reads and which keys they name. A machine
+    that claims to be keyed is checked, because the storage saves only the named keys.
     """
 
     def __init__(self, machine: StateMachine) -> None:
@@ -53,20 +53,20 @@ class GuardedMachine(StateMachine):
 
     @override
     def initial(self) -> State:
-        """Return the state before the first link; ValueError if it cannot be kept."""
+        """Return the state before the first link; ValueError if it cannot be saved."""
         state = self.machine.initial()
         if not is_state(state):
-            raise ValueError(f"the first state of a {self.kind} cannot be kept")
+            raise ValueError(f"the first state of a {self.kind} cannot be saved")
         if self.is_keyed and not isinstance(state, Map):
-            raise ValueError(f"the first state of a {self.kind}, which is keyed, is no Map")
+            raise ValueError(f"a {self.kind} is keyed, so its first state must be a Map")
         return state
 
     @override
     def upgraded(self, state: State) -> State:
-        """Return *state* as this version keeps it; ValueError if it cannot be kept."""
+        """Convert *state* to this version; ValueError if the result cannot be saved."""
         upgraded = self.machine.upgraded(state)
         if not is_state(upgraded):
-            raise ValueError(f"the upgraded state of a {self.kind} cannot be kept")
+            raise ValueError(f"the upgraded state of a {self.kind} cannot be saved")
         return upgraded
 
     @override
@@ -77,10 +77,10 @@ class GuardedMachine(StateMachine):
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
         """
-        Apply *command*; what goes wrong changes nothing, and is the result.
+        Apply *command*; a failure changes nothing, and becomes the result.
 
-        A state is looked through though it may be the same as before: who changes it in place has
-        made it of what can be changed.
+        The state is checked even if it is the same object as before. That catches changes in place,
+        because they need a mutable type.
         """
         try:
             returned: object = self.machine.apply(state, command)
@@ -112,14 +112,14 @@ class GuardedMachine(StateMachine):
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:
-        """Ask for *command* with its bound; where there is no good answer, it has none."""
+        """Return *command* with its size limit, or without one if the machine fails."""
         return _guarded(
             lambda: self.machine.bounded(command, bytes_max), is_good=_is_command, otherwise=command
         )
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
-        """Ask what changed; where there is no good answer, the state as a whole did."""
+        """Return what changed; if the machine fails to say, report the whole state."""
         return _guarded(
             lambda: tuple(self.machine.changes(before, after, command)),
             is_good=_are_changes,
@@ -176,7 +176,7 @@ def _are_changes(found: object) -> bool:
 
 
 def changes_only(keys: Collection[str], before: State, after: State) -> bool:
-    """Tell whether *after* is a Map that has what *before* has, but for *keys*."""
+    """Tell whether *after* is a Map that differs from *before* only at *keys*."""
     if after is before:
         return True
     if not isinstance(after, Map) or not isinstance(before, Map):
@@ -192,7 +192,7 @@ def changes_only(keys: Collection[str], before: State, after: State) -> bool:
 
 
 def is_result(value: object, *, depth: int = RESULT_DEPTH_MAX) -> bool:
-    """Tell whether *value* is a Result that comes back as it is when it is saved or sent."""
+    """Tell whether *value* is a Result that survives saving and sending unchanged."""
     if isinstance(value, Failure):
         return type(value.text) is str and is_text(value.text)
     if type(value) is tuple:
@@ -201,7 +201,7 @@ def is_result(value: object, *, depth: int = RESULT_DEPTH_MAX) -> bool:
 
 
 def is_state(value: object, *, depth: int = STATE_DEPTH_MAX) -> bool:
-    """Tell whether *value* is a State that comes back as it is when it is saved or sent."""
+    """Tell whether *value* is a State that survives saving and sending unchanged."""
     if type(value) is float:
         return isfinite(value)
     if type(value) is tuple:
@@ -223,7 +223,7 @@ def _is_scalar(value: object) -> bool:
 
 
 def is_text(text: str) -> bool:
-    """Tell whether UTF-8 can write *text*: it has no lone surrogates."""
+    """Tell whether *text* can be encoded as UTF-8, that is, has no lone surrogates."""
     try:
         text.encode()
     except UnicodeEncodeError:

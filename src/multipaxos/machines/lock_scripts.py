@@ -1,8 +1,8 @@
 """
-The three scripts of redis-py's lock, known by their digests: there is no interpreter for others.
+The three scripts of redis-py's lock, recognized by their digests; there is no Lua interpreter.
 
-redis-py sends them for ``lock.release()``, ``extend()`` and ``reacquire()``. Each does its work
-only if the key still holds the token of whoever asks.
+redis-py sends them for ``lock.release()``, ``extend()`` and ``reacquire()``. Each acts only if the
+key still holds the caller's token.
 """
 
 from collections.abc import Callable, Mapping
@@ -83,7 +83,7 @@ def script_fault(command: Command) -> str | None:
     if digest.lower() not in SCRIPTS:
         return "NOSCRIPT No matching script. Please use EVAL."
     _, numbers = SCRIPTS[digest.lower()]
-    # What extend() has after the span is a flag.
+    # The argument of extend() after the duration is a flag.
     is_good = count == "1" and len(arguments) == 1 + numbers and all(map(_is_span, arguments[1:2]))
     return None if is_good else SYNTAX
 

@@ -16,10 +16,10 @@ _RANGE = re.compile(r"(.)-(.)", re.DOTALL)
 @lru_cache(maxsize=PATTERNS_REMEMBERED)
 def matcher(pattern: str) -> Callable[[str], object]:
     """
-    Return what tells whether a key matches *pattern*, written as for Redis: ``h?llo*[0-9]``.
+    Return a predicate for keys that match the Redis *pattern*, such as ``h?llo*[0-9]``.
 
-    Each part between two stars is looked for once, from left to right: no pattern makes the search
-    try all ways to cut a key. It may still try each place for each part.
+    Each part between two stars is searched for once, from left to right, so no pattern causes
+    exponential backtracking. Each part may still be tried at every position.
     """
     if pattern == "*":
         return _matches_all
@@ -46,7 +46,7 @@ def literal(text: str) -> str:
 
 
 def _parts(pattern: str) -> list[str]:
-    """Cut *pattern* at its stars into parts, as regular expressions of one length each."""
+    """Split *pattern* at its stars into fixed-length regular expressions."""
     parts = [""]
     for sign in _SIGN.findall(pattern):
         if sign == "*":
@@ -73,6 +73,6 @@ def _class_member(member: str) -> str:
     range_ends = _RANGE.fullmatch(member)
     if range_ends is None:
         return re.escape(member[-1])
-    # As in Redis, the ends of a range may stand in any order.
+    # As in Redis, the ends of a range may be in either order.
     first, last = sorted(range_ends.groups())
     return f"{re.escape(first)}-{re.escape(last)}"

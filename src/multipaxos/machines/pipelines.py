@@ -1,9 +1,8 @@
 """
 Pipelines: commands that arrive together, and go through the chain as one update.
 
-A client that sends many commands without waiting for the answers sends a pipeline (the word is
-Redis'). What each of them costs beside its own work, a place in the queue, a name, a session, is
-then paid once for all.
+In Redis's terms, a client that sends many commands without waiting for the replies sends a
+pipeline. Its commands share the overhead of an update: a place in the queue, an id and a session.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -25,23 +24,23 @@ PIPELINE = "PIPELINE"
 READS = "READS"
 """A pipeline of reads only."""
 TRANSACTION = "TRANSACTION"
-"""A pipeline that is done only if some keys hold what they held."""
+"""A pipeline that runs only if the watched keys are unchanged."""
 WATCHED = "WATCHED"
-"""Begins what stands in it for each of these: a key, and its text if there was one."""
+"""Marks a watched key in a transaction; the key and its value, if any, follow."""
 NAMES = frozenset({PIPELINE, READS, TRANSACTION})
 """No built-in state machine has commands of these names."""
 
 PIPELINE_COMMANDS_MAX = 128
-"""So many commands at most go through the chain as one ..."""
+"""The maximum number of commands in one update."""
 PIPELINE_CHARACTERS_MAX = 16 * 1024
-"""... and, beyond the first, about so many characters."""
+"""The approximate limit on their characters, not counting the first command."""
 
 TOGETHER = "TOGETHER"
-"""The word by which a client says that it asks for the commands of many callers."""
+"""The subcommand with which a client batches the commands of many callers."""
 LEFT_OUT = ("ALONE",)
-"""Stands in a pipeline for a command that makes no sense: no state machine knows it either ..."""
+"""Replaces an invalid command in a pipeline. No state machine knows it."""
 ALONE = Failure("ERR unknown command 'ALONE'")
-"""... and this is its result. Who asked for the command learns more by asking for it alone."""
+"""The result of that placeholder. The caller resends its command alone to get the real error."""
 
 MALFORMED = "ERR what stands in the pipeline cannot be told apart"
 NO_READS = Failure("ERR a pipeline of reads holds something else")
@@ -49,7 +48,7 @@ NO_READS = Failure("ERR a pipeline of reads holds something else")
 
 def pack(commands: Sequence[Command], *, reads: bool) -> Command:
     """
-    Return *commands* as one: each with the number of its words before it.
+    Pack *commands* into one, each preceded by its word count.
 
     *reads* says that all of them are reads.
 
@@ -65,7 +64,7 @@ def pack(commands: Sequence[Command], *, reads: bool) -> Command:
 
 def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Command]) -> Command:
     """
-    Return *commands* as one that is done only if each key still holds the text that was *watched*.
+    Pack *commands* into one that runs only if each *watched* key still has its value.
 
     >>> pack_transaction({"a": "1", "b": None}, [("INCR", "a")])
     ('TRANSACTION', '3', 'WATCHED', 'a', '1', '2', 'WATCHED', 'b', '2', 'INCR', 'a')
@@ -78,7 +77,7 @@ def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Comma
 
 def unpack(pipeline: Command) -> tuple[Command, ...]:
     """
-    Return the commands that :func:`pack` made *pipeline* of; ValueError if it made no such.
+    Return the commands that :func:`pack` put into *pipeline*; ValueError if it is malformed.
 
     >>> unpack(("READS", "2", "GET", "a", "1", "DBSIZE"))
     (('GET', 'a'), ('DBSIZE',))
@@ -107,7 +106,7 @@ _newest: dict[int, tuple[Command, tuple[Command, ...]]] = {}
 
 
 def commands_of(command: Command) -> tuple[Command, ...]:
-    """Return what *command*, a pipeline or not, asks for; a malformed pipeline is itself one."""
+    """Return the commands in *command*; anything but a valid pipeline is a single command."""
     if command[0] not in NAMES:
         return (command,)
     try:
@@ -118,7 +117,7 @@ def commands_of(command: Command) -> tuple[Command, ...]:
 
 
 def _watched_by(transaction: Command) -> tuple[Command, ...]:
-    """Return what stands in a *transaction* for the keys that are watched."""
+    """Return the entries for the watched keys in *transaction*."""
     return tuple(takewhile(lambda command: command[0] == WATCHED, unpack(transaction)))
 
 
@@ -129,11 +128,11 @@ def inner(machine: StateMachine) -> StateMachine:
 
 class Pipelining(StateMachine):
     """
-    Does what *machine* does, and pipelines of that.
+    Adds pipelines to *machine*.
 
-    The result of a pipeline is the tuple of its commands' results. One that fails keeps no other
-    from being done, as if each had come alone; but nobody else's command comes between them. That
-    of a transaction is None where a key had changed. Only built-in machines know these.
+    A pipeline's result is the tuple of its commands' results. A failed command does not stop the
+    others, and no other client's command runs between them. A transaction returns None if a watched
+    key has changed; only built-in machines support transactions.
     """
 
     def __init__(self, machine: StateMachine) -> None:
@@ -154,7 +153,7 @@ class Pipelining(StateMachine):
 
     @override
     def upgraded(self, state: State) -> State:
-        """Return *state* as this version keeps it."""
+        """Convert *state* to this version."""
         return self.machine.upgraded(state)
 
     @override
@@ -173,7 +172,7 @@ class Pipelining(StateMachine):
 
     @override
     def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[tuple[int, str]]:
-        """Return the times at which entries are over."""
+        """Return the expiry times of entries."""
         return self.machine.ends(state, keys)
 
     @override
@@ -188,7 +187,7 @@ class Pipelining(StateMachine):
 
     @override
     def refusal(self, command: Command) -> str | None:
-        """Return what is wrong with *command*; of a pipeline, only that it is none."""
+        """Return what is wrong with *command*; of a pipeline, check only its packing."""
         if command[0] not in self._names:
             return self.machine.refusal(command)
         try:
@@ -220,7 +219,7 @@ class Pipelining(StateMachine):
     def apply_all(
         self, state: State, commands: Iterable[Command]
     ) -> tuple[State, tuple[Result, ...]]:
-        """Apply *commands*; *machine* may know a quicker way if none is a pipeline."""
+        """Apply *commands*, using the fast path of *machine* if none is a pipeline."""
         commands = tuple(commands)
         if self._names.isdisjoint(map(itemgetter(0), commands)):
             return self.machine.apply_all(state, commands)
@@ -260,7 +259,7 @@ class Pipelining(StateMachine):
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
-        """Return what *command* changed; what a pipeline changed twice, once."""
+        """Return what *command* changed; a key that a pipeline changed twice appears once."""
         if command[0] not in self._names:
             return self.machine.changes(before, after, command)
         return tuple(_merged(self.machine.changes(before, after, c) for c in commands_of(command)))
@@ -279,9 +278,10 @@ def _each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command
 
 def without_bounds(command: Command) -> Command:
     """
-    Return *command*, or each of a pipeline, as the first release knows it: an APPEND has no bound.
+    Return *command* in the form of the first release, where APPEND has no size limit.
 
-    Its servers would refuse the rest, while ours do it, and their states would differ.
+    Servers of that release would refuse the longer form while ours apply it, so the states would
+    differ. In a pipeline, each command is converted.
     """
     if command[0] in (PIPELINE, READS):
         return _each_in(command, without_bounds)
@@ -289,7 +289,7 @@ def without_bounds(command: Command) -> Command:
 
 
 def knows_transactions(machine: StateMachine) -> bool:
-    """Tell whether *machine* does: it has keys, and all servers that have it know transactions."""
+    """Tell whether *machine* supports transactions: it has keys, and all its servers know them."""
     return machine.is_built_in and machine.version > 1
 
 

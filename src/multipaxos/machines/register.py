@@ -1,4 +1,4 @@
-"""The register: a single value, set and got as a whole; and others beside it, by key."""
+"""The register: a single value without a key, and further values by key."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
@@ -21,9 +21,9 @@ from multipaxos.machines.strings import Texts
 
 class FirstRegister(StateMachine):
     """
-    Keeps one text; None until the first one is set.
+    Stores one string, or None until it is first set.
 
-    It is the register of the first release, by which old chains go until a link says otherwise.
+    This is the register of the first release; old chains use it until a link upgrades them.
     """
 
     kind = "register"
@@ -43,8 +43,8 @@ class FirstRegister(StateMachine):
         """
         Set, get, or compare and set the value.
 
-        A CAS is done (True) if the value is the expected one; without an expected one, if nothing
-        was set yet.
+        CAS succeeds (True) if the value is the expected one. Without an expected value, it succeeds
+        if nothing was set yet.
         """
         match command:
             case ("SET", value):
@@ -59,10 +59,10 @@ class FirstRegister(StateMachine):
 
 class Register(StateMachine):
     """
-    Keeps one text, as the first register did, and does all that a dictionary does.
+    Stores one string, like the first register, and supports all dictionary commands.
 
-    The text without a key is that of the empty key. State: as long as it is the only one, that text
-    or None; otherwise a Map of all texts.
+    Commands without a key use the empty key. State: that key's string or None while there is no
+    other key; otherwise a Map of all keys.
     """
 
     kind = "register"
@@ -100,12 +100,12 @@ class Register(StateMachine):
 
     @override
     def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[tuple[int, str]]:
-        """Return the times at which keys end."""
+        """Return the expiry times of keys."""
         return self._by_key.ends(state, keys) if isinstance(state, Map) else ()
 
     @override
     def dated(self, command: Command, wall_milliseconds: int) -> Command:
-        """Return *command* with spans of time where it names moments."""
+        """Return *command* with absolute times converted to durations."""
         return self._by_key.dated(command, wall_milliseconds)
 
     @override
@@ -116,12 +116,12 @@ class Register(StateMachine):
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:
-        """Return *command*, with a bound where it makes more of what it is given."""
+        """Return *command*, with a size limit if it can grow a value."""
         return self._by_key.bounded(command, bytes_max)
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
-        """Do *command* as a register or, if it names a key, as a dictionary."""
+        """Apply *command* as a register or, if it names a key, as a dictionary."""
         if not isinstance(state, Map) and is_bare(command):
             return _ONE.apply(state, command)
         after, result = self._by_key.apply(_by_key(state), _with_key(command))
@@ -131,7 +131,7 @@ class Register(StateMachine):
     def apply_all(
         self, state: State, commands: Iterable[Command]
     ) -> tuple[State, tuple[Result, ...]]:
-        """Do *commands* one after the other."""
+        """Apply *commands* in order."""
         after, results = self._by_key.apply_all(_by_key(state), map(_with_key, commands))
         return _as_kept(after), results
 
@@ -147,29 +147,29 @@ class Register(StateMachine):
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
-        """Return the keys whose text *command* changed; None stands for none."""
+        """Return the keys that *command* changed; None stands for the value without a key."""
         found = self._by_key.changes(_by_key(before), _by_key(after), _with_key(command))
         return tuple([(key or None, text) for key, text in found])
 
     @override
     def summary(self, state: State) -> str | None:
-        """Return the text, or how many there are."""
+        """Return the value, or the number of keys."""
         return self._by_key.summary(state) if isinstance(state, Map) else state
 
 
 _ONE = FirstRegister()
 
 _BARE = {"SET": 2, "GET": 1, "CAS": 3}
-"""How many words a command has at most that names no key."""
+"""The maximum word count of a command without a key."""
 
 
 def is_bare(command: Command) -> bool:
-    """Tell whether *command* is about the text without a key."""
+    """Tell whether *command* concerns the value without a key."""
     return len(command) <= _BARE.get(command[0], 0)
 
 
 def _with_key(command: Command) -> Command:
-    """Return *command* as a dictionary has it: for the empty key, if it names none."""
+    """Return *command* in the dictionary's form, with the empty key if it names none."""
     if not is_bare(command):
         return command
     name, *arguments = command

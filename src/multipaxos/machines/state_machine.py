@@ -21,8 +21,10 @@ Command: TypeAlias = tuple[str, ...]
 
 State: TypeAlias = Any
 """
-What a state machine keeps. It is never changed in place, can be compared, and is made of None,
-booleans, numbers, texts, tuples of such, and :class:`immutables.Map` from texts to such.
+A state machine's data, which is immutable and comparable.
+
+It consists of None, booleans, numbers, strings, tuples, and :class:`immutables.Map` with string
+keys.
 """
 
 Change: TypeAlias = tuple[str | None, State]
@@ -38,9 +40,7 @@ class Failure:
 
 Result: TypeAlias = bool | int | str | Failure | tuple["Result", ...] | None
 """
-What a command's client is told.
-
-True: it was done. False: its condition did not hold. None: there is no value.
+A command's result. True: it was done. False: its condition did not hold. None: there is no value.
 """
 
 
@@ -60,7 +60,7 @@ class CommandForm:
     The syntax of a command.
 
     *usage* shows its name and arguments: ``CAS key [expected] new``; *returns* and *does* describe
-    it in the manual. It takes *arguments_min* to *arguments_max* arguments (None: no limit). A
+    it for readers. It takes *arguments_min* to *arguments_max* arguments (None: no limit). A
     command that *reads* never changes the state. Every *key_step*-th argument from *first_key* to
     *last_key* is a key; a negative *last_key* counts from the end, and a *first_key* of None means
     no keys. Arguments count from 0, not from 1 as in Redis' command table. A command that names
@@ -109,10 +109,10 @@ class UnknownVersionError(ValueError):
 
 class StateMachine(ABC):
     """
-    What a kind of replicated state must offer. An instance holds no state of its own.
+    The interface of a replicated state machine. An instance holds no state of its own.
 
-    A machine of your own is a subclass that says its *kind* and the *forms* of its commands, and
-    has :meth:`initial` and :meth:`apply`. Every server of a cluster runs the same one.
+    To write your own, subclass it, declare the *kind* and the *forms* of its commands, and
+    implement :meth:`initial` and :meth:`apply`. Every server of a cluster must run the same one.
 
     >>> class Counter(StateMachine):
     ...     kind = "counter"
@@ -158,9 +158,9 @@ class StateMachine(ABC):
 
     is_built_in: ClassVar[bool] = False
     """
-    Whether all servers of one release have the same versions of it.
+    Whether all servers of one release have the same versions of this machine.
 
-    Then an old chain changes over to the newest one in the link from which it knows its members.
+    If so, an old chain switches to the newest version in the link that first records its members.
     """
 
     @override
@@ -342,7 +342,7 @@ def digest_after(
     try:
         text = "\0".join((*keys, *items))
     except TypeError:
-        # Not all of them are texts, as a dictionary's are.
+        # Unlike a dictionary's values, these are not all strings.
         text = "\2".join((*keys, *map(_text, items)))
     return crc32(text.encode(errors="surrogatepass"), digest)
 

@@ -1,8 +1,8 @@
 """
-Redis' commands for strings, each with its row in one table.
+Redis's string commands, defined in one table.
 
-From its row stem the command's form, what the server's help says of it, and the documents. What a
-command means and returns, `Redis' own documentation <https://redis.io/commands>`_ says.
+Each row has a command's syntax, its implementation and a short description. For the details, see
+`Redis's documentation <https://redis.io/commands>`_.
 """
 
 import re
@@ -21,17 +21,17 @@ from multipaxos.machines.usage import form_of
 
 INTEGER_MAX = 2**63 - 1
 SCAN_COUNT = 10
-"""About so many keys a SCAN finds, if it is not asked for more or fewer."""
+"""The approximate number of keys that a SCAN returns by default."""
 SCAN_STEPS_MAX = 64
-"""A SCAN from the first key to the last looks through all keys so often at most."""
+"""The maximum number of calls in a full SCAN, each of which visits all keys."""
 STRING_BYTES_MAX = 512 * 1024 * 1024
-"""No string of Redis has more bytes."""
+"""The maximum size of a Redis string."""
 PATTERN_CHARACTERS_MAX = 1024
-"""To match a key with a pattern takes time that grows with the product of their lengths."""
+"""Matching takes time proportional to the key's length times the pattern's."""
 FLOAT_CHARACTERS_MAX = 5 * 1024
 FLOAT_EXPONENT_MAX = 4932
 FLOAT_DIGITS = 17
-"""So many digits behind the point a sum has at most."""
+"""The maximum number of decimal places in a sum."""
 _FLOAT = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,5})?")
 _INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
 
@@ -42,9 +42,9 @@ OVERFLOW = Failure("ERR increment or decrement would overflow")
 SYNTAX = "ERR syntax error"
 
 SHORT_ESCAPES = b'"\\\b\f\n\r\t'
-"""What JSON writes with one character more, ..."""
+"""The characters that JSON escapes with one extra character."""
 LONG_ESCAPES = bytes(set(range(32)) - set(SHORT_ESCAPES))
-"""... and what with five."""
+"""Those that it escapes with five."""
 
 Texts: TypeAlias = Map[str, str]
 _Applied: TypeAlias = tuple[Texts, Result]
@@ -52,7 +52,7 @@ _Held: TypeAlias = str | None
 
 
 class StringCommand(NamedTuple):
-    """How a command is written, and what it does to the texts with its arguments."""
+    """A command's syntax, and its implementation in terms of entries and arguments."""
 
     form: CommandForm
     apply: Callable[[Texts, Command], _Applied]
@@ -77,7 +77,7 @@ def _get(state: Texts, arguments: Command) -> _Applied:
 
 
 def _of_one_key(change: Callable[..., tuple[_Held, Result]]) -> Callable[..., _Applied]:
-    """Return the command that does *change* to what a key holds; None: nothing is there."""
+    """Return a command that applies *change* to a key's value, which is None if it is missing."""
 
     def apply(state: Texts, arguments: Command) -> _Applied:
         key, *others = arguments
@@ -109,7 +109,7 @@ def _add(held: _Held, amount: str = "1", *, sign: int = 1) -> tuple[_Held, Resul
 
 
 def _add_float(held: _Held, amount: str) -> tuple[_Held, Result]:
-    # In decimal digits, not in floating point: the sum is the same on all machines.
+    # Decimal arithmetic, unlike floating point, gives the same sum on all machines.
     there, more = _decimal("0" if held is None else held), _decimal(amount)
     if there is None or more is None:
         return held, NO_FLOAT
@@ -123,7 +123,7 @@ def _add_float(held: _Held, amount: str) -> tuple[_Held, Result]:
 def _append(held: _Held, suffix: str, *bound: str, is_first: bool = False) -> tuple[_Held, Result]:
     whole = (held or "") + suffix
     if not (is_first or whole.isascii()):
-        # The bytes at the seam may be one character now.
+        # The bytes on both sides of the join may now form one character.
         whole = text_of(bytes_of(whole))
     fault = _fault_of_size(whole, *bound)
     if fault is not None:
@@ -147,7 +147,7 @@ def _get_range(held: _Held, first: str, last: str) -> tuple[_Held, Result]:
     begin, end = int(first), int(last)
     if begin > end and begin < 0:
         return held, ""
-    # What counts from the end, and lies before the first byte, is the first byte.
+    # A negative index before the start means the first byte.
     begin, end = (max(0, place + len(data)) if place < 0 else place for place in (begin, end))
     return held, text_of(data[begin : end + 1])
 
@@ -157,7 +157,7 @@ def _length(held: _Held) -> tuple[_Held, Result]:
 
 
 def _fault_of_size(whole: str, *bound: str) -> Failure | None:
-    """Return that *whole* would take more than *bound* bytes in a message; None if it does not."""
+    """Return a Failure if *whole* would exceed *bound* bytes in a message, otherwise None."""
     if not bound:
         return None
     bytes_max = integer(bound[0])
@@ -226,10 +226,10 @@ def _keys(state: Texts, arguments: Command) -> _Applied:
 
 class ScanPart(NamedTuple):
     """
-    What one SCAN finds: keys whose checksums lie from *begin* on and before *end*, and that match.
+    The range of one SCAN: matching keys with checksums from *begin* up to, but excluding, *end*.
 
-    In the order of a checksum, which knows neither what was added since nor what was taken away, a
-    key that was there throughout is found, and the next cursor is the checksum to go on from.
+    The order of checksums does not change when keys are added or deleted, so a scan finds every key
+    that exists throughout. The cursor is the checksum at which to continue.
     """
 
     begin: int
@@ -238,7 +238,7 @@ class ScanPart(NamedTuple):
 
     @property
     def next_cursor(self) -> str:
-        """Where the next one begins; 0 after the last."""
+        """The cursor of the next range; 0 after the last."""
         return str(self.end % 2**32)
 
     def has(self, key: str) -> bool:
@@ -247,7 +247,7 @@ class ScanPart(NamedTuple):
 
 
 def scan_part(count: int, arguments: Command) -> ScanPart:
-    """Return the part that a SCAN with these *arguments* finds of *count* keys."""
+    """Return the range that a SCAN with these *arguments* covers among *count* keys."""
     cursor, *options = arguments
     given = _scan_options(options)
     steps = min(SCAN_STEPS_MAX, max(1, count // int(given.get("COUNT", SCAN_COUNT))))
@@ -272,7 +272,7 @@ def _size(state: Texts, arguments: Command) -> _Applied:
 
 
 def _any_key(state: Texts, arguments: Command) -> _Applied:
-    # Whoever proposes it has drawn the number: all servers must find the same key.
+    # The proposer drew the random number, so that all servers pick the same key.
     draw = int(arguments[0]) if arguments else 0
     return state, min(state, key=lambda key: (crc32(key.encode()) ^ draw, key), default=None)
 
@@ -309,15 +309,15 @@ _ROWS = (
     _row(
         _set,
         "SET key value [NX | XX] [GET]",
-        "OK, or nil if not done; with `GET`, the old text",
-        "sets the text; with `NX` only a new key, with `XX` only an existing one",
+        "OK, or nil if not done; with `GET`, the old value",
+        "sets the value; with `NX` only a new key, with `XX` only an existing one",
     ),
-    _read(_get, "GET key", "the text, or nil", "reads"),
+    _read(_get, "GET key", "the value, or nil", "reads"),
     _row(
         _of_one_key(_compare_and_set),
         "CAS key expected new",
         "OK or nil",
-        "sets *new* if the text is *expected*",
+        "sets *new* if the value is *expected*",
     ),
     _row(_delete, "DEL key [key ...]", "how many there were", "deletes"),
     _row(_delete, "UNLINK key [key ...]", "how many there were", "deletes"),
@@ -327,13 +327,13 @@ _ROWS = (
     _row(
         _of_one_key(lambda held, value: (value, held)),
         "GETSET key value",
-        "the old text, or nil",
-        "sets the text",
+        "the old value, or nil",
+        "sets the value",
     ),
     _row(
         _of_one_key(lambda held: (None, held)),
         "GETDEL key",
-        "the text, or nil",
+        "the value, or nil",
         "reads and deletes",
     ),
     _row(_of_one_key(_add), "INCR key", "the sum", "adds 1; a missing key counts as 0"),
@@ -348,22 +348,22 @@ _ROWS = (
     _row(
         _of_one_key(_add_float),
         "INCRBYFLOAT key increment",
-        "the sum, as a text",
+        "the sum, as a string",
         "adds a number with a decimal point",
     ),
     _row(
         _of_one_key(_append),
         "APPEND key value [bytes_max]",
         "the length in bytes",
-        "appends; fails if the text would take more than *bytes_max*",
+        "appends; fails if the value would take more than *bytes_max*",
     ),
-    _read(_of_one_key(_length), "STRLEN key", "the length in bytes", "measures the text"),
+    _read(_of_one_key(_length), "STRLEN key", "the length in bytes", "measures the value"),
     _read(_of_one_key(_get_range), "GETRANGE key start end", "a part", "reads some bytes"),
     _row(
         _of_one_key(_set_range),
         "SETRANGE key offset value [bytes_max]",
         "the length in bytes",
-        "overwrites a part of the text, from byte *offset* on",
+        "overwrites a part of the value, from byte *offset* on",
     ),
     _row(_set_many, "MSET key value [key value ...]", "OK", "sets all in one step"),
     _row(
@@ -373,7 +373,7 @@ _ROWS = (
         "sets all in one step, if none of the keys exists",
     ),
     _read(_get_many, "MGET key [key ...]", "texts and nils", "reads all in one step"),
-    _row(_rename, "RENAME key newkey", "OK", "moves the text to another key"),
+    _row(_rename, "RENAME key newkey", "OK", "moves the value to another key"),
     _read(
         _of_one_key(lambda held: (held, "none" if held is None else "string")),
         "TYPE key",
@@ -400,7 +400,7 @@ _ROWS = (
         _memory,
         "MEMORY USAGE key [SAMPLES count]",
         "a number, or nil",
-        "counts the bytes of the key and its text",
+        "counts the bytes of the key and its value",
     ),
 )
 
@@ -408,10 +408,10 @@ COMMANDS: Mapping[str, StringCommand] = {row.form.usage.split()[0]: row for row 
 """The commands by name."""
 
 CLEARING = frozenset({"FLUSHDB", "FLUSHALL"})
-"""Those that change keys without naming them."""
+"""The commands that change keys without naming them."""
 
 BOUNDED = {"APPEND": 3, "SETRANGE": 4}
-"""Those that make more of what they are given, and how many words come before the bound."""
+"""The commands that can grow a value, with the number of words before the size limit."""
 
 NUMBERS = {
     "INCRBY": slice(1, 2),
@@ -420,7 +420,7 @@ NUMBERS = {
     "SETRANGE": slice(1, 2),
     "RANDOMKEY": slice(1),
 }
-"""Where among their arguments there are whole numbers."""
+"""The positions of each command's integer arguments."""
 
 OF_FIRST_VERSION: Mapping[str, StringCommand] = {
     name: COMMANDS[name]
@@ -429,7 +429,7 @@ OF_FIRST_VERSION: Mapping[str, StringCommand] = {
         *("APPEND", "MSET", "MGET", "KEYS", "SCAN", "DBSIZE"),
     )
 } | {"APPEND": COMMANDS["APPEND"]._replace(apply=_of_one_key(partial(_append, is_first=True)))}
-"""What there was in the first release, and did what it did there."""
+"""The commands of the first release, with their original behaviour."""
 
 # ---------------------------------------------------------------------------------------- arguments
 
@@ -469,7 +469,7 @@ def _number_fault(name: str, arguments: list[str]) -> str | None:
 
 
 def _set_options(options: list[str]) -> frozenset[str] | None:
-    """Return the options of a SET, None if they are none or contradict each other."""
+    """Return the options of a SET; None if they are invalid or contradict each other."""
     wanted = frozenset(option.upper() for option in options)
     is_known = wanted <= {"NX", "XX", "GET"} and len(wanted) == len(options)
     return wanted if is_known and not {"NX", "XX"} <= wanted else None
@@ -494,7 +494,7 @@ def _scan_options(options: list[str]) -> dict[str, str]:
 
 
 def integer(text: str) -> int | None:
-    """Return the number that *text* writes as Redis would, None if it writes none."""
+    """Parse *text* as an integer by Redis's rules; None if it is invalid."""
     digits = text.removeprefix("-")
     if not _is_digits(digits) or len(digits) > len(str(INTEGER_MAX)):
         return None
@@ -509,7 +509,7 @@ def _is_digits(text: str) -> bool:
 
 
 def _decimal(text: str) -> Decimal | None:
-    """Return the number that *text* writes, None if it writes none or one that is too large."""
+    """Parse *text* as a decimal number; None if it is invalid or too large."""
     if len(text) >= FLOAT_CHARACTERS_MAX or not _FLOAT.fullmatch(text):
         return None
     number = Decimal(text)

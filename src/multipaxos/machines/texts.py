@@ -1,10 +1,10 @@
 """
-Texts that stand for any bytes: clients send bytes, and the chain holds text.
+Encodes arbitrary bytes as text: clients send bytes, but the chain holds text.
 
-What is UTF-8 stands for itself, so that it can be read wherever it is seen. A byte that is no part
-of such is written as one of the last 128 characters that there are, from U+10FF80 on, which nobody
-uses; where one of these was sent, its four bytes are. So different bytes are different texts, and
-all that keeps, sends, sorts or shows texts needs to know nothing of it.
+Valid UTF-8 is unchanged, so it stays readable everywhere. Any other byte becomes one of the last
+128 Unicode code points, from U+10FF80 on, which are practically unused. If a client sends one of
+those, its four bytes are escaped in the same way. So different bytes give different texts, and code
+that stores, sends, sorts or shows texts need not know about the encoding.
 """
 
 import codecs
@@ -12,7 +12,7 @@ import re
 from typing import Any
 
 FIRST = 0x10FF00
-"""What is added to a byte to get its character."""
+"""The offset from a byte to its code point."""
 
 _BEGINNING = b"\xf4\x8f"
 _CHARACTER = re.compile(rb"\xf4\x8f[\xbe\xbf][\x80-\xbf]")
@@ -52,10 +52,10 @@ def bytes_of(text: str) -> bytes:
 
 def text_from(given: str) -> str:
     r"""
-    Return the text that stands for what Python has as *given*.
+    Convert the Python string *given* to the chain's encoding.
 
-    There, a byte that cannot be decoded is a lone surrogate (PEP 383). UnicodeEncodeError for a
-    text with others.
+    Python represents an undecodable byte as a lone surrogate (PEP 383). Any other surrogate raises
+    UnicodeEncodeError.
 
     >>> text_from("\udcff") == text_of(b"\xff")
     True
@@ -64,7 +64,7 @@ def text_from(given: str) -> str:
 
 
 def as_given(value: Any) -> Any:
-    """Return *value* with each text in it as :func:`text_from` takes it."""
+    """Return *value* with :func:`text_from` applied to each string in it."""
     match value:
         case str():
             is_plain = value.isascii()

@@ -1,4 +1,4 @@
-"""The form of a command, read off the line that shows people how to write it."""
+"""Derives a command's form from its usage line."""
 
 import re
 

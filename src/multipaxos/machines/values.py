@@ -1,4 +1,4 @@
-"""Results and states as JSON has them, and back; and whether two states are the same."""
+"""Converts results and states to and from JSON values, and compares states."""
 
 from typing import Any
 
@@ -8,7 +8,7 @@ from multipaxos.machines.state_machine import RESULT_DEPTH_MAX, Failure, Result,
 
 
 def result_to_plain(result: Result) -> Any:
-    """Return *result* as JSON has it; a Failure is an object with an ``error``."""
+    """Return *result* as a JSON value; a Failure is an object with an ``error``."""
     match result:
         case Failure(text=text):
             return {"error": text}
@@ -20,10 +20,10 @@ def result_to_plain(result: Result) -> Any:
 
 def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Result:
     """
-    Return the result that :func:`result_to_plain` made *value* of; ValueError if none.
+    Invert :func:`result_to_plain`; ValueError if *value* is not a valid result.
 
-    Lists in lists go *depth* levels down at most: what comes from outside is no abyss. The one list
-    more is that of a pipeline.
+    Lists may nest at most *depth* levels, because the input is untrusted. The default allows one
+    extra level for a pipeline.
     """
     match value:
         case {"error": str(text)} if len(value) == 1:
@@ -33,7 +33,7 @@ def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Resul
         case bool() | int() | str() | None:
             return value
         case _:
-            raise ValueError(f"a {type(value).__name__}, so deep in lists, is no result")
+            raise ValueError(f"a {type(value).__name__} at this depth is not a valid result")
 
 
 def characters_of(result: Result) -> int:
@@ -50,7 +50,7 @@ def characters_of(result: Result) -> int:
 
 
 def freeze(value: Any) -> State:
-    """Return *value*, as JSON has it, as a state: lists become tuples, objects become Maps."""
+    """Convert the JSON *value* to a state: lists become tuples, and objects become Maps."""
     if isinstance(value, list | tuple):
         return tuple(freeze(item) for item in value)
     if isinstance(value, dict):
@@ -59,7 +59,7 @@ def freeze(value: Any) -> State:
 
 
 def thaw(state: State) -> Any:
-    """Return what :func:`freeze` made *state* of."""
+    """Convert *state* to a JSON value; the inverse of :func:`freeze`."""
     if isinstance(state, tuple):
         return [thaw(item) for item in state]
     if isinstance(state, Map):
@@ -69,9 +69,9 @@ def thaw(state: State) -> Any:
 
 def is_same(before: State, after: State) -> bool:
     """
-    Tell whether two states are the same, exactly.
+    Tell whether two states are identical.
 
-    They may be equal and not the same: 1, 1.0 and True are written differently.
+    Equality is not enough: 1, 1.0 and True are equal, but are serialized differently.
     """
     if before is after:
         return True

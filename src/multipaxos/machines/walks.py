@@ -1,7 +1,7 @@
 """
-Reads that look at all keys, in steps: whoever does them can do something else in between.
+Reads that visit all keys, split into steps so that the server can do other work in between.
 
-They find in a state what the same commands find there in one go.
+They return the same results as the commands do when run at once.
 """
 
 from bisect import bisect_left
@@ -27,21 +27,21 @@ from multipaxos.machines.strings import scan_part
 T = TypeVar("T")
 
 Steps: TypeAlias = Generator[None, None, T]
-"""Work that yields after each step, and returns what it led to."""
+"""A generator that yields after each step, and returns the result."""
 
 WALKING = frozenset({"KEYS", "SCAN", "RANDOMKEY"})
 """The dictionary's commands that look at all keys."""
 MAY_WALK = WALKING | {READS}
-"""The names of what :func:`is_walk` may hold for."""
+"""The command names for which :func:`is_walk` may be true."""
 
 KEYS_TOGETHER = 1000
-"""So many keys are looked at in one step, which then takes less than a millisecond."""
+"""The keys visited in one step, which then takes less than a millisecond."""
 SORTED_TOGETHER = 4000
-"""So many are sorted in one step, or about so many ..."""
+"""The approximate number of keys sorted in one step."""
 SAMPLED = 100
-"""... for one key in so many says where the borders are."""
+"""One key in this many is sampled to find the boundaries of the parts."""
 GROUP_BITS = 12
-"""The keys are scanned in so many groups, as a power of 2: with a million, 250 are in each."""
+"""The number of scan groups, as a power of 2. With a million keys, each group has 250."""
 
 
 def is_walk(machine: StateMachine, command: Command) -> bool:
@@ -54,17 +54,17 @@ def is_walk(machine: StateMachine, command: Command) -> bool:
 
 
 def scans(command: Command) -> bool:
-    """Tell whether *command*, a walk, needs an order to scan in."""
+    """Tell whether the walk *command* needs the keys in scan order."""
     return any(one[0] == "SCAN" for one in commands_of(command))
 
 
 class ScanOrder:
     """
-    The keys of a dictionary in groups, in the order in which SCAN goes through them.
+    A dictionary's keys, grouped in the order in which SCAN visits them.
 
-    It begins with those of one *state*, and is told of all that are named later; so it has each key
-    that was there at any time since then. State: the groups; the keys that are *left* to be put
-    there; those that came *later*; and how many were *named* since.
+    It starts with the keys of one *state* and is told of all keys named later, so it has every key
+    that existed at any time since. State: the groups; the keys *left* to be grouped; those that
+    came *later*; and how many were *named* since.
     """
 
     def __init__(self, state: Entries) -> None:
@@ -77,18 +77,18 @@ class ScanOrder:
 
     @property
     def is_outgrown(self) -> bool:
-        """Whether so much has changed that it is better made anew: it holds what was there."""
+        """Whether it may hold so many deleted keys that it is worth rebuilding."""
         return self._named > len(self._state) + KEYS_TOGETHER
 
     def add(self, keys: Collection[str]) -> None:
-        """Take *keys* that were set, or may have been."""
+        """Record *keys* that were set, or may have been."""
         self._named += len(keys)
         new = [key for key in keys if key not in self._state and key not in self._later]
         self._later.update(new)
         self._put(new)
 
     def complete(self) -> Steps[None]:
-        """Put all keys where they belong. Several may do that together."""
+        """Put all keys into their groups. Several walks may share this work."""
         while self._left is not None:
             keys = list(islice(self._left, KEYS_TOGETHER))
             self._put(keys)
@@ -97,7 +97,7 @@ class ScanOrder:
             yield
 
     def between(self, begin: int, end: int) -> Iterator[list[str]]:
-        """Yield the keys whose checksums lie from *begin* on and before *end*, in groups."""
+        """Yield the keys with checksums from *begin* up to, but excluding, *end*, in groups."""
         shift = 32 - GROUP_BITS
         for number in range(begin >> shift, (end - 1 >> shift) + 1):
             group = self._groups[number]
@@ -114,9 +114,9 @@ def walk(
     machine: StateMachine, state: State, command: Command, *, time: int, order: ScanOrder | None
 ) -> Steps[Result]:
     """
-    Return what *command*, for which :func:`is_walk` holds, reads in *state* at *time*.
+    Return the result of the walk *command* on *state* at *time*.
 
-    *order*, if it :func:`scans`, has all keys of the state, and maybe more.
+    If the command :func:`scans`, *order* must have at least all keys of the state.
     """
     if command[0] == READS:
         results: tuple[Result, ...] = ()
@@ -179,14 +179,15 @@ def _any_key(state: Entries, draw: int) -> Steps[str | None]:
 
 def in_order(texts: list[str]) -> Steps[list[str]]:
     """
-    Return *texts* sorted, in steps; the list itself is used up.
+    Return *texts* sorted, in steps; this consumes the list.
 
-    Parts of them are sorted first. Where borders cut all of these, what lies between two borders is
-    sorted alone (Shi and Schaeffer, Parallel sorting by regular sampling, 1992).
+    Chunks are sorted first. Sampled boundaries then cut all chunks, and the items between two
+    boundaries are sorted separately (Shi and Schaeffer, Parallel sorting by regular sampling,
+    1992).
     """
     samples = sorted(texts[::SAMPLED])
     borders = ["", *samples[SORTED_TOGETHER // SAMPLED :: SORTED_TOGETHER // SAMPLED]]
-    # Lists are taken apart from their ends: to let a million texts go at once takes long, too.
+    # Shrink the lists gradually: freeing a million strings at once would also take too long.
     runs = []
     while texts:
         runs.append(sorted(texts[-SORTED_TOGETHER:]))

@@ -54,7 +54,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    """Import the console when it is asked for: it needs rich, and no other sink does."""
+    """Import the console on first use: it needs rich, and no other sink does."""
     if name != "ConsoleSink":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from multipaxos.trace.console import ConsoleSink  # noqa: PLC0415

@@ -17,7 +17,7 @@ class CountsError(Exception):
 @dataclass(frozen=True, slots=True)
 class Counts:
     """
-    What servers did since they started, or in a span of time.
+    The servers' counters, since startup or over an interval.
 
     *answers* counts the client requests that were chosen.
     """

@@ -28,7 +28,7 @@ class Entry(NamedTuple):
 
     @property
     def size(self) -> int:
-        """How many requests it holds."""
+        """The number of requests in the batch."""
         return self.reads + self.writes
 
 

@@ -38,7 +38,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    """Import the text diagram when it is asked for: it needs rich, and no other one does."""
+    """Import the text diagram on first use: it needs rich, and no other renderer does."""
     if name not in ("draw_text", "legend", "text_diagram"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from multipaxos.instruments.diagram import text  # noqa: PLC0415

@@ -61,7 +61,7 @@ class TraceIndex:
         return self._effects.get(place, frozenset())
 
     def is_late(self, sent: Transmission) -> bool:
-        """Return whether so much happened during *sent*'s transit that one row would mislead."""
+        """Return whether so much happened in the transit of *sent* that one row would mislead."""
         if sent.sent is None or sent.ended is None or sent.again:
             return False
         if sent.message["type"] in CHATTER:

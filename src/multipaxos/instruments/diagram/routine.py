@@ -11,8 +11,8 @@ LATE_VOTES = "late votes"
 
 CHATTER = {
     "Sync": SYNC,
-    "WhereAreYou": "questions of where others are",
-    "IAmAt": "questions of where others are",
+    "WhereAreYou": "position queries",
+    "IAmAt": "position queries",
 }
 """Messages that servers exchange even when idle, and their purposes."""
 

@@ -60,13 +60,13 @@ def value(link: Any) -> str:  # noqa: PLR0911 - one case per kind
     """Describe a link, or a bare role's value: ``"x"``, ``A as master for 2 s``."""
     match link:
         case None:
-            return "a value that it does not tell"
+            return "an unstated value"
         case str():
             return quoted(link, length_max=VALUE_LENGTH_MAX)
         case {"type": "NewMaster", "uid": uid, "lease_seconds": seconds}:
             return f"{name(uid)} as master for {seconds:g} s"
         case {"type": "Nothing"}:
-            return "nothing (a link that only closes its instance)"
+            return "nothing (a no-op link)"
         case {"type": "Founding", "chain_id": chain_id}:
             return f"the founding of chain {name(chain_id)}"
         case {"type": "Updates", "updates": [*updates]} if len(updates) > UPDATES_MAX:
