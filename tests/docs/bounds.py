@@ -134,7 +134,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "What a server keeps": [
         (
-            "History: <runtime.config.HISTORY_MAX> links by default, and "
+            "History: <runtime.config_keys.HISTORY_MAX> links by default, and "
             "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes with SQLite."
         ),
         "SQLite's log after a large save: <runtime.storage.sqlite_storage.LOG_BYTES_MAX> bytes.",

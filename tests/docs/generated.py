@@ -25,6 +25,7 @@ from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.runtime.config_keys import KEYS
 from multipaxos.speed.express import Express
 from multipaxos.speed.quick import QuickValue
 
@@ -196,6 +197,11 @@ def strings() -> str:
     )
 
 
+def keys() -> str:
+    """List the keys of a configuration file."""
+    return _table(("key", "default", "meaning"), [(f"`{k}`", *says) for k, says in KEYS.items()])
+
+
 def settings() -> str:
     """List the settings."""
     says = _docs_of_attributes(Settings)
@@ -359,6 +365,7 @@ GENERATED: Mapping[str, Callable[[], str]] = {
         bugs,
         commands,
         hooks,
+        keys,
         metrics,
         scenarios,
         script_commands,

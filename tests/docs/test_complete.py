@@ -33,7 +33,7 @@ from multipaxos.runtime.client_port.actions import Rules, Say, Session
 from multipaxos.runtime.client_port.command_table import forms
 from multipaxos.runtime.client_port.commands import TABLE, interpret
 from multipaxos.runtime.codec import wire
-from multipaxos.runtime.config import HISTORY_MAX, built_in_config
+from multipaxos.runtime.config_keys import keys_under
 from multipaxos.runtime.messenger.arrivals import Refusal as DatagramRefusal
 from multipaxos.runtime.monitoring.metrics import OUTCOMES
 from multipaxos.runtime.tls.files import KEYS
@@ -42,7 +42,6 @@ from multipaxos.trace import KINDS, VERSION
 from multipaxos.trace.schema import DISK_FAULTS, ENGINES, REFUSAL_DATA, STATUSES
 
 COMMANDS_PAGE = "docs/reference/commands.md"
-CONFIGURATION_PAGE = "docs/reference/configuration.md"
 STRATEGIES_PAGE = "docs/reference/strategies.md"
 REDIS_PAGE = "docs/reference/redis.md"
 MEMORY_PAGE = "docs/explanation/memory.md"
@@ -59,27 +58,9 @@ def code_words(text: str) -> list[str]:
 # -------------------------------------------------------------------------------- settings and keys
 
 
-def test_every_key_is_described() -> None:
-    """The keys of the reference are those that the configuration knows."""
-    described = {
-        key.strip("`"): default
-        for key, default, _ in rows(read(CONFIGURATION_PAGE), ("key", "default", "meaning"))
-    }
-
-    assert described.keys() == {
-        "cluster",
-        "client_password_file",
-        "cluster_key_file",
-        *(f"tls.{key}" for key in KEYS),
-        "limits.value_bytes_max",
-        "servers.UID.peer",
-        "servers.UID.client",
-        "servers.UID.metrics",
-        "settings.NAME",
-        "history.links_max",
-    }
-    assert int(described["history.links_max"]) == HISTORY_MAX
-    assert int(described["limits.value_bytes_max"]) == built_in_config().value_bytes_max
+def test_the_keys_for_tls_are_those_that_are_read() -> None:
+    """The parser takes all other names from the same table as the reference."""
+    assert keys_under("tls.") == KEYS
 
 
 # ----------------------------------------------------------------------------------------- commands

@@ -41,6 +41,7 @@ from multipaxos.runtime.codec import (
     is_cluster_name,
     is_uid,
 )
+from multipaxos.runtime.config_keys import HISTORY_MAX, keys_under
 from multipaxos.runtime.password import read_password
 from multipaxos.runtime.tls.files import TlsFiles, read_tls
 from multipaxos.runtime.toml_values import (
@@ -55,7 +56,6 @@ from multipaxos.text_file import TextFileError, read_text
 __all__ = ["Address", "Config", "ConfigError", "ServerConfig", "built_in_config", "load_config"]
 
 SERVERS_MAX = 9
-HISTORY_MAX = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -160,13 +160,11 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
 
 
 def _read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
-    files = ("client_password_file", "cluster_key_file")
-    known = ("cluster", *files, "servers", "settings", "history", "limits", "tls")
-    refuse_unknown(document, known, "")
+    refuse_unknown(document, keys_under(""), "")
     history = read_table(document.get("history", {}), "[history]")
-    refuse_unknown(history, ("links_max",), "history.")
+    refuse_unknown(history, keys_under("history."), "history.")
     limits = read_table(document.get("limits", {}), "[limits]")
-    refuse_unknown(limits, ("value_bytes_max",), "limits.")
+    refuse_unknown(limits, keys_under("limits."), "limits.")
     return Config(
         cluster=_read_cluster(document),
         servers=_read_servers(document),
@@ -234,7 +232,7 @@ def _read_server(uid: str, value: object) -> ServerConfig:
             f"servers.{uid!r} is not a valid server name: use 1 to 16 letters, digits, '_' or '-'"
         )
     table = read_table(value, f"[servers.{uid}]")
-    refuse_unknown(table, ("peer", "client", "metrics"), f"servers.{uid}.")
+    refuse_unknown(table, keys_under("servers.UID."), f"servers.{uid}.")
     return ServerConfig(
         uid=uid,
         peer=_read_address(table, "peer", uid),
