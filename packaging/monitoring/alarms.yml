@@ -24,8 +24,8 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} does not take part"
-          description: "The server does not run, or runs and cannot decide with the others."
-          action: "If it runs, /readyz on its metrics port says what it waits for. If not, read its log."
+          description: "The server is down, or cannot decide with the others."
+          action: "Check /readyz on its metrics port, or its log if it is down."
 
       - alert: MultipaxosNoSpareServer
         expr: |
@@ -37,8 +37,8 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}: one more failure, and nothing is decided"
-          description: "Members are gone, and the others are just enough to decide."
-          action: "Start the silent members, or replace those that will not come back."
+          description: "One more failure would stop the cluster."
+          action: "Start or replace the silent members."
 
       - alert: MultipaxosServerBehind
         expr: multipaxos_behind_seconds > 60
@@ -47,8 +47,8 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has been behind for {{ $value | humanizeDuration }}"
-          description: "The server does not catch up: it has not reached a link that the others had minutes ago."
-          action: "Look at its network, its disk and its processor: one of them is too slow."
+          description: "The server is minutes behind the others."
+          action: "Check whether its network, disk or CPU is too slow."
 
       - alert: MultipaxosSlowSaves
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(multipaxos_save_seconds_bucket[5m]))) > 0.5
@@ -57,17 +57,17 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} saves slowly: {{ $value | humanizeDuration }}"
-          description: "One save in a hundred takes more than half a second: writes wait, and a master may lose its lease."
-          action: "Find out what else uses the disk, or give the state a faster one."
+          description: "Over 1 % of saves take more than 0.5 s. Writes wait, and a master may lose its lease."
+          action: "Find what else uses the disk, or use a faster one."
 
       - alert: MultipaxosStatesDiffer
         expr: max by (job) (multipaxos_differing_peers) > 0
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }}: servers keep different states"
-          description: "Servers applied the same links and came to different states, so one of them serves wrong data."
-          action: "Read the servers' logs. The one that differs stops by itself if a majority agrees: do not restart it as it is."
+          summary: "{{ $labels.job }}: servers have different states"
+          description: "The same links led to different states, so a server serves wrong data."
+          action: "Read the logs. A server that differs from a majority stops; do not restart it with its state."
 
       - alert: MultipaxosClocksDrift
         expr: |
@@ -78,8 +78,8 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }}: its clock and that of {{ $labels.peer }} drift apart"
-          description: "One of two clocks runs faster or slower than clock_rate_error allows. Reads of a master may be stale."
-          action: "Find the machine that differs from the others and mend its clock, or stop its server until then."
+          description: "A clock is off by more than clock_rate_error, so the master's reads may be stale."
+          action: "Fix the clock that differs from the others, or stop its server."
 
       - alert: MultipaxosMessagesRefused
         expr: |
@@ -90,8 +90,8 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} refuses messages: {{ $labels.reason }}"
-          description: "A sender's configuration does not match this server's, or an address has changed."
-          action: "Compare the configurations. End servers that were removed. The log names the address that sends."
+          description: "A sender's configuration or address does not match."
+          action: "Compare the configurations, and stop removed servers. The log names the sender."
 
       - alert: MultipaxosFilesRefused
         expr: multipaxos_files_refused > 0
@@ -100,17 +100,17 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} refuses new keys or a new certificate"
-          description: "A file was changed and cannot be used. The server goes on with the old one, but could not start again."
-          action: "Mend the file: multipaxos status says what is wrong with it."
+          description: "A changed key or certificate file is unusable. The server keeps the old one, but could not restart."
+          action: "Fix the file; multipaxos status says what is wrong."
 
       - alert: MultipaxosCertificateEnds
         expr: multipaxos_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} of {{ $labels.job }}: its certificate ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }} of {{ $labels.job }}: its certificate expires in {{ $value | humanizeDuration }}"
           description: "The certificate expires soon, and clients will then refuse the server."
-          action: "Put a new certificate in the place of the old one. The server takes it without a restart."
+          action: "Replace it. No restart is needed."
 
       - alert: MultipaxosDiskNearlyFull
         expr: |
@@ -122,4 +122,4 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of disk left"
           description: "A server that cannot save stops. It needs room for a second copy of its state."
-          action: "Make room, or move the state to a larger disk while the server is stopped."
+          action: "Free some space, or stop the server and move its state."

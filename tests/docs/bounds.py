@@ -19,7 +19,6 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "port)."
         ),
         "Any time setting: <runtime.toml_values.SECONDS_MAX> s.",
-        "Lag of a new server when it gets its vote: <strategies.rejoin.NEAR_LINKS> links.",
     ],
     "Values and commands": [
         (
@@ -84,10 +83,6 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "s. The majority counts as missing after <runtime.majority.VAIN_LOOKS_MAX> unanswered "
             "probes, `retransmit_seconds` apart."
         ),
-        (
-            "Wait after which disconnecting [abandons a request](reference/redis.md#errors): "
-            "<runtime.client_port.connection.GIVEN_UP_SECONDS> s."
-        ),
         "Time to finish requests at shutdown: <runtime.server.FINISHING_SECONDS_MAX> s.",
         (
             "Characters in a connection name: <runtime.client_port.redis_commands.NAME_BYTES_MAX>; "
@@ -101,7 +96,6 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "The client library": [
         "The `name` passed to `connect`: <client.servers.NAME_LENGTH_MAX> characters.",
-        "Pause between attempts: <client.servers.REST_SECONDS_MAX> s.",
         (
             "A watch leaves a server that is silent for <client.watching.SILENCE_SECONDS_MAX> s or "
             "lags for <client.watching.BEHIND_SECONDS_MAX> s."
@@ -129,15 +123,12 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         "A proposal number: <runtime.codec.wire.NUMBER_MAX>.",
         "A chain name, birth or bid: <runtime.codec.wire.NAME_LENGTH_MAX> characters.",
-        "A link with several updates: about <speed.batching.LINK_CHARACTERS_MAX> characters.",
-        "Updates in one `forward`: <strategies.forwarding.FORWARDS_AT_ONCE_MAX>.",
     ],
     "What a server keeps": [
         (
             "History: <runtime.config_keys.HISTORY_MAX> links by default, and "
             "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes with SQLite."
         ),
-        "SQLite's log after a large save: <runtime.storage.sqlite_storage.LOG_BYTES_MAX> bytes.",
         (
             "Recent changes for watchers: <runtime.change_log.CHANGES_MAX>, with "
             "<runtime.change_log.CHARACTERS_MAX> characters."
@@ -146,7 +137,6 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "Recent links for lagging servers: <speed.replay.KEPT_LINKS_MAX>, with "
             "<speed.replay.KEPT_CHARACTERS_MAX> characters."
         ),
-        "Decided links that are not saved yet: <speed.group_commit.DECIDED_LINKS_MAX>.",
         "Unread console output: <runtime.outlet.WAITING_BYTES_MAX> bytes.",
     ],
     "The lab": [
@@ -187,11 +177,13 @@ INTERNAL = frozenset(
         "AT_ONCE_MAX",
         "BACKUP_SECONDS_MAX",
         "BIRTH_LENGTH_MAX",
+        "DECIDED_LINKS_MAX",
         "DIGESTS_MAX",
         "DIGEST_MAX",
         "END_SECONDS_MAX",
         "FILE_BYTES_MAX",
         "FORMER_ENDS_MAX",
+        "FORWARDS_AT_ONCE_MAX",
         "FORWARD_CHARACTERS_MAX",
         "FRAME_BYTES_MAX",
         "GAP_SECONDS_MAX",
@@ -202,7 +194,9 @@ INTERNAL = frozenset(
         "KEY_FILE_BYTES_MAX",
         "LEASE_SECONDS_MAX",
         "LINKS_MAX",
+        "LINK_CHARACTERS_MAX",
         "LOCK_BYTES_MAX",
+        "LOG_BYTES_MAX",
         "MESSAGE_CHARACTERS_MAX",
         "OFFERS_MAX",
         "PACKET_BYTES_MAX",
@@ -212,6 +206,7 @@ INTERNAL = frozenset(
         "REASON_LENGTH_MAX",
         "REPLY_CHARACTERS_MAX",
         "RELEASE_DIGITS_MAX",
+        "REST_SECONDS_MAX",
         "SCAN_STEPS_MAX",
         "SCOUT_SECONDS_MAX",
         "SERVERS_MAX",

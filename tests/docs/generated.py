@@ -110,6 +110,9 @@ _OPTION_GROUPS = {
 }
 """Shared options that usually come together. A group may include an earlier one."""
 
+_DEFAULT = re.compile(r"  \[default: (.*)\]$")
+_RANGE = re.compile(r"  \[(\d+)<=x<=(\d+)\]$")
+
 
 def _options_of(name: str) -> Mapping[str, str]:
     """Return what ``--help`` says of each option of a command."""
@@ -117,7 +120,7 @@ def _options_of(name: str) -> Mapping[str, str]:
     context = click.Context(command, info_name=name)
     options = [param for param in command.params if isinstance(param, click.Option)]
     return {
-        usage: re.sub(r"  \[default: (.*)\]$", r" Default: \1.", says)
+        usage: _RANGE.sub(r" From \1 to \2.", _DEFAULT.sub(r" Default: \1.", says))
         for usage, says in filter(None, (option.get_help_record(context) for option in options))
     }
 
@@ -141,18 +144,35 @@ def _option_names(options: Iterable[str]) -> str:
     return ", ".join(f"*{name}*" if name in _OPTION_GROUPS else f"`{name}`" for name in options)
 
 
+_TOOLS = (
+    "bench",
+    "bugs",
+    "conform",
+    "demo",
+    "diagram",
+    "explore",
+    "lab",
+    "linearizable",
+    "practice",
+    "simulate",
+)
+"""Commands for study and testing. The page names their options, and ``--help`` explains them."""
+
+
 def _command(name: str) -> str:
     command = SUBCOMMANDS[name]
     pieces = command.collect_usage_pieces(click.Context(command, info_name=name))
     usage = " ".join([name, *(piece for piece in pieces if piece != "[OPTIONS]")])
     own = {u: says for u, says in _options_of(name).items() if _shared_options().get(u) != says}
-    shared = [usage.split()[0] for usage in _options_of(name) if usage not in own]
+    described = {} if name in _TOOLS else own
+    named = [usage.split()[0] for usage in _options_of(name) if usage not in described]
     says = " ".join((command.help or "").strip().partition("\n\n")[0].split())
     return "".join(
         (
-            f"## {name}\n\n{f'`{usage}`: ' if usage != name else ''}{says}",
-            f" Shared options: {_option_names(_grouped(shared))}.\n" if shared else "\n",
-            _described(own) if own else "\n",
+            f"### {name}\n\n{f'`{usage}`: ' if usage != name else ''}{says}",
+            f" Options: {_option_names(_grouped(named))}" if named else "",
+            "\n" if not named else ", and:\n" if described else ".\n",
+            _described(described) if described else "\n",
         )
     )
 
@@ -162,8 +182,13 @@ def _described(described: Mapping[str, str]) -> str:
 
 
 def commands() -> str:
-    """Describe every command by the first sentences of its help, with the options of its own."""
-    return "\n" + "".join(map(_command, SUBCOMMANDS))
+    """Describe the commands that run or use a cluster, with their own options."""
+    return "\n" + "".join(_command(name) for name in SUBCOMMANDS if name not in _TOOLS)
+
+
+def tools() -> str:
+    """Describe the other commands."""
+    return "\n" + "".join(map(_command, _TOOLS))
 
 
 def shared_options() -> str:
@@ -205,13 +230,17 @@ def keys() -> str:
 def settings() -> str:
     """List the settings."""
     says = _docs_of_attributes(Settings)
-    return _table(
+    names = [field.name for field in fields(Settings)]
+    retired = [name for name in names if says[name].startswith("No effect")]
+    table = _table(
         ("setting", "default", "meaning"),
         [
-            (f"`{field.name}`", _number(getattr(Settings(), field.name)), says[field.name])
-            for field in fields(Settings)
+            (f"`{name}`", _number(getattr(Settings(), name)), says[name])
+            for name in names
+            if name not in retired
         ],
     )
+    return f"{table}Accepted, but without effect: {_names(retired)}.\n\n"
 
 
 def strategies() -> str:
@@ -240,8 +269,27 @@ def _who_has(name: str) -> str:
     return "with a master" if name in MASTER_ONLY else "by default"
 
 
+_MAIN_HOOKS = (
+    "start",
+    "receive",
+    "take_update",
+    "whose_turn",
+    "leader_is_late",
+    "may_propose",
+    "propose_next",
+    "next_link",
+    "start_round",
+    "vote_refusal",
+    "send_accept",
+    "round_lost",
+    "tell_acceptance",
+    "learn_link",
+)
+"""The hooks that a user's strategy is most likely to need, in the order of a write."""
+
+
 def hooks() -> str:
-    """List the methods that strategies extend, in the order of the base class."""
+    """List the methods that strategies extend, and describe the main ones."""
     extended = {
         name
         for mixin in STRATEGIES.values()
@@ -252,11 +300,13 @@ def hooks() -> str:
     on_base = dict.fromkeys(name for layer in reversed(QuickValue.__mro__) for name in vars(layer))
     assert extended <= on_base.keys(), "a hook exists on the base"
     names = [name for name in on_base if name in extended]
+    assert set(_MAIN_HOOKS) <= set(names)
     receiving = [name for name in names if re.match(r"receive_(?!from_)", name)]
-    others = {n: _first_line(getattr(QuickValue, n)) for n in names if n not in receiving}
+    others = [name for name in names if name not in (*_MAIN_HOOKS, *receiving)]
     return (
-        f"{_described(others)}"
-        f"These each handle one type of [message](wire-format.md): {_names(receiving)}.\n\n"
+        f"{_described({name: _first_line(getattr(QuickValue, name)) for name in _MAIN_HOOKS})}"
+        f"The other hooks are {_names(others)}, and the `receive_` methods for "
+        "[messages](wire-format.md#messages), such as `receive_prepare`.\n\n"
     )
 
 
@@ -333,12 +383,6 @@ def bugs() -> str:
     )
 
 
-def scenarios() -> str:
-    """List the scenarios, whose names say what they show."""
-    files = sorted((ROOT / "src/multipaxos/instruments/scenarios").glob("*.txt"))
-    return _list(f"`{path.stem}`" for path in files)
-
-
 def script_settings() -> str:
     """List the settings of a script."""
     return _commands_of_scripts(are_settings=True)
@@ -367,13 +411,13 @@ GENERATED: Mapping[str, Callable[[], str]] = {
         hooks,
         keys,
         metrics,
-        scenarios,
         script_commands,
         script_settings,
         settings,
         shared_options,
         strategies,
         strings,
+        tools,
     )
 }
 """What writes each part, by the part's name."""

@@ -238,6 +238,19 @@ def test_every_defect_of_the_ancestor_is_tested() -> None:
     assert f"each of the {len(tested)} defects" in " ".join(read("docs/divergences.md").split())
 
 
+def test_every_scenario_has_a_topic() -> None:
+    """The table of topics covers each scenario's number once."""
+    listed = [
+        number
+        for numbers, _ in rows(read("docs/scenarios.md"), ("numbers", "topic"))
+        for first, last in re.findall(r"(\d+)(?: to (\d+))?", numbers)
+        for number in range(int(first), int(last or first) + 1)
+    ]
+    files = (ROOT / "src/multipaxos/instruments/scenarios").glob("*.txt")
+
+    assert sorted(listed) == sorted({int(path.name[:2]) for path in files})
+
+
 def test_the_reading_order_leaves_nothing_out() -> None:
     """It names each package, and each module of the algorithm not named after a strategy."""
     page = read("docs/reading-the-code.md")
