@@ -89,7 +89,7 @@ def check_command(command: str) -> None:
     name, *rest = arguments
     assert name in SUBCOMMANDS, f"{name!r} is no command"
     try:
-        SUBCOMMANDS[name].make_context(name, rest)
+        SUBCOMMANDS[name].make_context(name, list(rest))  # Click consumes the list.
     except click.exceptions.Exit:
         assert {"--help", "-h"} & set(rest), command
     except click.ClickException as error:
