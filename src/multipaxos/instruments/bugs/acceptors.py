@@ -20,13 +20,13 @@ class PromisesWithoutReport(PaxosInstance):
     """
     Promises without saying what it accepted.
 
-    Mistake: the promise carries the number only. Its proposer takes silence for "nothing accepted"
-    and sends its own value, which may be a second one.
+    Mistake: the promise carries only the number. The proposer reads that as "nothing accepted" and
+    sends its own value, although another may be chosen.
 
     Rule: a promise reports the highest-numbered proposal that the acceptor has accepted (Paxos Made
     Simple, 2.2, phase 1b). That is what makes P2c possible at all.
 
-    Met: where phase 1 was taken over from lock services and leader elections, whose answer is yes
+    Met: where phase 1 was copied from lock services and leader elections, whose answer is yes
     or no; and where the accepted value is dropped because it "does not fit into the datagram".
     """
 
@@ -43,12 +43,12 @@ class PromisesWithoutRecord(PaxosInstance):
     Answers with a promise it does not record.
 
     Mistake: the acceptor remembers what it accepted, not what it promised. It then accepts a
-    proposal that it has promised to ignore, behind the back of the one that it promised this to.
+    proposal that it promised to ignore, and the proposer holding that promise never finds out.
 
     Rule: an acceptor remembers the highest number that it has promised, and accepts nothing below
     it (Paxos Made Simple, 2.2, P1a); also across a crash (2.3).
 
-    Met: where "only data" is worth a write to the disk, and a promise is taken for a mere message.
+    Met: where "only data" is worth a disk write, and a promise is treated as just a message.
     """
 
     @override
@@ -63,14 +63,14 @@ class AcceptsAnything(PaxosInstance):
     """
     Accepts without checking its promise.
 
-    Mistake: the number is checked when a Prepare comes, and not again when the Accept does. An
-    Accept that was delayed overwrites what was chosen meanwhile.
+    Mistake: the number is checked on Prepare, but not again on Accept. A delayed Accept overwrites
+    what was chosen in the meantime.
 
     Rule: an acceptor accepts a proposal unless it has promised a higher number (Paxos Made Simple,
     2.2, P1a and phase 2b).
 
-    Met: in systems whose leader sends writes that the followers apply as they come, with the
-    election on another path. A leader that was paused by its garbage collector shows it.
+    Met: where followers apply the leader's writes as they arrive, and elections take a separate
+    path. A garbage collection pause in the leader exposes it.
     """
 
     @override
@@ -86,7 +86,7 @@ class AcceptsAnything(PaxosInstance):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _UncheckedState(AcceptorState):
-    """Like any acceptor's memory, without the assertion that would stop the mistake."""
+    """An acceptor's state, without the assertion that would catch the mistake."""
 
     @override
     def __post_init__(self) -> None:
@@ -98,14 +98,13 @@ class AcceptsAboveItsPromise(PaxosInstance):
     Accepts a number without promising it.
 
     Mistake: accepting number 2 implies promising it, but this acceptor does not remember that. It
-    goes on to promise or accept a number between the two, and then has two acceptances of which the
-    older number was given later.
+    then promises or accepts a number in between, and so accepts a lower number after a higher one.
 
     Rule: to accept a proposal is to promise its number: an acceptor never accepts below a number
     that it has accepted (Paxos Made Simple, 2.2, P1a; in Lamport's specification Phase2b sets
     maxBal as well).
 
-    Met: in the program that this project descends from, where a restart made it two chosen values;
+    Met: in the program that this project descends from, where a restart led to two chosen values;
     and wherever acceptances and promises are stored in two places.
     """
 

@@ -1,4 +1,4 @@
-"""What there is to say of a bug, and where it is put in."""
+"""The description of a bug, and where it plugs in."""
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
@@ -9,7 +9,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 
 class UnknownBugError(ValueError):
-    """There is no bug of that name; the message lists those there are."""
+    """No bug has that name; the message lists the valid names."""
 
 
 class Model(StrEnum):
@@ -23,7 +23,7 @@ class Model(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disaster:
-    """A shortest run that breaks the invariant *breaks*: *steps*, found among so many *states*."""
+    """A shortest run that violates *breaks*: its *steps*, and the *states* searched."""
 
     breaks: str
     steps: int
@@ -35,16 +35,15 @@ class Bug:
     """
     One mistake, to be switched on by its *name*.
 
-    *culprit* is the class of a few lines that makes it, and whose docstring tells its story. It is
-    put in as the *roles* of single-decree Paxos, as a *mixin* over all strategies, or as the
-    *quorums* that the servers count with. *breaks* names the invariants of which one is found
-    broken. A bug with *master* needs the strategies that seek mastership.
+    *culprit* is the small class that makes the mistake; its docstring describes it. It plugs in as
+    the *roles* of single-decree Paxos, as a *mixin* over all strategies, or as the servers'
+    *quorums*. *breaks* names the invariants it can violate. A bug with *master* needs the
+    strategies that elect one.
 
-    *plan* are the arguments of a random run under which seeds find it soon, *bounds* those of the
-    explorer's *model* under which it does: what a command takes where its user says nothing else.
-    *unexplored* are strategies that the explorer's servers do without: they would only hide it.
-    *not_simulated* and *not_explored* are sentences that say why that engine cannot find it; empty
-    if it can. *shortest* are the shortest disasters, as far as they are known.
+    *plan* holds the simulator arguments that find it quickly, and *bounds* the same for the
+    explorer's *model*; commands use them as defaults. *unexplored* are strategies that the explorer
+    omits because they would hide it. *not_simulated* and *not_explored* say why that engine cannot
+    find it, and are empty if it can. *shortest* are the shortest known counterexamples.
     """
 
     name: str
@@ -79,7 +78,7 @@ class Bug:
 
     @property
     def met(self) -> str:
-        """Where one meets it in real systems."""
+        """Where it occurs in real systems."""
         return self._paragraph("Met: ")
 
     @property

@@ -1,4 +1,4 @@
-"""The bugs of a chain and its servers: memory, masters, leases, reads, requests, patience."""
+"""The bugs of a chain and its servers: memory, masters, leases, reads, requests, progress."""
 
 from multipaxos.instruments.bugs.bug import Bug, Disaster
 from multipaxos.instruments.bugs.catching_up import SendsPartsOfAnotherSnapshot
@@ -52,19 +52,17 @@ _PROGRESS = "I12 Progress"
 _EARLY = "I13 NothingEndsEarly"
 
 _NOTHING_COMES = (
-    "an exploration looks for states that must not be, and here the good one never comes; "
-    "multipaxos simulate waits for it."
+    "the explorer looks for bad states, but here the good state is never reached; multipaxos "
+    "simulate waits for it."
 )
 _ALL_REMEMBERED = (
-    "the chain that is explored remembers all clients that it has; multipaxos simulate can let it "
-    "forget, with --sessions."
+    "the explored chain remembers all its clients; multipaxos simulate --sessions makes it forget "
+    "some."
 )
-_NO_PARTS = (
-    "the state that is explored fits one message; multipaxos simulate can make it too large."
-)
+_NO_PARTS = "the explored state fits in one message; multipaxos simulate can make it larger."
 _NO_TIME = "no time passes while states are explored; multipaxos simulate has clocks."
 _QUICK = ("brevity", "group-commit")
-"""With these a lease is lost and won in as many ways, and in many more states."""
+"""These add many states, but no new way to win or lose a lease."""
 
 BUGS_OF_CHAINS = (
     Bug(
@@ -312,7 +310,7 @@ BUGS_OF_CHAINS = (
         mixin=SendsPartsOfAnotherSnapshot,
         breaks=(_ONCE,),
         master=True,
-        # In this one, a part has a single entry, and servers often fall behind.
+        # In this variety, a part has a single entry, and servers often fall behind.
         plan={
             "variety": 348,
             "founded": True,

@@ -197,7 +197,7 @@ BUGS_OF_DECISIONS = (
         roles=TakesAnyRoundForItsNewest,
         breaks=(_ONE_VALUE, _CHOSEN, _AGREEMENT, _READER),
         master=True,
-        # In this one, votes are long under way, and proposers do not wait for them.
+        # In this variety, votes arrive late and proposers do not wait for them.
         plan={
             "variety": 61,
             "founded": True,
@@ -208,8 +208,8 @@ BUGS_OF_DECISIONS = (
             "seconds": 4.0,
         },
         not_explored=(
-            "a proposer must begin anew, want something else, and then get the votes of its last "
-            "round. That is further than an exploration comes; multipaxos simulate gets there."
+            "a proposer must start over with another value, then receive the votes of its previous "
+            "round. That is too deep for the explorer; multipaxos simulate gets there."
         ),
     ),
     Bug(

@@ -1,4 +1,4 @@
-"""Help for those behind that is wrong on purpose."""
+"""Catch-up that is wrong on purpose."""
 
 from typing_extensions import override
 
@@ -10,15 +10,15 @@ class SendsPartsOfAnotherSnapshot(QuickValue):
     """
     Sends parts of whatever snapshot it has.
 
-    Mistake: a large state is fetched part by part, and each part by its number. Between two of them
-    the helper was started again, or began a newer snapshot for somebody else. The next part is one
-    of that: the receiver puts together a state that there never was.
+    Mistake: a large state is fetched in parts, by number. Between two parts, the sender restarts or
+    takes a newer snapshot for another peer. The next part comes from that one, so the receiver
+    assembles a state that never existed.
 
-    Rule: whoever catches up takes over the state at one link, as it was there (State Machine
-    Approach, Schneider, 1990). So each part names the link of its snapshot, and whoever has no part
-    of that one begins anew.
+    Rule: a server that catches up installs the exact state at one link (State Machine Approach,
+    Schneider, 1990). So each part names its snapshot's link, and the transfer restarts if that
+    snapshot is gone.
 
-    Met: with backups that are copied file by file while the database goes on writing, and with
+    Met: with backups that are copied file by file while the database keeps writing, and with
     lists that are read page by page.
     """
 

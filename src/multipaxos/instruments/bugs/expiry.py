@@ -1,4 +1,4 @@
-"""Time that is wrong on purpose: keys end before they should."""
+"""Time that is wrong on purpose: keys expire early."""
 
 from dataclasses import replace
 from typing import Any
@@ -16,11 +16,11 @@ class CountsSecondsTwice(BaseReplicatedValue):
     Counts seconds that others have counted, too.
 
     Mistake: while this server was silent, others proposed, and counted the same seconds. So time
-    runs faster the more servers take part, and a lock is gone while its holder works.
+    runs faster the more servers take part, and a lock expires while still in use.
 
     Rule: between two links, no more time may be counted than has passed since the first of them was
-    proposed, whoever proposes the second (Gray and Cheriton, Leases, 1989, section 2: a term that
-    is measured by different clocks must be shortened, never lengthened).
+    proposed, no matter who proposes the second (Gray and Cheriton, Leases, 1989, section 2: a term
+    that is measured by different clocks must be shortened, never lengthened).
 
     Met: where each node adds "the time since I last looked" to a shared counter.
     """

@@ -7,10 +7,10 @@ from composable_paxos import Accepted, PaxosInstance, ProposalID, Resolution, Va
 
 class ResolvesAtOnce(PaxosInstance):
     """
-    Takes one acceptance for a decision.
+    Treats one acceptance as a decision.
 
-    Mistake: one acceptor's word is believed. What a single acceptor has accepted may never be
-    chosen, and a client was told that it is.
+    Mistake: the learner believes a single acceptor. That value may never be chosen, yet a client is
+    told that it was.
 
     Rule: a value is chosen when a quorum of acceptors has accepted one proposal (Paxos Made Simple,
     2.1 and 2.3).
@@ -31,19 +31,19 @@ class ResolvesAtOnce(PaxosInstance):
 
 class TakesAnyRoundForItsNewest(PaxosInstance):
     """
-    Takes a late vote for one of its newest value.
+    Counts a late vote for its newest value.
 
-    Mistake: an acceptance goes to its proposer alone, who knows the value, so the message leaves it
-    out. But the proposer may have gone on since, to another round, or through a restart, and wants
-    something else by now. What a quorum accepted is then taken for that.
+    Mistake: an acceptance goes only to the proposer, which knows the value, so the message omits
+    it. But the proposer may since have started another round, or restarted, with a different value.
+    It then assumes that the quorum accepted that one.
 
-    Rule: what is chosen is a proposal, a number with its value (Paxos Made Simple, 2.3). Whoever
-    does not know any more which value went with that number has to ask.
+    Rule: what is chosen is a proposal, a number with its value (Paxos Made Simple, 2.3). A proposer
+    that no longer knows that number's value must ask.
 
     Met: where a reply is matched to "the request in flight", and not to the request that it names.
     """
 
     @override
     def value_of(self, proposal_id: ProposalID) -> Value:
-        """Return the newest value, without super()'s look at the number that it went with."""
+        """Return the newest value, without super()'s check of its number."""
         return self.state.accepted_value if self.value is None else self.value

@@ -12,13 +12,12 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 class CountsFromLearning(BaseReplicatedValue):
     """
-    Counts its lease from learning of it.
+    Counts its lease from when it learns of it.
 
-    Mistake: the others begin to count when they learn of the election, and they may learn of it
-    first: it takes them one message less. For as long as the news was late, two servers trust a
-    lease.
+    Mistake: the others start counting when they learn of the election, which may be first: they
+    need one message fewer. For the length of that delay, two servers trust a lease.
 
-    Rule: the holder counts from the sending of its request, the others from a moment after it, so
+    Rule: the holder counts from when it sent its request, the others from a later moment, so
     that the holder's time ends first (Gray and Cheriton, Leases, 1989, section 2; Paxos Made Live,
     Chandra et al., 2007, 5.2).
 
@@ -38,14 +37,14 @@ class CountsFromAsking(BaseReplicatedValue):
     """
     Extends its lease when it asks for the renewal.
 
-    Mistake: the renewal is taken as granted when it leaves. A master that is cut off asks on and
-    on, and goes on to trust a lease that nobody respects any more.
+    Mistake: the renewal counts as granted once it is sent. A partitioned master keeps asking, and
+    keeps trusting a lease that nobody respects any more.
 
-    Rule: a lease is extended when the renewal is known to be chosen, and then to the time that
-    counts from its sending (Gray and Cheriton, Leases, 1989, section 2).
+    Rule: a lease is extended when the renewal is known to be chosen, and counts from when the
+    renewal was sent (Gray and Cheriton, Leases, 1989, section 2).
 
     Met: in the program that this project descends from (two masters for nine seconds), and wherever
-    a heartbeat's sending, not its acknowledgement, keeps a leader in office.
+    sending a heartbeat, not its acknowledgement, keeps a leader in office.
     """
 
     @override
@@ -59,11 +58,11 @@ class CountsFromCatchUp(BaseReplicatedValue):
     """
     Begins its lease when a catch-up names it.
 
-    Mistake: a catch-up tells what was decided, not when. The election that it tells of may be
-    minutes old, and the others' respect for it has ended.
+    Mistake: a catch-up says what was decided, not when. The election may be minutes old, and the
+    others may have stopped respecting it.
 
-    Rule: a lease is a promise about time, so it begins only for who measured the time since before
-    it was asked for (Gray and Cheriton, Leases, 1989, section 2).
+    Rule: a lease is a promise about time, so its holder must have started the timer before
+    requesting it (Gray and Cheriton, Leases, 1989, section 2).
 
     Met: where a snapshot or a replayed log runs through the same code as a fresh decision.
     """
@@ -83,8 +82,8 @@ class ForgetsLeasesAtRestart(BaseReplicatedValue):
     Mistake: the timer that kept this server from helping a rival was in memory, and memory is gone.
     Two servers that restart elect a new master while the old one reads from its own state.
 
-    Rule: who has granted a lease respects it after a crash as well: it remembers its end, or waits
-    for the longest time that one may run (Gray and Cheriton, Leases, 1989, section 2).
+    Rule: a server that granted a lease still respects it after a crash: it remembers the expiry, or
+    waits for the longest possible lease (Gray and Cheriton, Leases, 1989, section 2).
 
     Met: in rolling restarts, which restart a majority within one lease.
     """
@@ -100,11 +99,11 @@ class ForgetsLeasesInCatchUp(BaseReplicatedValue):
     """
     Ignores a lease that it learned in a catch-up.
 
-    Mistake: the lease is respected by who took part in the election, and nobody thought of who was
-    away. A server that was away votes for a rival right after it has caught up.
+    Mistake: only the servers that took part in the election respect the lease. One that was away
+    votes for a rival as soon as it has caught up.
 
-    Rule: whoever votes on a later link respects the lease that an earlier one gave, by whichever
-    route it learned of it: or the quorum of the next election need not contain one that does.
+    Rule: a server that votes on a later link respects a lease granted by an earlier one, however it
+    learned of it. Otherwise the next election's quorum may contain no server that does.
 
     Met: in the program that this project descends from, where a catch-up carried the value alone.
     """
@@ -121,20 +120,20 @@ class RespectsFromPrepare(BaseReplicatedValue):
     """
     Counts a lease from the request for it.
 
-    Mistake: the others are to wait for as long as the lease runs, so they count from the first that
-    they hear of it. That is the request for promises. The master turns its hourglass later, when
-    its bid leaves, and so believes for longer than they wait.
+    Mistake: the others must wait out the lease, so they count from the first they hear of it: the
+    Prepare. The master starts its timer later, when it sends its bid, so it trusts the lease for
+    longer than they wait.
 
-    Rule: whoever grants a lease counts from a moment after the holder began to count (Gray and
+    Rule: a server that grants a lease starts counting after the holder does (Gray and
     Cheriton, Leases, 1989, section 2).
 
-    Met: where both sides take the time of the first message of an exchange for its beginning.
+    Met: where both sides assume that an exchange starts with its first message.
 
     State: which server asked for promises, in which instance, and whether its time is over.
     """
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with nobody's request."""
+        """Start with no request seen."""
         super().__init__(**arguments)
         self._asked_by: tuple[int, PeerID] | None = None
         self._is_over = False
@@ -151,7 +150,7 @@ class RespectsFromPrepare(BaseReplicatedValue):
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
         if isinstance(learned, NewMaster) and self._asked_by == (self.instance - 1, learned.uid):
-            # The timer that super() set is taken back: the one of the request runs on.
+            # Discard the timer that super() set, so that the Prepare's timer keeps running.
             self.outbox.timers.pop(Timer.FOREIGN_LEASE, None)
             if self._is_over:
                 self.timeout(Timer.FOREIGN_LEASE)

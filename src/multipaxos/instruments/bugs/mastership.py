@@ -13,20 +13,20 @@ class TrustsItsLeaseForTheLog(BaseReplicatedValue):
     Skips phase 1 because it holds the lease.
 
     Mistake: "nobody else may propose while I hold the lease, so there is nothing to ask". A lease
-    depends on clocks, and on messages that are not on their way any more. When one of these is not
-    as it should be, the master overwrites what was chosen.
+    assumes good clocks and no old messages in flight. If either assumption fails, the master
+    overwrites what was chosen.
 
     Rule: safety must not depend on time (Paxos Made Simple, 2.4: progress may). A master may skip
-    phase 1 only where it has been done, or where there is a number of which it is the only owner
-    and below which nothing was accepted (section 3).
+    phase 1 only where it has been done, or under a number that it alone owns and below which
+    nothing was accepted (section 3).
 
-    Met: in many a system with leader leases; in the program that this project descends from, two
+    Met: in many systems with leader leases; in the program that this project descends from, two
     masters at once decided two values for one instance.
     """
 
     @override
     def start_round(self) -> None:
-        """Ask to accept at once, without super()'s asking for promises, while the lease runs."""
+        """Send Accept at once while the lease runs, skipping super()'s phase 1."""
         if self.lease is None:
             super().start_round()
             return
@@ -37,21 +37,21 @@ class TrustsItsLeaseForTheLog(BaseReplicatedValue):
 
 class UsesNumberOneTwice(BaseReplicatedValue):
     """
-    Uses the master's number anew after a crash.
+    Reuses the master's number after a crash.
 
-    Mistake: number 1 of each link needs no phase 1, so the master uses it: also when it has used it
-    before it crashed. Some accept the first value under it, some the second.
+    Mistake: number 1 of each link needs no phase 1, so the master uses it, even if it already did
+    before a crash. Some accept the first value under it, some the second.
 
     Rule: a proposal is a number and one value (Paxos Made Simple, 2.2), also across a crash of its
-    proposer (2.5). The right to skip phase 1 is for one value; where the own acceptor has promised
-    anything in this instance, it may be spent.
+    proposer (2.5). The right to skip phase 1 is for one value; if the server's own acceptor has
+    promised anything in this instance, it may be used up.
 
     Met: where a leader's term outlives its process, and with it a counter that does not.
     """
 
     @override
     def start_round(self) -> None:
-        """Use number 1 in any case, without super()'s look at the own acceptor."""
+        """Use number 1 regardless, without super()'s check of the local acceptor."""
         if self.master == self.uid:
             number_one = ProposalID(MASTERS_NUMBER, self.uid)
             self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))
@@ -63,12 +63,12 @@ class TakesNumberOne(BaseReplicatedValue):
     """
     Lets anybody use the master's number.
 
-    Mistake: whoever has something to propose skips phase 1 with number 1, as the master does, and
-    the acceptors do not ask whose it is. Two that do so at once are two masters.
+    Mistake: every proposer skips phase 1 with number 1, like the master, and acceptors do not check
+    who owns it. Two that do so at once act as two masters.
 
-    Rule: the right to skip phase 1 has one owner in each instance; all servers that work on it know
-    from the links before who that is (MastersNumber; Paxos Made Simple, 3: a single leader, and it
-    has executed phase 1 for the instances to come).
+    Rule: the right to skip phase 1 has one owner in each instance; the earlier links determine who
+    that is (MastersNumber; Paxos Made Simple, 3: a single leader, and it has executed phase 1 for
+    the instances to come).
 
     Met: where the first term, epoch or view needs no election, and a node that restarts empty
     begins with it.
@@ -76,7 +76,7 @@ class TakesNumberOne(BaseReplicatedValue):
 
     @override
     def start_round(self) -> None:
-        """Use number 1 while it is free, without super()'s question whose it is."""
+        """Use number 1 while it is free, without super()'s check of its owner."""
         if self.founding is None or self.paxos.state.promised_id > LOWEST:
             super().start_round()
             return

@@ -11,12 +11,12 @@ from multipaxos.machines.charter import Charter
 
 class ChangesAtOnce(BaseReplicatedValue):
     """
-    Counts with new members one link too early.
+    Counts new members one link too early.
 
-    Mistake: "the change is in the message, so why wait". The new members accept the change and take
-    it for decided. Those before them have not, and decide something else for the same link.
+    Mistake: "the change is in the message, so why wait". The new members accept the change and
+    consider it decided. The old members have not, and decide something else for the same link.
 
-    Rule: who votes on a link follows from the links before it: a change counts from a later one on
+    Rule: the earlier links determine who votes on a link, so a change applies only to later links
     (Paxos Made Simple, 3; Lamport, Malkhi, Zhou, Reconfiguring a State Machine, 2010, section 3).
 
     Met: where a configuration counts as soon as it is written to the log, not when it is committed:
@@ -54,14 +54,14 @@ class VotesBeforeItIsNamed(BaseReplicatedValue):
     Votes before the chain has named it.
 
     Mistake: an operator asks for a new server in place of an old one, and the new one begins to
-    work at once. The others go on with the old one until the new one has caught up: both groups
-    count, each its own members.
+    work at once. The others keep using the old one until the new one has caught up, so the two
+    groups count different members.
 
-    Rule: a server votes from the link on before which the chain names it a member; all voters of a
+    Rule: a server votes only after the link that names it a member; all voters of a
     link then agree on who they are (Paxos Made Simple, 3).
 
-    Met: where a new machine finds its own name in the configuration, and takes that for permission;
-    and where replacing a server is a removal and an addition that nobody puts in order.
+    Met: where a new machine finds its own name in the configuration, and treats that as permission;
+    and where a server is replaced by an unordered removal and addition.
     """
 
     @override

@@ -1,4 +1,4 @@
-"""Memories that are wrong on purpose: what a server must know after a restart, and does not."""
+"""Restarts that are wrong on purpose: a server forgets what it must remember."""
 
 from dataclasses import replace
 
@@ -10,15 +10,15 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 class ForgetsItsPromise(PaxosInstance):
     """
-    Forgets at a restart what it promised.
+    Forgets its promise when it restarts.
 
     Mistake: only the acceptance is on the disk. After a restart the server accepts a proposal that
-    it had promised to ignore, and the one that has its promise never hears of it.
+    it had promised to ignore, and the proposer holding that promise never finds out.
 
     Rule: the acceptor's promise survives its crash: it is in stable storage before the answer
     leaves (Paxos Made Simple, 2.5).
 
-    Met: in storage layers made for values, in which the promise has no column.
+    Met: in storage layers designed for values, with no column for the promise.
     """
 
     def __init__(
@@ -31,10 +31,10 @@ class ForgetsItsPromise(PaxosInstance):
 
 class ForgetsItsAcceptance(PaxosInstance):
     """
-    Forgets at a restart what it accepted.
+    Forgets its acceptance when it restarts.
 
     Mistake: the accepted value is kept in memory "until it is committed". If it was chosen with
-    this acceptor's vote, a later proposer may find nobody who tells it so.
+    this acceptor's vote, a later proposer may never hear of it.
 
     Rule: what an acceptor has accepted survives its crash: it is in stable storage before the
     answer leaves (Paxos Made Simple, 2.5).
@@ -55,15 +55,14 @@ class VotesAtOnce(BaseReplicatedValue):
     """
     Votes at once after losing its state file.
 
-    Mistake: a member is known by its name alone. The server that comes back without its file has
-    the name, may have promised and accepted things that it no longer knows, and votes again on the
-    same link: one server has then voted twice.
+    Mistake: a member is identified by name alone. A server that returns without its file has
+    forgotten its promises and acceptances, and votes a second time on the same link.
 
     Rule: an acceptor that cannot remember must not vote where it may have voted (Paxos Made Simple,
     2.1: agents that fail restart with what they remembered, or they do not take part).
 
     Met: where a replaced disk or an empty volume makes "a fresh replica" under the old name; Paxos
-    Made Live (Chandra et al., 2007, 5.1) tells how such a replica has to wait.
+    Made Live (Chandra et al., 2007, 5.1) describes how such a replica has to wait.
     """
 
     @override

@@ -1,4 +1,4 @@
-"""Group commits that are wrong on purpose: what leaves early, or is saved late, had to wait."""
+"""Group commits that are wrong on purpose: they send too early, or save too late."""
 
 from typing_extensions import override
 
@@ -15,8 +15,8 @@ class SavesVotesWithTheirLink(QuickValue):
     Saves a link once: when it is decided.
 
     Mistake: a decided link need not be saved before the next vote, so the votes that decide it are
-    treated alike: one save for all that happens in a link. But what is decided can be learned again
-    from others, and what a server has promised them it can learn from nobody.
+    treated alike: one save for all that happens in a link. But a decision can be relearned from
+    others, and a server's own promise cannot.
 
     Rule: an acceptor records its response in stable storage before it sends the response (Paxos
     Made Simple, 2.5).
@@ -33,9 +33,9 @@ class PreparesBeforeSaving(QuickValue):
     """
     Asks for promises before it saves its own.
 
-    Mistake: an Accept need not wait for its proposer's save, so a Prepare is let go as well. An
-    Accept's number was promised on disk before; a Prepare's is promised in the very event. After a
-    crash the server numbers its rounds from below, and asks for two values under one number.
+    Mistake: an Accept need not wait for its proposer's save, so a Prepare is sent early too. But an
+    Accept's number was saved earlier, while a Prepare's is promised in the same event. After a
+    crash the server reuses its numbers, and proposes two values under one number.
 
     Rule: each proposer remembers in stable storage the highest-numbered proposal that it has tried
     to issue (Paxos Made Simple, 2.5).
@@ -50,26 +50,26 @@ class PreparesBeforeSaving(QuickValue):
 
 class OvertakesTheDecidingVote(QuickValue):
     """
-    Lets what follows from a vote overtake it.
+    Sends the results of a vote before saving it.
 
-    Mistake: an Accept and an answer may leave before a save, so they leave before any. Where this
-    server's own vote, cast in the same event, completes the quorum, the link that they follow from
-    is not decided yet: after a crash that vote is gone, and another value may be chosen.
+    Mistake: an Accept or an answer may precede some saves, so it precedes all. If this server's own
+    vote in the same event completes the quorum, the link is not decided yet: a crash loses that
+    vote, and another value may be chosen.
 
-    Rule: a value is chosen when a majority has accepted it (Paxos Made Simple, 2.1), and accepted
-    is what an acceptor remembers after a crash (2.5).
+    Rule: a value is chosen when a majority has accepted it (Paxos Made Simple, 2.1), and an
+    acceptance counts only if it survives a crash (2.5).
 
     Met: with leaders that count themselves for a commit before their own log is on the disk.
     """
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
-        """Let any Accept leave, without super()'s look at what else the save holds."""
+        """Send any Accept early, without super()'s check of what the save holds."""
         return isinstance(message, Accept)
 
     @override
     def answers_may_overtake_save(self) -> bool:
-        """Let any answer leave, without super()."""
+        """Send any answer early, without super()."""
         return True
 
 
@@ -77,20 +77,20 @@ class UsesNumberOneOfAnEarlierLife(BaseReplicatedValue):
     """
     Uses number 1 where its disk has no promise.
 
-    Mistake: that the own acceptor has promised nothing is taken for a proof that number 1 was not
-    used. It was one as long as an Accept waited for its proposer's save. Now one may have left in
-    an earlier life that ended before the save: number 1 stands for two values.
+    Mistake: the server assumes that number 1 is unused because its acceptor has promised nothing.
+    That held while an Accept waited for its proposer's save. Now an earlier life may have sent one
+    and crashed before saving, so number 1 stands for two values.
 
     Rule: a proposal is a number and one value (Paxos Made Simple, 2.2), also across a crash of its
-    proposer (2.5). Number 1 needs a bid of the present life before it: whatever an earlier life
-    asked for, it asked before that bid was chosen.
+    proposer (2.5). Number 1 requires a bid from the current life: any request of an earlier life
+    was sent before that bid was chosen.
 
     Met: where a leader's term outlives its process, and its log is written in the background.
     """
 
     @override
     def start_round(self) -> None:
-        """Use number 1 when named, without super()'s question by which life."""
+        """Use number 1 as master, without super()'s check of which life was elected."""
         if self.master == self.uid and self.paxos.state.promised_id == LOWEST:
             number_one = ProposalID(MASTERS_NUMBER, self.uid)
             self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))
@@ -100,22 +100,22 @@ class UsesNumberOneOfAnEarlierLife(BaseReplicatedValue):
 
 class TakesItsValueForDecided(BaseReplicatedValue):
     """
-    Takes what it accepted for what was decided.
+    Assumes that what it accepted was decided.
 
-    Mistake: a message of the next link says under which number this one was decided, without the
-    value, for all have been asked to accept that. The server has accepted something here; that it
-    was under another number, it does not look.
+    Mistake: a message for the next link gives the number that decided this one, but not the value,
+    since all were asked to accept it. The server has accepted something here, and does not check
+    that it was under that number.
 
-    Rule: what is chosen is a proposal: a number with its value (Paxos Made Simple, 2.3). Who did
-    not accept that number does not know its value, and asks.
+    Rule: what is chosen is a proposal: a number with its value (Paxos Made Simple, 2.3). A server
+    that did not accept that number must ask for its value.
 
-    Met: with followers that take a commit index for word that their own entry there is committed,
+    Met: with followers that treat a commit index as proof that their own entry is committed,
     whatever its term.
     """
 
     @override
     def take_hint(self, envelope: Envelope) -> None:
-        """Resolve with what was accepted here, without super()'s look at its number."""
+        """Resolve with what was accepted here, without super()'s check of its number."""
         acceptor = self.paxos.state
         if envelope.instance == self.instance + 1 and acceptor.accepted_id > LOWEST:
             self.resolve(

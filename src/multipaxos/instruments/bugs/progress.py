@@ -1,4 +1,4 @@
-"""Servers that are safe and get nowhere, on purpose."""
+"""Servers that are safe but make no progress, on purpose."""
 
 from typing_extensions import override
 
@@ -11,8 +11,8 @@ class NeverRepeats(BaseReplicatedValue):
     """
     Never repeats a message.
 
-    Mistake: a message that is lost is lost for good. The round waits for answers to a question that
-    nobody has heard, and with it all that comes after.
+    Mistake: a lost message is lost for good. The round waits for replies to a request that nobody
+    received, and blocks everything after it.
 
     Rule: messages can be lost (Paxos Made Simple, 2.1), so a proposer repeats what is not answered,
     and somebody takes over from one that fell silent (2.4: progress).
@@ -23,7 +23,7 @@ class NeverRepeats(BaseReplicatedValue):
 
     @override
     def timeout(self, timer: Timer) -> None:
-        """Let the time pass, without super(), where something should be said once more."""
+        """Ignore the timers that would retransmit, without calling super()."""
         if timer not in (Timer.RETRANSMIT, Timer.TAKEOVER, Timer.BACKOFF):
             super().timeout(timer)
 
@@ -32,15 +32,16 @@ class BacksOffInStep(BaseReplicatedValue):
     """
     Backs off without randomness.
 
-    Mistake: two proposers that met wait equally long and meet again. Each new number arrives before
-    the other's Accept does, and neither ever finishes, until the network happens to be uneven.
+    Mistake: two proposers that collide wait equally long and collide again. Each new number arrives
+    before the other's Accept does, and neither ever finishes, until the network happens to be
+    uneven.
 
-    Rule: two proposers can keep each other from finishing for ever; chance or a distinguished
+    Rule: two proposers can keep each other from finishing for ever; randomness or a distinguished
     proposer must break the tie (Paxos Made Simple, 2.4; Fischer, Lynch and Paterson, Impossibility
     of Distributed Consensus with One Faulty Process, 1985).
 
-    Met: as "retry after 100 ms", in consensus as on any shared wire: Ethernet draws its waits by
-    lot for the same reason.
+    Met: as "retry after 100 ms", in consensus as on any shared wire: Ethernet randomizes its
+    backoff for the same reason.
     """
 
     @override
@@ -51,6 +52,6 @@ class BacksOffInStep(BaseReplicatedValue):
 
     @override
     def round_lost(self, prepare: Prepare) -> None:
-        """Wait as long as ever, without super()'s window that grows and its draw."""
+        """Wait a fixed time, instead of super()'s random, growing backoff."""
         self.cancel_timer(Timer.RETRANSMIT)
         self.set_timer(Timer.BACKOFF, self.settings.backoff_seconds_min / 10)

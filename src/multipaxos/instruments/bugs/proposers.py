@@ -20,7 +20,7 @@ from composable_paxos import (
 
 class SkipsPhaseOne(PaxosInstance):
     """
-    Asks to accept without asking for promises.
+    Sends Accept without asking for promises.
 
     Mistake: a server that believes it is the leader sends Accept requests right away, under a new
     number. Two that do so overwrite each other's chosen value.
@@ -36,7 +36,7 @@ class SkipsPhaseOne(PaxosInstance):
     @override
     def prepare(self) -> Prepare:
         proposal_id = super().prepare().proposal_id
-        # What should be a Prepare is an Accept already.
+        # Send an Accept where a Prepare belongs.
         return self.skip_prepare(proposal_id, self.wish)  # type: ignore[return-value]
 
 
@@ -44,14 +44,13 @@ class ChangesItsMind(PaxosInstance):
     """
     Changes its value when a late promise comes.
 
-    Mistake: promises are taken into account as long as they come in, also after the Accept has
-    left. One proposal number then carries two values, and acceptors that accepted "the same
-    proposal" have accepted different things.
+    Mistake: promises still count after the Accept was sent. One proposal number then carries two
+    values, and acceptors that accepted "the same proposal" have accepted different things.
 
     Rule: a proposal is a number and one value (Paxos Made Simple, 2.2); the promises of one quorum
     determine it, and those that come later change nothing.
 
-    Met: in implementations that compute the value anew with each retransmission of the Accept.
+    Met: in implementations that recompute the value for each retransmission of the Accept.
     """
 
     @override
@@ -65,21 +64,21 @@ class ForgetsItsNumbers(PaxosInstance):
     """
     Restarts its numbering after a restart.
 
-    Mistake: the proposer begins to count anew with each life, and does not ask the acceptor of its
-    own server, which would know better. What is under way from its former life, promises as well as
-    values, is taken for the present one.
+    Mistake: the proposer counts from scratch after each restart, without asking its own acceptor,
+    which knows better. It mistakes promises and values still in flight from before for current
+    ones.
 
     Rule: different proposals have different numbers; each proposer remembers in stable storage the
     highest number that it has used (Paxos Made Simple, 2.5).
 
-    Met: where proposers are processes of their own beside the acceptors, and nobody thought of
-    giving them a disk; and where a clock that was set back makes the numbers.
+    Met: where proposers run as separate processes and nobody gave them a disk; and where numbers
+    come from a clock that was set back.
     """
 
     def __init__(
         self, uid: PeerID, quorums: Quorums, state: AcceptorState, *, lowest_number: int = 1
     ) -> None:
-        """Know of no number, whatever *state* has promised."""
+        """Start with no number seen, whatever *state* has promised."""
         super().__init__(uid, quorums, state, lowest_number=lowest_number)
         self.highest_seen = LOWEST
 
@@ -104,7 +103,7 @@ class KeepsItsWish(PaxosInstance):
     Rule: the value of a proposal is that of the highest-numbered one among those accepted, and free
     only if the promises report none (Paxos Made Simple, 2.2, P2c).
 
-    Met: in homemade two-phase "voting", where winning the vote is taken for the right to write
+    Met: in homemade two-phase "voting", where winning the vote is mistaken for the right to write
     one's own value. It is the best known misreading of Paxos.
     """
 
@@ -116,7 +115,7 @@ class KeepsItsWish(PaxosInstance):
 
 class AdoptsAnyValue(PaxosInstance):
     """
-    Adopts any reported value, not the highest's.
+    Adopts any reported value, not the highest.
 
     Mistake: the proposer knows that it must adopt an accepted value, but not that it matters which
     one. A value that only a minority accepted long ago displaces the chosen one.
@@ -139,8 +138,8 @@ class CountsPromisesTwice(PaxosInstance):
     """
     Counts promises, not who gave them.
 
-    Mistake: a promise that the network doubled, or that answers a repeated Prepare, is counted once
-    more. A quorum of messages may be one server.
+    Mistake: a promise that the network duplicated, or that answers a repeated Prepare, is counted
+    twice. A quorum of messages may be one server.
 
     Rule: a quorum is a set of acceptors, and any two have one in common (Paxos Made Simple, 2.1);
     messages can be duplicated (2.1) and repeating one must change nothing.
@@ -153,6 +152,6 @@ class CountsPromisesTwice(PaxosInstance):
         is_repeated = message.acceptor in self.promised_by
         missing = self.quorums.acceptors - self.promised_by
         if is_repeated and missing and message.proposal_id == self.proposal_id:
-            # The names do not matter here, only how many they are.
+            # Only the count matters here, not the names.
             self.promised_by.add(min(missing))
         return super().receive_promise(message)

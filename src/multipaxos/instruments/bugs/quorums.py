@@ -9,7 +9,7 @@ from composable_paxos import PeerID, Quorums
 
 
 class _UncheckedQuorums(Quorums):
-    """Quorums of any size: the ones of :mod:`composable_paxos` refuse those that do not meet."""
+    """Quorums of any size; :mod:`composable_paxos` rejects those that do not intersect."""
 
     @override
     def __post_init__(self) -> None:
@@ -18,12 +18,12 @@ class _UncheckedQuorums(Quorums):
 
 class PromisesOfTooFew(_UncheckedQuorums):
     """
-    Takes a minority's promises for enough.
+    Settles for promises from a minority.
 
     Mistake: "phase 1 only clears the way, so a few promises do". The few may not be among those
     that accepted the chosen value, and then report nothing.
 
-    Rule: every quorum that promises meets every quorum that accepts: with promises of 1 and
+    Rule: every quorum that promises intersects every quorum that accepts: with promises of 1 and
     acceptances of 2 of 3 they need not (Flexible Paxos, Howard et al., 2016, section 3).
 
     Met: where flexible quorums are configured as two numbers and nobody adds them up; the safe way
@@ -32,7 +32,7 @@ class PromisesOfTooFew(_UncheckedQuorums):
 
     @classmethod
     def of(cls, acceptors: Collection[PeerID]) -> Self:
-        """Take less than half of *acceptors* for phase 1, a majority for phase 2."""
+        """Use less than half of *acceptors* for phase 1, a majority for phase 2."""
         size = len(set(acceptors))
         return cls(
             acceptors=frozenset(acceptors),
@@ -43,10 +43,10 @@ class PromisesOfTooFew(_UncheckedQuorums):
 
 class HalfIsEnough(_UncheckedQuorums):
     """
-    Takes half of the servers for a majority.
+    Treats half of the servers as a majority.
 
-    Mistake: a number of acceptors is compared with ``>=`` instead of ``>``, or rounded down. Two
-    halves of a cluster cut in the middle decide each for itself.
+    Mistake: a number of acceptors is compared with ``>=`` instead of ``>``, or rounded down. The
+    two halves of an evenly split cluster then decide independently.
 
     Rule: a majority is more than half, so that any two have an acceptor in common (Paxos Made
     Simple, 2.1).
@@ -57,7 +57,7 @@ class HalfIsEnough(_UncheckedQuorums):
 
     @classmethod
     def of(cls, acceptors: Collection[PeerID]) -> Self:
-        """Take half of *acceptors*, rounded up, for both phases."""
+        """Use half of *acceptors*, rounded up, for both phases."""
         half = (len(set(acceptors)) + 1) // 2
         return cls(acceptors=frozenset(acceptors), promise_size=half, accept_size=half)
 
@@ -80,14 +80,14 @@ class EitherMembership(_UncheckedQuorums):
 
     @classmethod
     def of(cls, acceptors: Collection[PeerID]) -> Self:
-        """Take the first half of *acceptors* for the old members, the last half for the new."""
+        """Treat the first half of *acceptors* as the old members, the last half as the new."""
         part = len(set(acceptors)) // 2 + 1
         majority = part // 2 + 1
         return cls(acceptors=frozenset(acceptors), promise_size=majority, accept_size=majority)
 
     @override
     def have_promised(self, uids: Collection[PeerID]) -> bool:
-        """Tell whether *uids* are a majority of the old members, or of the new ones."""
+        """Return whether *uids* are a majority of the old members, or of the new ones."""
         members = sorted(self.acceptors)
         part = len(members) // 2 + 1
         return any(
@@ -97,5 +97,5 @@ class EitherMembership(_UncheckedQuorums):
 
     @override
     def have_accepted(self, uids: Collection[PeerID]) -> bool:
-        """Tell the same of those that accepted."""
+        """Apply the same test to acceptances."""
         return self.have_promised(uids)

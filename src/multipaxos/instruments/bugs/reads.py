@@ -1,4 +1,4 @@
-"""Reads that are wrong on purpose: they return what is not the newest value any more."""
+"""Reads that are wrong on purpose: they return stale values."""
 
 from typing_extensions import override
 
@@ -13,18 +13,19 @@ class ReadsWithoutSecondLook(BaseReplicatedValue):
     Reads without checking the clock again.
 
     Mistake: the lease is checked, then the value is read and sent. Between the two the process may
-    stand still: for the garbage collector, a virtual machine's move, a closed laptop. When it goes
-    on, another master has written.
+    pause: garbage collection, a VM migration, a closed laptop. By the time it resumes, another
+    master has written.
 
     Rule: the value is good if the lease still runs after it was read (Gray and Cheriton, Leases,
     1989, section 2: a holder that is late must find out before it uses what it has).
 
-    Met: everywhere; "check, then act" is how one writes it, and tests never pause at that line.
+    Met: everywhere; "check, then act" is the natural way to write it, and tests never pause at that
+    line.
     """
 
     @override
     def read_locally(self, read: LocalRead) -> None:
-        """Answer *read* at once, without super()'s handing it to the driver and its clock."""
+        """Answer *read* at once; super() would have the driver check the clock first."""
         self.release_read(read)
 
 
@@ -40,12 +41,12 @@ class ReadsPastTheLinkInFlight(BaseReplicatedValue):
     (Herlihy and Wing, Linearizability, 1990, section 2).
 
     Met: where "the leader has the newest state" is taken literally: it has the newest proposal, and
-    learns of the choice one message later than some.
+    learns of the choice one message later than some others.
     """
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
-        """Read at once, without super()'s waiting for what is in flight."""
+        """Read at once; super() would wait for the link in flight."""
         if self.lease is None or not self.machine.is_read(update.command):
             super().take_update(update, origin=origin)
             return
@@ -66,8 +67,8 @@ class ReadsFromAnybody(BaseReplicatedValue):
     Rule: a read goes through the chain like an update, or to a master whose lease runs (Herlihy and
     Wing, Linearizability, 1990; Paxos Made Live, Chandra et al., 2007, 5.2).
 
-    Met: as "read from the nearest replica", on by default in several stores; it is a weaker promise
-    and often not called so.
+    Met: as "read from the nearest replica", on by default in several stores; the weaker guarantee
+    often goes unmentioned.
     """
 
     @override

@@ -1,4 +1,4 @@
-"""Requests that are handled wrong on purpose."""
+"""Request handling that is wrong on purpose."""
 
 from dataclasses import replace
 
@@ -12,14 +12,14 @@ from multipaxos.machines.state_machine import Command
 
 class IgnoresRequestIDs(BaseReplicatedValue):
     """
-    Applies a request as often as it was asked.
+    Applies a request as often as it is sent.
 
     Mistake: a client that got no answer asks again, through another server; both servers propose
-    the request, and both proposals are chosen. What somebody else wrote between the two is
-    overwritten by a value that was there before.
+    the request, and both proposals are chosen. Any write between the two is overwritten by the
+    older value.
 
-    Rule: each request is applied once. The client names it, and the state machine remembers the
-    newest name of each client (Schneider, State Machine Approach, 1990; Viewstamped Replication
+    Rule: each request is applied once. The client gives it an id, and the state machine remembers
+    each client's latest id (Schneider, State Machine Approach, 1990; Viewstamped Replication
     Revisited, Liskov and Cowling, 2012, 4.1).
 
     Met: in every retry that an operating system, a proxy or a person sends: the payment that is
@@ -28,7 +28,7 @@ class IgnoresRequestIDs(BaseReplicatedValue):
 
     @override
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
-        """Know nothing of *update*, without super()'s look at the sessions."""
+        """Treat *update* as new, without super()'s check of the sessions."""
         return False
 
     @override
@@ -50,16 +50,16 @@ class NotesAgeAnew(BaseReplicatedValue):
     """
     Judges a request's age by its newest attempt.
 
-    Mistake: the chain remembers so many clients, and no more. Of one that it has forgotten, only
-    the age of the request tells whether it may have been applied. This server notes the link in
-    progress when a request comes in; a retry that comes late looks new then, and is applied again.
+    Mistake: the chain remembers a limited number of clients. For a forgotten one, only the
+    request's age shows whether it may have been applied. This server uses the link at which the
+    request arrives, so a late retry looks new and is applied again.
 
-    Rule: what was remembered of a request may be thrown away only if a retry of it is recognized
-    all the same, and answered with "unknown" (Implementing Linearizability at Large Scale and Low
-    Latency, Lee et al., 2015, on garbage collection). So the client says since when it asks.
+    Rule: a request's record may be dropped only if a retry is still recognized and answered with
+    "unknown" (Implementing Linearizability at Large Scale and Low Latency, Lee et al., 2015, on
+    garbage collection). So the client says when it first asked.
 
-    Met: where the keys of requests are kept for a day, or as long as there is room, and the queue
-    that was stuck is drained on the day after.
+    Met: where request keys are kept for a day, or while there is room, and a stuck queue drains a
+    day later.
     """
 
     @override
@@ -73,15 +73,14 @@ class ForgetsTheNewestClient(BaseReplicatedValue):
     """
     Forgets the newest client first.
 
-    Mistake: the chain remembers so many clients, and one must go when another comes. It is the
-    wrong one: who wrote a moment ago is the likeliest to ask again, and that retry is applied once
-    more.
+    Mistake: the chain remembers a limited number of clients, so a new one evicts another. This
+    evicts the wrong one: the latest writer is the likeliest to retry, and that retry is applied
+    again.
 
-    Rule: of the clients whose requests are remembered, the one that has been silent for longest is
-    forgotten first (Implementing Linearizability at Large Scale and Low Latency, Lee et al., 2015,
-    on garbage collection).
+    Rule: forget the client that has been silent longest (Implementing Linearizability at Large
+    Scale and Low Latency, Lee et al., 2015, on garbage collection).
 
-    Met: in caches that evict from the wrong end of a list, and seem only to be slow.
+    Met: in caches that evict from the wrong end of a list, and merely seem slow.
     """
 
     @override

@@ -14,8 +14,7 @@ class SavesAfterSending(BaseReplicatedValue):
     Sends first, and saves a little later.
 
     Mistake: the state is on its way to the disk when the message is on its way to the others. A
-    crash between the two leaves a server that does not know what it has promised, and others that
-    do.
+    crash in between leaves a server that has forgotten a promise that others rely on.
 
     Rule: an acceptor records its response in stable storage before it sends the response (Paxos
     Made Simple, 2.5).
@@ -25,7 +24,7 @@ class SavesAfterSending(BaseReplicatedValue):
     """
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with nothing that waits to be saved."""
+        """Start with no save pending."""
         super().__init__(**arguments)
         self._late: Save | None = None
 
@@ -40,11 +39,11 @@ class SavesHalf(BaseReplicatedValue):
     """
     Saves its votes, and not the value.
 
-    Mistake: two things change together and are saved apart, so that a crash, or forgetfulness, can
+    Mistake: two things change together and are saved separately, so a crash or an oversight can
     leave one without the other: a server that is at link 7 with the value of link 3.
 
-    Rule: the state machine's state is what all links so far amount to, applied in order and each
-    once (Paxos Made Simple, 3; Schneider, State Machine Approach, 1990).
+    Rule: the state machine's state is the result of applying all links so far, in order and once
+    each (Paxos Made Simple, 3; Schneider, State Machine Approach, 1990).
 
     Met: with the log in one file and the state in another, and no transaction around them.
     """

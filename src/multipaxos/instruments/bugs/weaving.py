@@ -1,4 +1,4 @@
-"""Weaves a bug into a server's class."""
+"""Compose a server class with a bug."""
 
 from collections.abc import Sequence
 
@@ -11,9 +11,9 @@ from multipaxos.machines.charter import Rules
 
 def compose_with(strategies: Sequence[str], bug: str | None) -> type[BaseReplicatedValue]:
     """
-    Weave a class from *strategies* that is wrong on purpose; the right one if there is no *bug*.
+    Compose a class from *strategies* with *bug*, or a correct one if *bug* is None.
 
-    The bug's mixin comes outermost; its roles and quorums take the place of the right ones. Raises
+    The bug's mixin comes outermost; its roles and quorums replace the correct ones. Raises
     UnknownBugError, and what :func:`multipaxos.composition.compose` raises.
     """
     right = compose(strategies)
