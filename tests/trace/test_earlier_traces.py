@@ -46,7 +46,7 @@ def test_an_earlier_trace_is_explained(events: list[TraceEvent]) -> None:
     told = [
         said for kind, said in _by_kind(events, explained.why) if kind in ("founded", "rejoined")
     ]
-    assert all("That is how programs did it before" in said for said in told)
+    assert all("Older versions did this before" in said for said in told)
 
 
 def _by_kind(

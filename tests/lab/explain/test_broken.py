@@ -50,11 +50,16 @@ deliver A->B Prepare, B->A Promise, A->B Accept
 CASES = [
     ("own-value", "04_value_survives_its_proposer", "sent", 'Yet C asks for "z".'),
     ("silent-promise", "04_value_survives_its_proposer", "promised", "does not report it."),
-    ("forgetful-acceptor", "01_happy_path", "sent", "Its disk knows nothing of this link"),
+    ("forgetful-acceptor", "01_happy_path", "sent", "Its disk records nothing of this link"),
     ("gullible-acceptor", "", "accepted", "a correct acceptor refuses here."),
     ("prepare-before-save", "01_happy_path", "sent", "it would have forgotten what it says here."),
     ("no-phase-one", "13_master_election", "sent", "Nobody has promised 2.A"),
-    ("number-one-for-all", "13_master_election", "sent", "though the links before name no master."),
+    (
+        "number-one-for-all",
+        "13_master_election",
+        "sent",
+        "though the earlier links name no master.",
+    ),
     (
         "lease-from-learning",
         "14_lease_counts_from_the_bid",
@@ -64,7 +69,7 @@ CASES = [
     ("lease-from-asking", "14_lease_counts_from_the_bid", "timer set", "longer than the others"),
     ("any-value", HIGHEST, "sent", 'Yet B asks for "x".'),
     ("read-from-anybody", READ_BEHIND, "returned", "this answer is out of date."),
-    ("half-is-enough", HALF, "chosen", "but it takes 3 of 4"),
+    ("half-is-enough", HALF, "chosen", "but a quorum is 3 of 4"),
 ]
 EXACT = {"no-phase-one", "own-value", "any-value", "silent-promise"}
 """Bugs that break their rule in an event which tells of it, and make no other explanation false."""
@@ -175,7 +180,7 @@ def test_a_proposer_that_was_misled_is_not_called_free(told: Callable[[str], Tol
     _, explanation = told(f"bug silent-promise\n{script}")
 
     made = next(one for one in explanation.proposals if one.proposal_id == "3.C")
-    assert 'In truth B has accepted 2.A with "x".' in made.text
+    assert 'In fact B has accepted 2.A with "x".' in made.text
 
 
 def test_a_proposal_against_the_rules_is_marked(told: Callable[[str], Told]) -> None:

@@ -40,10 +40,10 @@ def test_a_value_that_was_accepted_binds_the_next_proposer(told: Callable[[str],
     ]
     assert paragraphs(run, "crash") == [
         (
-            "The process of A ends at once. Lost is its round 2.A, its clients' requests "
-            '(set "x") and the acceptances that it had counted. What stays is its disk: link 1, '
-            'promised 2.A, accepted 2.A with "x". What reached the others stays with them, too: A '
-            "is needed for nothing that a quorum of the others can do."
+            "The process of A ends at once. It loses its round 2.A, its clients' requests (set "
+            '"x") and the acceptances that it had counted. It keeps its disk: link 1, promised '
+            '2.A, accepted 2.A with "x". Messages already delivered still count, and a quorum '
+            "of the others can go on without A."
         )
     ]
 
@@ -65,8 +65,8 @@ def test_the_lens_shows_the_witness(told: Callable[[str], Told]) -> None:
     }
     assert inherited["witness"] == ["B"]
     assert str(inherited["text"]).endswith(
-        'A and B have accepted 2.A with "x": a quorum, so it was chosen. B is among those and '
-        "among the promises of 3.C."
+        'A and B have accepted 2.A with "x": a quorum, so it was chosen. B is in that group and '
+        "also promised 3.C."
     )
 
 
@@ -91,24 +91,24 @@ def test_a_delayed_request_is_refused_with_the_two_numbers(told: Callable[[str],
 
     assert paragraphs(run, "refuse-promised", "refused") == [
         (
-            "A asks B to accept 2.A in link 1. B has promised 3.B, its own number, and 3.B > 2.A. "
-            "To promise 3.B was to refuse everything below it, however late it comes: otherwise "
-            "2.A could still be chosen after B was told that it was not. The answer names 3.B, so "
-            "that A knows what it must go above."
+            "A asks B to accept 2.A in link 1. B has promised 3.B, its own number, and 3.B > "
+            "2.A. Promising 3.B means refusing everything below it, however late it comes: "
+            "otherwise 2.A could still be chosen after B was told that it was not. The answer "
+            "names 3.B, so that A knows what it must go above."
         ),
         (
-            "A asks C to accept 2.A in link 1. C has promised 3.B, and 3.B > 2.A. To promise 3.B "
-            "was to refuse everything below it, however late it comes: otherwise 2.A could still "
-            "be chosen after B was told that it was not. The answer names 3.B, so that A knows "
-            "what it must go above."
+            "A asks C to accept 2.A in link 1. C has promised 3.B, and 3.B > 2.A. Promising 3.B "
+            "means refusing everything below it, however late it comes: otherwise 2.A could "
+            "still be chosen after B was told that it was not. The answer names 3.B, so that A "
+            "knows what it must go above."
         ),
     ]
     assert paragraphs(run, "round-lost") == [
         (
-            "B and C refused 2.A, having promised up to 3.B. Those that have not refused are no "
-            "quorum of 3 any more, so 2.A cannot succeed in link 1. A accepted it; that is no "
-            "quorum, and a later proposer that hears of it takes its value over. A will begin "
-            "another round above 3.B, after a wait."
+            "B and C refused 2.A, having promised up to 3.B. The rest are not a quorum of 3, so "
+            "2.A cannot succeed in link 1. A accepted it; that is no quorum, and a later "
+            "proposer that hears of it adopts its value. A will begin another round above 3.B, "
+            "after a wait."
         )
     ]
 
@@ -128,14 +128,14 @@ def test_a_lease_is_counted_from_the_bid(told: Callable[[str], Told]) -> None:
     run = told(scenario("14_lease_counts_from_the_bid"))
 
     assert paragraphs(run, "lease-began")[0] == (
-        "A finds its own bid in the chain: it is master. It counts its lease not from now but "
-        "from its bid, 800.0 ms ago: the others learned of it later than that, and respect it for "
-        "a whole lease from then on. A trusts it for 9.80 s of its own clock, not 10.00 s, "
-        "because two clocks may differ, so 9.00 s are left. At the end of these the others "
-        "still respect it."
+        "A finds its own bid in the chain: it is master. It counts its lease from its bid, "
+        "800.0 ms ago, not from now: the others learned of it later, and respect it for a whole "
+        "lease from then on. A trusts it for 9.80 s of its own clock, not 10.00 s, because two "
+        "clocks may differ, so 9.00 s are left. When that time is up, the others still respect "
+        "it."
     )
     assert paragraphs(run, "number-one")[0].startswith(
-        "A is the master that the links before name, so 1.A is its alone"
+        "A is the master named by the earlier links, so it alone owns 1.A"
     )
 
 
@@ -182,7 +182,7 @@ def test_strategies_show_in_the_reasons(told: Callable[[str], Told]) -> None:
     assert any(
         "while A still saves its own vote" in one for one in paragraphs(early, "free-choice")
     )
-    assert any("Its Accept has left before" in one for one in paragraphs(early, "early-send"))
+    assert any("Its Accept was sent first" in one for one in paragraphs(early, "early-send"))
     assert any("It leaves the value out" in one for one in paragraphs(brief, "brevity", "sent"))
     assert any("It need not count" in one for one in paragraphs(brief, "resolved-by-being-told"))
 
@@ -210,15 +210,13 @@ def test_a_partition_says_who_can_still_decide(told: Callable[[str], Told]) -> N
 
     assert paragraphs(run, "network", "wires") == [
         (
-            "Some messages do not pass from now on. C, D and E are in both-way touch with a "
-            "quorum, "
-            "and can finish rounds; nobody else can begin one that ends. Two quorums always share "
-            "a server, so no two sides can decide differently."
+            "Some messages are blocked from now on. C, D and E are in two-way contact with a "
+            "quorum, and can finish rounds; nobody else can. Two quorums always share a server, "
+            "so no two sides can decide differently."
         ),
         (
-            "Everybody reaches everybody again. What was lost is asked again, and whoever is "
-            "behind "
-            "is told what it missed."
+            "All servers can reach each other again. Lost requests are repeated, and lagging "
+            "servers catch up."
         ),
     ]
 
@@ -229,7 +227,7 @@ def test_with_other_quorums_a_partition_is_measured_by_them(told: Callable[[str]
 
     (said,) = paragraphs(run, "network", "wires")
 
-    assert "Nobody is in both-way touch with a quorum: no new round can come to its end" in said
+    assert "No server has two-way contact with a quorum: no new round can finish" in said
 
 
 def test_a_refused_request_to_accept_is_measured_by_the_quorum_of_acceptances(
@@ -262,7 +260,7 @@ def test_a_value_that_reads_like_a_message_misleads_nobody(told: Callable[[str],
 
     assert sorted(set(goes)) == [
         "It is the master, so it asks for acceptance at once.",
-        "It must not propose now, so it hands the request on to the one that leads.",
+        "It must not propose now, so it forwards the request to the leader.",
     ]
 
 
@@ -281,7 +279,7 @@ def test_nine_servers_that_all_stand_alone_are_nine_groups(told: Callable[[str],
     run = told(f"servers {names}\npartition {' | '.join(names.split())}\n")
 
     assert run[1].said[-1] == f"Partition: {' | '.join(names.split())}."
-    assert "Nobody is in both-way touch with a quorum" in paragraphs(run, "network", "wires")[0]
+    assert "No server has two-way contact with a quorum" in paragraphs(run, "network", "wires")[0]
 
 
 def test_a_read_that_the_master_answers_at_once_is_not_queued(told: Callable[[str], Told]) -> None:
@@ -299,6 +297,6 @@ def test_where_there_are_no_leases_it_is_somebody_s_turn(told: Callable[[str], T
 
     said = " ".join(paragraphs(explained, "forward"))
 
-    assert "It is the turn of A, so C must not propose request" in said
+    assert "It is A's turn, so C must not propose request" in said
     assert "C may not propose while it is A's turn" in said
     assert "lease" not in said

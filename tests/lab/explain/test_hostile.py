@@ -103,7 +103,7 @@ def test_a_server_that_is_cut_off_from_itself_is_no_partition() -> None:
     explanation = explain([header("A", "B", "C"), wires])
 
     assert explanation.said[1] == "The partition is healed: everybody reaches everybody."
-    assert "Everybody reaches everybody" in all_texts(explanation)[2]
+    assert "All servers can reach each other" in all_texts(explanation)[2]
 
 
 def accepted(number: int, server: str, value: object = "x") -> TraceEvent:

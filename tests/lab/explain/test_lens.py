@@ -46,8 +46,8 @@ def test_a_minority_that_accepted_is_met_but_was_not_chosen(told: Callable[[str]
     assert bound.meets is not None
     assert bound.meets.chosen is False
     assert bound.text.endswith(
-        'A has accepted 2.A with "x": no quorum, so it was not chosen yet. A is among those and '
-        "among the promises of 2.C."
+        'A has accepted 2.A with "x": no quorum, so it was not chosen yet. A is in that group '
+        "and also promised 2.C."
     )
 
 
@@ -61,7 +61,7 @@ def test_a_minority_that_nobody_asked_is_not_met(told: Callable[[str], Told]) ->
     free = explanation.proposals[-1]
 
     assert (free.choice, free.witness) == ("free", ())
-    assert free.text.endswith("None of them is among the promises of 2.C, nor need be.")
+    assert free.text.endswith("The quorum of 2.C includes none of them, and need not.")
 
 
 def test_the_master_needs_no_promise(told: Callable[[str], Told]) -> None:
@@ -90,8 +90,8 @@ def test_what_a_trace_does_not_show_is_unknown(told: Callable[[str], Told]) -> N
     (seen,) = explanation.proposals
     assert seen.choice == "unknown"
     assert seen.text == (
-        'A asks for "x" under 2.A in link 1. It needs the promises of 2 servers for that, and this '
-        "trace shows none of them: what bound it is not known."
+        'A asks for "x" under 2.A in link 1. It needs the promises of 2 servers for that, and '
+        "this trace shows none of them: what bound it is unknown."
     )
 
 

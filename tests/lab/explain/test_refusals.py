@@ -26,14 +26,17 @@ DETAILS: dict[Reason, tuple[dict[str, object], str]] = {
     Reason.NUMBER_ONE: ({"master": "C"}, "it belongs to C"),
     Reason.VOTES_FROM: ({"votes_from": 7}, "It votes from link 7 on."),
     Reason.FOUNDERS: ({}, "that A founds without B"),
-    Reason.NO_MEMORY: ({}, "B has no memory yet, so it takes no Accept."),
-    Reason.NO_MEMBER: ({}, "The chain names others there, and not B as it is now."),
+    Reason.NO_MEMORY: ({}, "B has no memory yet, so it ignores the Accept."),
+    Reason.NO_MEMBER: ({}, "The chain names others there, not the current life of B."),
     Reason.UNSURE: ({}, "B has just started, and its disk may be an older copy."),
     Reason.OTHER_CHAIN: ({"chain": "other"}, "about chain other, and B keeps another one"),
     Reason.OTHER_FOUNDING: ({"chain": "other"}, "another link 0, that of chain other"),
     Reason.TOO_FAR: ({"links": 999}, "A offers a jump over 999 links."),
     Reason.BEHIND: ({"asked": 3}, "B knows what that link decided and is at link 5"),
-    Reason.AHEAD: ({"asked": 9}, "in link 9. B is at link 5 and does not know yet"),
+    Reason.AHEAD: (
+        {"asked": 9},
+        "in link 9. B is at link 5 and does not know the earlier links yet",
+    ),
 }
 
 

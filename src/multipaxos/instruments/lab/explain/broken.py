@@ -93,7 +93,7 @@ def _caveat(bug: Bug | None, rule: str) -> str:
     if bug is None or rule not in SUSPENDED.get(bug.name, ()):
         return ""
     does = f"{bug.summary[0].lower()}{bug.summary[1:]}"
-    return f" So says the rule. But the bug {bug.name} is switched on: each server {does}"
+    return f" That is the rule. But the bug {bug.name} is switched on: each server {does}"
 
 
 def say_what_breaks(bug: Bug | None, rule: str, paragraph: str) -> tuple[str, str]:

@@ -30,7 +30,7 @@ def choice_in_words(past: Past, ballot: Ballot) -> str:
 
 
 def keeps_the_rule(ballot: Ballot) -> bool:
-    """Tell whether the value of *ballot* is the one that the reports bind its proposer to."""
+    """Return whether the value of *ballot* is the one that the reports bind its proposer to."""
     binding = ballot.binding
     return binding is None or binding[1].value in (None, ballot.value)
 
@@ -42,12 +42,12 @@ def _number_one(past: Past, ballot: Ballot) -> str:
         names = "name no master" if master is None else f"name {name(master)} as master"
         return (
             f"{proposer} uses {n} in link {ballot.link} and asks for {value(ballot.value)} without "
-            f"a promise, though the links before {names}. {BROKEN}"
+            f"a promise, though the earlier links {names}. {BROKEN}"
         )
     return (
-        f"{proposer} is the master that the links before name, so {n} is its alone, and nothing "
+        f"{proposer} is the master named by the earlier links, so it alone owns {n}, and nothing "
         f"can have been accepted below it in link {ballot.link}. Promises could report nothing: "
-        f"{proposer} leaves phase 1 out and asks for {value(ballot.value)} at once, in one round "
+        f"{proposer} skips phase 1 and asks for {value(ballot.value)} at once, in one round "
         "trip."
     )
 
@@ -57,17 +57,16 @@ def _free(past: Past, ballot: Ballot) -> str:
     asks = f"asks for {value(ballot.value)}"
     if not past.quorums.of(ballot.link).have_promised(ballot.promised):
         return (
-            f"{_promised(past, ballot)} What the others have accepted {proposer} does not know, "
+            f"{_promised(past, ballot)} {proposer} does not know what the others have accepted, "
             f"and {asks}."
         )
     hidden = _kept_back(past, ballot)
     if hidden is not None:
         who = sorted({*hidden.accepted} & {*ballot.promised})
         return (
-            f"{_promised(past, ballot)} None of them reports an acceptance, so {proposer} takes "
-            f"itself to be free, and {asks}. In truth {joined(who)} "
-            f"{'has' if len(who) == 1 else 'have'} accepted "
-            f"{acceptance(hidden.proposal_id, hidden.value)}."
+            f"{_promised(past, ballot)} None of them reports an acceptance, so {proposer} believes "
+            f"it is free, and {asks}. In fact {joined(who)} {'has' if len(who) == 1 else 'have'} "
+            f"accepted {acceptance(hidden.proposal_id, hidden.value)}."
         )
     return (
         f"{_promised(past, ballot)} None of them has accepted anything, so nothing below {n} is "
@@ -109,7 +108,7 @@ def _unknown(past: Past, ballot: Ballot) -> str:
     return (
         f"{proposer} asks for {value(ballot.value)} under {n} in link {ballot.link}. It needs the "
         f"promises of {past.quorums.of(ballot.link).promise_size} servers for that, and this trace "
-        f"shows {seen}: what bound it is not known."
+        f"shows {seen}: what bound it is unknown."
     )
 
 
@@ -121,7 +120,7 @@ def _promised(past: Past, ballot: Ballot) -> str:
     itself = f" ({proposer} itself is one of them)" if ballot.proposer in ballot.promised else ""
     said = f"{who} {have} promised {n}{itself}"
     if not past.quorums.of(ballot.link).have_promised(ballot.promised):
-        return f"{said}: that is no quorum of {size}. {BROKEN}"
+        return f"{said}: that is not a quorum of {size}. {BROKEN}"
     return f"{said}: a quorum, {count} of {size}."
 
 

@@ -142,7 +142,7 @@ def _meeting_in_words(ballot: Ballot, meets: Meeting | None, witness: tuple[str,
     said = f"{joined(meets.acceptors)} {have} accepted {below} with {meets.value}: {was}."
     if witness:
         verb = "is" if len(witness) == 1 else "are"
-        return f"{said} {joined(witness)} {verb} among those and among the promises of {n}."
+        return f"{said} {joined(witness)} {verb} in that group and also promised {n}."
     if meets.chosen:
         return f"{said} Nobody among them promised {n} first: the two quorums do not meet."
-    return f"{said} None of them is among the promises of {n}, nor need be."
+    return f"{said} The quorum of {n} includes none of them, and need not."

@@ -73,12 +73,12 @@ class Past:
         self.called: dict[str, int] = {}
 
     def uses(self, strategy: str) -> bool:
-        """Tell whether the servers use *strategy*, as far as their headers tell."""
+        """Return whether the servers use *strategy*, according to their headers."""
         return self.strategies is None or strategy in self.strategies
 
     @property
     def has_leases(self) -> bool:
-        """Whether leases say who proposes, as far as the trace tells; else a strategy does."""
+        """Whether leases decide who proposes, as far as the trace shows; else a strategy does."""
         return bool(self.masters) or self.uses("master")
 
     @property
@@ -98,14 +98,14 @@ class Past:
         return server
 
     def is_chosen(self, link: int, proposal_id: str) -> bool:
-        """Tell whether a quorum is known to have accepted *proposal_id*."""
+        """Return whether a quorum is known to have accepted *proposal_id*."""
         if any(choice.proposal_id == proposal_id for choice in self.chosen.get(link, ())):
             return True
         ballot = self.ballots.find(link, proposal_id)
         return ballot is not None and self.quorums.of(link).have_accepted(ballot.accepted)
 
     def is_decided(self, link: int) -> bool:
-        """Tell whether a quorum is known to have accepted anything for *link*."""
+        """Return whether a quorum is known to have accepted anything for *link*."""
         return any(self.is_chosen(link, number) for number in self.ballots.in_link(link))
 
     def master_in(self, link: int) -> str | None:
@@ -121,7 +121,7 @@ class Past:
                 del self.masters[min(self.masters)]
 
     def was_sent(self, fields: Mapping[str, Any]) -> bool:
-        """Tell whether the request in *fields* went to the same receiver before."""
+        """Return whether the request in *fields* went to the same receiver before."""
         return key_of(fields) in self.sent
 
 

@@ -15,7 +15,7 @@ RULES_OF_LEARNING = (
     Rule(
         id="chosen",
         title="A value is chosen when a quorum has accepted one proposal",
-        text="The instant at which the last acceptance of a quorum is durable decides the link, "
+        text="The link is decided the instant a quorum's last acceptance is durable, "
         "before anybody knows. From then on no other value can be chosen: every later quorum "
         "shares a server with this one, and that server reports it.",
         invariant=AGREEMENT,
@@ -25,9 +25,9 @@ RULES_OF_LEARNING = (
     ),
     Rule(
         id="count-acceptance",
-        title="Acceptances of one proposal add up, each server's once",
-        text="A learner counts which servers have accepted one and the same proposal. A message "
-        "that comes twice counts once. At a quorum it knows what is chosen.",
+        title="Acceptances of one proposal add up, once per server",
+        text="A learner counts which servers have accepted the same proposal. A duplicate counts "
+        "once. At a quorum it knows what is chosen.",
         invariant=RESOLVED_MEANS_CHOSEN,
         paper="Paxos Made Simple, 2.3",
         function="composable_paxos.paxos:Learner.receive_accepted",
@@ -35,9 +35,9 @@ RULES_OF_LEARNING = (
     ),
     Rule(
         id="resolved-by-counting",
-        title="A learner resolves what it counted a quorum for",
+        title="A learner resolves a link when it counts a quorum",
         text="When a quorum's acceptances of one proposal have reached a server, it knows that the "
-        "value is chosen. It applies the link and goes on to the next one.",
+        "value is chosen. It applies the link and moves on to the next one.",
         invariant=RESOLVED_MEANS_CHOSEN,
         paper="Paxos Made Simple, 2.3",
         function="composable_paxos.paxos:Learner.receive_accepted",
@@ -45,7 +45,7 @@ RULES_OF_LEARNING = (
     ),
     Rule(
         id="resolved-by-being-told",
-        title="Whoever accepted a proposal need only hear that it was chosen",
+        title="An acceptor need only hear that its proposal was chosen",
         text="A number stands for one value. A server that has accepted a proposal and hears that "
         "this very number decided the link knows the link, without counting.",
         invariant=RESOLVED_MEANS_CHOSEN,
@@ -55,7 +55,7 @@ RULES_OF_LEARNING = (
     ),
     Rule(
         id="brevity",
-        title="What everybody can know is not said again",
+        title="What every server already knows is not resent",
         text="Every server was asked to accept, and a number stands for one value: an acceptance "
         "needs no value, and only the proposer needs it. The proposer tells the others which "
         "number decided the link.",
@@ -65,9 +65,9 @@ RULES_OF_LEARNING = (
     ),
     Rule(
         id="learned",
-        title="Servers that missed decided links are told of them",
-        text="What another server has learned is decided, however it came to know. A server that "
-        "is told the links that it missed applies them in their order.",
+        title="Servers are sent the decided links they missed",
+        text="What another server has learned is decided, however it learned it. A server that "
+        "receives the links it missed applies them in order.",
         invariant=APPLIED_ONCE,
         paper="Paxos Made Simple, 2.3",
         function="multipaxos.strategies.sync:Synchronization.receive_decided",
@@ -75,9 +75,9 @@ RULES_OF_LEARNING = (
     ),
     Rule(
         id="caught-up",
-        title="A server that is far behind takes over the resulting state",
-        text="A server that missed more than is worth telling takes over the state after those "
-        "links, and drops its own part in them: they are decided.",
+        title="A server that is far behind installs a snapshot",
+        text="A server that missed too many links to replay installs the resulting state, and "
+        "drops its own votes on them: they are decided.",
         invariant=APPLIED_ONCE,
         paper="Paxos Made Live, 5.5",
         function=f"{_BASE}.install",
@@ -87,7 +87,7 @@ RULES_OF_LEARNING = (
         id="help",
         title="A server that is behind gets help",
         text="A request about a closed link, or a greeting from an earlier link, shows that its "
-        "sender is behind. It is told the links that it missed, or the resulting state.",
+        "sender is behind. It is sent the missed links, or the resulting state.",
         invariant=PROGRESS,
         function="multipaxos.speed.replay:Replaying.help_peer",
         mark="Decided(links=links)",
@@ -95,7 +95,7 @@ RULES_OF_LEARNING = (
     Rule(
         id="sync",
         title="Servers greet each other, so that nobody stays behind",
-        text="From time to time a server tells another, picked at random, at which link it is. "
+        text="From time to time a server tells a random peer which link it is at. "
         "Those behind ask for help, and those ahead give it.",
         invariant=PROGRESS,
         function=f"{_BASE}.receive_sync",
@@ -105,8 +105,8 @@ RULES_OF_LEARNING = (
         id="request",
         title="A request waits at its server until it is in the chain",
         text="A server queues what its clients ask for, each under the request's own id, and "
-        "proposes it when no other link is in flight. What loses its link to another value goes "
-        "into the next one.",
+        "proposes it when no other link is in flight. A request that loses its link to another "
+        "value goes into the next one.",
         invariant=PROGRESS,
         paper="Paxos Made Simple, 3",
         function=f"{_BASE}.propose_updates",
@@ -115,8 +115,8 @@ RULES_OF_LEARNING = (
     Rule(
         id="answer",
         title="A client is answered when its request is decided and applied",
-        text="An answer comes from the link that holds the request, after that is decided. A "
-        "request that comes again is recognised by its id, applied once, and answered as it was.",
+        text="An answer comes from the link that holds the request, after that is decided. A retry "
+        "is recognised by its id, applied once, and gets the original answer.",
         invariant=APPLIED_ONCE,
         paper="Viewstamped Replication Revisited, 4.1",
         function="multipaxos.chain.ledger:_apply_updates",
@@ -126,7 +126,7 @@ RULES_OF_LEARNING = (
         id="unknown",
         title="No answer is not a refusal",
         text="When a client hears nothing, or its server cannot know, the request may be in the "
-        "chain or may come into it later. It is told just that: unknown. It may ask again under "
+        "chain or may enter it later. It is told just that: unknown. It may ask again under "
         "the same id.",
         invariant=LINEARIZABLE,
         function="multipaxos.chain.ledger:outcome_so_far",

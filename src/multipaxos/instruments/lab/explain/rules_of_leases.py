@@ -15,9 +15,8 @@ RULES_OF_LEASES = (
     Rule(
         id="bid",
         title="A lease is counted from the bid",
-        text="The hourglass of a lease is turned when the bid for it leaves. The others learn of "
-        "the bid's success later than that, and respect the lease from then on: so the master's "
-        "own time ends first.",
+        text="A lease's timer starts when the bid is sent. The others learn later that the bid "
+        "won, and respect the lease from then on, so the master's own time ends first.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
         function=f"{_MASTER}.send_accept",
@@ -25,10 +24,10 @@ RULES_OF_LEASES = (
     ),
     Rule(
         id="lease-began",
-        title="A master trusts its lease from its bid on, less the error of clocks",
-        text="Whoever finds its own bid in the chain is master. It trusts its lease for the time "
-        "that was left in the hourglass: counted from when the bid left, and shortened by what "
-        "two clocks may differ.",
+        title="A master trusts its lease from its bid on, minus clock error",
+        text="A server that finds its own bid in the chain is master. It trusts its lease for the "
+        "time left on the timer, which started when the bid was sent and is shortened to allow for "
+        "clock drift.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
         function=f"{_MASTER}._elected",
@@ -37,9 +36,9 @@ RULES_OF_LEASES = (
     Rule(
         id="lease-ended",
         title="A master stops trusting a lease before the others do",
-        text="When its hourglass is empty, or the chain names another master, a server is master "
-        "no more: it answers no reads alone and skips no phase. The others respect the lease for "
-        "a little longer.",
+        text="When its lease timer runs out, or the chain names another master, a server is no "
+        "longer master: it answers no reads alone and skips no phase. The others respect the lease "
+        "for a little longer.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
         function=f"{_MASTER}._end_lease",
@@ -49,8 +48,8 @@ RULES_OF_LEASES = (
         id="foreign-lease",
         title="A server that learns of a master respects it for a full lease",
         text="From the moment it learns who is master, by whatever route, or accepts that the "
-        "master stays it, a server helps nobody else for a full lease of its own clock; after a "
-        "restart it begins anew. That is never earlier than when the master began to count.",
+        "master renews, a server helps nobody else for a full lease of its own clock; after a "
+        "restart it starts over. That is never earlier than when the master began to count.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
         function=f"{_LEASE}._count_for",
@@ -67,8 +66,8 @@ RULES_OF_LEASES = (
     ),
     Rule(
         id="election",
-        title="Mastership is sought in the chain itself",
-        text="A server that wants to be master, or to stay it, proposes a link that says so. The "
+        title="Masters are elected in the chain itself",
+        text="A server that wants to become or remain master proposes a link that says so. The "
         "chain decides on it as on any other link, so all agree on who is master in which link.",
         invariant=PROGRESS,
         paper="Paxos Made Simple, 2.4: a distinguished proposer",
@@ -88,10 +87,10 @@ RULES_OF_LEASES = (
     ),
     Rule(
         id="chains-time",
-        title="A link says how much time has passed, at least",
-        text="Keys end by the chain's time, which is the same on all servers. A proposer adds what "
-        "has passed since it first saw the last link proposed, less the error of clocks. So no key "
-        "ends early, whoever proposes.",
+        title="A link gives a lower bound on elapsed time",
+        text="Keys expire by the chain's time, which is the same on all servers. A proposer adds "
+        "what has passed since it first saw the last link proposed, minus clock error. So no key "
+        "expires early, no matter who proposes.",
         invariant=NOTHING_ENDS_EARLY,
         paper="Leases (Gray and Cheriton), 2",
         function="multipaxos.strategies.expiry:Expiring.next_link",

@@ -1,4 +1,4 @@
-"""The rules of what happens to servers and messages: crashes, lost disks, clocks, the network."""
+"""The rules for failures: crashes, lost disks, clocks, the network."""
 
 from multipaxos.instruments.invariants.names import (
     ONE_READER,
@@ -13,7 +13,7 @@ _DRIVER = "multipaxos.runtime.driver:Driver"
 RULES_OF_PROCESSES = (
     Rule(
         id="start",
-        title="A server goes on from its disk, or has no memory",
+        title="A server resumes from its disk, or has no memory",
         text="What a server has on its disk is all that it knows when it starts: its votes, its "
         "place in the chain, the state. Without a state file it may have forgotten votes, and "
         "must ask before it votes again.",
@@ -24,9 +24,9 @@ RULES_OF_PROCESSES = (
     ),
     Rule(
         id="crash",
-        title="A crash takes the memory and leaves the disk",
+        title="A crash loses the memory and keeps the disk",
         text="A crash loses what was in memory: rounds, counts, timers, clients' requests. What "
-        "was saved stays, and all that the server ever said of its votes was saved before.",
+        "was saved stays, and every vote that the server sent was saved first.",
         invariant=SAVED_BEFORE_SENT,
         paper="Paxos Made Simple, 2.1: agents may fail by stopping and may restart",
         function=f"{_DRIVER}._perform",
@@ -55,8 +55,8 @@ RULES_OF_PROCESSES = (
     Rule(
         id="pause",
         title="A pause is a crash that nobody notices",
-        text="A process may stand still at any instruction, and go on without knowing. The log is "
-        "safe whatever the clock says; a lease is looked at again after a value was read.",
+        text="A process may pause at any instruction and resume without noticing. The log is safe "
+        "whatever the clock says; a lease is checked again after a value is read.",
         invariant=ONE_READER,
         paper="Paxos Made Simple, 2.1: agents operate at arbitrary speed",
         function=f"{_DRIVER}._check_reads",
@@ -64,7 +64,7 @@ RULES_OF_PROCESSES = (
     ),
     Rule(
         id="clock",
-        title="Clocks may differ, and only leases look at them",
+        title="Clocks may differ, and only leases use them",
         text="No vote depends on a clock. A lease does: so the master trusts it for less time than "
         "the others respect it, by as much as two clocks may differ at worst.",
         invariant=ONE_READER,
@@ -75,15 +75,15 @@ RULES_OF_PROCESSES = (
     Rule(
         id="disk",
         title="If saving fails, nothing is sent",
-        text="A state that cannot be made durable must never be seen by anybody. The server stops "
-        "before a message leaves that tells of it.",
+        text="A state that cannot be made durable must never be revealed. The server stops before "
+        "it sends any message that depends on it.",
         invariant=SAVED_BEFORE_SENT,
         function=f"{_DRIVER}._write",
         mark="self._halt(str(error))",
     ),
     Rule(
         id="network",
-        title="The network may lose, delay, double and reorder",
+        title="The network may lose, delay, duplicate and reorder",
         text="Nothing in the protocol relies on a message arriving, arriving once, or arriving in "
         "order: safety needs no message, and progress needs only that some get through in the end.",
         invariant=PROGRESS,

@@ -15,7 +15,7 @@ RULES_OF_ROUNDS = (
     Rule(
         id="prepare",
         title="A round begins above every number seen",
-        text="A proposer takes a number above all that it has met, with its own name in it, so "
+        text="A proposer picks a number above all it has seen, with its own name in it, so "
         "that nobody else can issue the same one. It asks the acceptors to promise it, and to say "
         "what they have accepted.",
         invariant=ONE_VALUE_PER_NUMBER,
@@ -47,8 +47,8 @@ RULES_OF_ROUNDS = (
         id="bound-choice",
         title="The highest reported acceptance binds the proposer",
         text="If acceptors report what they have accepted, the value under the highest number may "
-        "be chosen already, and no other can be. The proposer must ask for that one, whatever it "
-        "wished itself.",
+        "be chosen already, and no other can be. The proposer must ask for that one, instead of "
+        "its own.",
         invariant=VALUE_IS_SAFE,
         paper="Paxos Made Simple, 2.2, P2c",
         function=f"{_PROPOSER}.receive_promise",
@@ -58,7 +58,7 @@ RULES_OF_ROUNDS = (
         id="number-one",
         title="The master asks for acceptance at once",
         text="Number 1 is the lowest, and the master alone may use it: nothing can have been "
-        "accepted below. Phase 1 could report nothing, so the master leaves it out and needs one "
+        "accepted below. Phase 1 could report nothing, so the master skips it and needs one "
         "round trip instead of two.",
         invariant=VALUE_IS_SAFE,
         paper="Paxos Made Simple, 3",
@@ -67,10 +67,10 @@ RULES_OF_ROUNDS = (
     ),
     Rule(
         id="retransmission",
-        title="What may be lost is asked again",
-        text="A request that gets no answer may be lost, or its answer may be. It is repeated as "
-        "it was, number and value, until the link is decided: acceptors answer a repetition as "
-        "they did before, and learners count each of them once.",
+        title="Requests are repeated, because they may be lost",
+        text="A request or its answer may be lost. It is repeated, with the same number and value, "
+        "until the link is decided: acceptors answer a repetition as they did before, and learners "
+        "count each of them once.",
         invariant=PROGRESS,
         paper="Paxos Made Simple, 2.1: messages can be lost and duplicated",
         function=f"{_RESOLVING}.timeout_retransmit",
@@ -80,7 +80,7 @@ RULES_OF_ROUNDS = (
         id="nack",
         title="A refusal tells the proposer of the higher number",
         text="A refusal is not needed for safety. It tells the proposer which number it must go "
-        "above; when those that have not refused are no quorum any more, the round is lost.",
+        "above; when those that have not refused are no longer a quorum, the round is lost.",
         invariant=PROGRESS,
         paper="Paxos Made Simple, 2.2",
         function=f"{_PROPOSER}.receive_nack",
@@ -88,7 +88,7 @@ RULES_OF_ROUNDS = (
     ),
     Rule(
         id="round-lost",
-        title="A round that cannot get a quorum any more is given up",
+        title="A round that can no longer get a quorum is abandoned",
         text="Once the acceptors that have not refused are too few for a quorum, the round cannot "
         "succeed. Nothing is lost but time: another one begins, with a higher number.",
         invariant=PROGRESS,
@@ -99,9 +99,10 @@ RULES_OF_ROUNDS = (
     Rule(
         id="backoff",
         title="After a lost round: wait, at random, and longer each time",
-        text="Two proposers can undo each other's rounds for ever, and no protocol without chance "
-        "or clocks can exclude that. So the wait before the next round is drawn at random from a "
-        "window that doubles with each loss: sooner or later one of them has time to finish.",
+        text="Two proposers can undo each other's rounds for ever, and no protocol without "
+        "randomness or clocks can rule that out. So the wait before the next round is drawn at "
+        "random from a window that doubles with each loss: sooner or later one of them has time to "
+        "finish.",
         invariant=PROGRESS,
         paper="Paxos Made Simple, 2.4",
         function=f"{_RESOLVING}.round_lost",
@@ -110,8 +111,8 @@ RULES_OF_ROUNDS = (
     Rule(
         id="takeover",
         title="A server that accepted a value and hears no more of it finishes it",
-        text="A value that was accepted may be chosen, and its proposer dead. Whoever accepted it "
-        "and hears nothing for a while begins a round of its own, and finds out.",
+        text="A value that was accepted may be chosen, and its proposer dead. A server that "
+        "accepted it and hears nothing for a while begins a round of its own, and finds out.",
         invariant=PROGRESS,
         paper="Paxos Made Simple, 2.3",
         function=f"{_RESOLVING}.timeout_takeover",

@@ -16,9 +16,9 @@ _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
 RULES_OF_VOTES = (
     Rule(
         id="promise",
-        title="An acceptor promises the highest number it has met",
-        text="An acceptor that is asked to promise a number above all that it has promised does "
-        "so, reports what it accepted last, and from then on refuses everything below the number.",
+        title="An acceptor promises the highest number it has seen",
+        text="Asked for a number above all its promises, an acceptor promises it, reports what it "
+        "accepted last, and from then on refuses everything below the number.",
         invariant=PROMISE_KEPT,
         paper="Paxos Made Simple, 2.2, P1a",
         function=f"{_ACCEPTOR}.receive_prepare",
@@ -26,7 +26,7 @@ RULES_OF_VOTES = (
     ),
     Rule(
         id="accept",
-        title="An acceptor accepts unless it has promised more",
+        title="An acceptor accepts unless it has promised higher",
         text="An acceptor accepts a proposal unless it has promised a higher number. To accept a "
         "number is to promise it as well.",
         invariant=ACCEPTED_WITHIN_PROMISE,
@@ -58,7 +58,7 @@ RULES_OF_VOTES = (
     Rule(
         id="refuse-number-one",
         title="Number 1 of every link belongs to one master",
-        text="The links before name at most one master, and all who work on this link share them. "
+        text="The earlier links name at most one master, and every server on this link knows them. "
         "Only that master may use number 1, and nothing can have been accepted below it: so it "
         "may ask for acceptance at once. Anybody else's number 1 is refused.",
         invariant=ONE_VALUE_PER_NUMBER,
@@ -70,7 +70,7 @@ RULES_OF_VOTES = (
         id="refuse-votes-from",
         title="No vote on a link where an earlier vote may be forgotten",
         text="A server that lost its memory may have voted on links that it cannot name. It sits "
-        "out all on which it can have voted, and votes again from the first one beyond.",
+        "out every link it may have voted on, and votes again from the next one.",
         invariant=PROMISE_KEPT,
         paper="Paxos Made Live, 5.1",
         function="multipaxos.chain.voting:Voting.vote_refusal",
@@ -80,7 +80,7 @@ RULES_OF_VOTES = (
         id="refuse-founders",
         title="Nobody helps to found a chain without everybody",
         text="Link 0 is decided by all servers that found the chain together. A proposer that "
-        "wants less, as earlier programs do, gets no vote: otherwise two chains could begin.",
+        "settles for fewer, as older versions do, gets no vote: otherwise two chains could begin.",
         invariant=PROMISE_KEPT,
         function=f"{_BASE}._envelope_refusal",
         mark="Reason.FOUNDERS",
@@ -88,8 +88,8 @@ RULES_OF_VOTES = (
     Rule(
         id="refuse-no-memory",
         title="A server without memory takes part in nothing",
-        text="A missing state is no empty one: the server may have promised and accepted what it "
-        "no longer knows. Until it has asked the others it votes on nothing.",
+        text="A missing state is not an empty one: the server may have promised and accepted what "
+        "it no longer knows. Until it has asked the others it votes on nothing.",
         invariant=PROMISE_KEPT,
         paper="Paxos Made Live, 5.1",
         function=f"{_BASE}._envelope_refusal",
@@ -98,17 +98,17 @@ RULES_OF_VOTES = (
     Rule(
         id="refuse-other-chain",
         title="Messages of another chain are refused",
-        text="Every message names its chain, by what link 0 of it decided. A server takes none of "
-        "another chain, and tells the sender which one it keeps.",
+        text="Every message names its chain, identified by its link 0. A server ignores messages "
+        "from another chain, and tells the sender which one it keeps.",
         invariant=APPLIED_ONCE,
         function=f"{_BASE}._envelope_refusal",
         mark="is_same = theirs",
     ),
     Rule(
         id="refuse-other-founding",
-        title="A chain that began otherwise is not taken over",
-        text="A server that knows link 0 of its chain takes over no state, and no links, that rest "
-        "on another link 0.",
+        title="A chain that began differently is not adopted",
+        text="A server that knows link 0 of its chain accepts no state or links based on another "
+        "link 0.",
         invariant=APPLIED_ONCE,
         function="multipaxos.strategies.sync:Synchronization.receive_catch_up",
         mark="self.founding not in",
@@ -117,16 +117,15 @@ RULES_OF_VOTES = (
         id="refuse-too-far",
         title="A jump must be plausible",
         text="A catch-up that skips more links than any cluster could have decided is a forgery "
-        "or an accident, and is not taken.",
+        "or an accident, and is refused.",
         function="multipaxos.strategies.sync:Synchronization.receive_catch_up",
         mark="instance_jump_max",
     ),
     Rule(
         id="refuse-behind",
-        title="A closed link is voted on no more",
-        text="A server that has learned a link has gone on to the next one, and keeps no votes of "
-        "the old one. It does not vote there again; whoever asks is behind, and is told what it "
-        "missed.",
+        title="Nobody votes on a closed link",
+        text="A server that has learned a link has moved on, and keeps no votes for the old one. "
+        "It does not vote there again; a server that asks is behind, and is told what it missed.",
         invariant=APPLIED_ONCE,
         paper="Paxos Made Simple, 3",
         function=f"{_BASE}.receive_from_behind",
@@ -135,7 +134,7 @@ RULES_OF_VOTES = (
     Rule(
         id="refuse-ahead",
         title="Links are worked on one after the other",
-        text="A server that does not know the link before yet casts no vote on a later one: it may "
+        text="A server that has not learned the previous link casts no vote on a later one: it may "
         "not know who its master is. It keeps the message for a while and asks for what it missed.",
         invariant=APPLIED_ONCE,
         paper="Paxos Made Simple, 3",
@@ -144,7 +143,7 @@ RULES_OF_VOTES = (
     ),
     Rule(
         id="save-before-send",
-        title="First saved, then sent",
+        title="Save, then send",
         text="What a server says about its votes must survive a crash. So an event's new state is "
         "made durable before the messages that reveal it leave, and a server that cannot save "
         "stops.",
@@ -156,7 +155,7 @@ RULES_OF_VOTES = (
     Rule(
         id="early-send",
         title="A request to accept need not wait for its proposer's own save",
-        text="An Accept tells what its proposer wants, not what it has accepted. If its number "
+        text="An Accept says what its proposer wants, not what it has accepted. If its number "
         "can stand for no other value in a later life, it may leave while the save is still under "
         "way (group commit). Promises and acceptances never may.",
         invariant=SAVED_BEFORE_SENT,

@@ -98,7 +98,7 @@ def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
     broken = about.get("broken")
     if broken not in NAMES or any(event.kind == "violated" for event in events):
         return events
-    explanation = "the last step breaks it, and none of the shorter ways that were explored does"
+    explanation = "the last step breaks it, and no shorter explored run does"
     violation = InvariantViolation(broken, None, explanation)
     return [*events, _told(violation, seconds=events[-1].seconds)]
 

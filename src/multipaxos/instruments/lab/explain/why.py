@@ -59,21 +59,20 @@ def _why_delivered(now: Moment) -> Why | None:
 def _why_other_chain(now: Moment) -> Why:
     return "refuse-other-chain", (
         f"{now.who} got a message about another chain and says which one it keeps. If a majority "
-        f"says so to {name(now.fields['receiver'])}, that one stops: its chain is not theirs."
+        f"says so, {name(now.fields['receiver'])} stops: it has the wrong chain."
     )
 
 
 def _why_fetch(now: Moment) -> Why:
     return "help", (
-        f"{now.who} is far behind and fetches the state of {name(now.fields['receiver'])} part by "
-        "part, each of which it asks for again if it does not come."
+        f"{now.who} is far behind and fetches the state of {name(now.fields['receiver'])} in "
+        "parts, asking again for any that is lost."
     )
 
 
 def _why_datagram(now: Moment) -> Why:
     return "network", (
-        f"What came was no message for {now.who}: {text(now.fields['reason'], 200)}. It is not "
-        "looked at any further."
+        f"{now.who} got an invalid message and ignores it: {text(now.fields['reason'], 200)}."
     )
 
 
@@ -81,8 +80,8 @@ def _why_violated(now: Moment) -> Why:
     at = "" if now.fields["link"] is None else f" in link {now.fields['link']}"
     return _RULES_OF_INVARIANTS.get(now.fields["name"], "chosen"), (
         f"{text(now.fields['name'], 60)} does not hold{at}: "
-        f"{text(now.fields['explanation'], 1000)}. With all rules kept this cannot happen: look at "
-        "the events before for the one that was not."
+        f"{text(now.fields['explanation'], 1000)}. This cannot happen if every rule is kept: look "
+        "for the earlier event that broke one."
     )
 
 

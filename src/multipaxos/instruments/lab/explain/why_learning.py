@@ -38,7 +38,7 @@ def why_chosen(now: Moment) -> Why:
         )
     if not now.quorums.have_accepted(acceptors):
         return "chosen", (
-            f"{said}The servers take that for a quorum, but it takes {now.accepting_quorum()}: "
+            f"{said}The servers count that as a quorum, but a quorum is {now.accepting_quorum()}: "
             f"{value(now.fields['value'])} passes for chosen, and another value may still be. "
             f"{BROKEN}"
         )
@@ -66,24 +66,24 @@ def why_resolved(now: Moment) -> Why:
     chosen = now.past.chosen.get(link, [])
     if chosen and all(choice.value != now.fields["link"] for choice in chosen):
         return "resolved-by-being-told", (
-            f"{now.who} takes {what} for the decision of link {link}. But what was chosen is "
+            f"{now.who} believes that link {link} decided {what}. But the chosen value is "
             f"{value(chosen[0].value)}, under {number(chosen[0].proposal_id)}. {BROKEN}"
         )
     if not acceptors:
         return "resolved-by-being-told", (
             f"{now.who} has accepted {n} itself and hears now that {n} decided link {link}. A "
             f"number stands for one value, so the link is what {now.who} accepted: {what}. It need "
-            "not count, and nobody had to repeat the value."
+            "not count votes, and nobody had to resend the value."
         )
     if not now.quorums.have_accepted(acceptors):
         return "resolved-by-counting", (
-            f"{now.who} takes {what} for chosen, because {joined(acceptors)} accepted {n}: a "
+            f"{now.who} considers {what} chosen, because {joined(acceptors)} accepted {n}: a "
             f"quorum is {now.accepting_quorum()}. {BROKEN}"
         )
     return "resolved-by-counting", (
-        f"The acceptances of {joined(acceptors)} have reached {now.who}, all of {n}: that is "
+        f"{now.who} has the acceptances of {n} from {joined(acceptors)}: that is "
         f"{counted(len(acceptors), 'server')} of {now.voters}, a quorum. So {what} is "
-        f"chosen for link {link}; {now.who} applies it and goes on to link "
+        f"chosen for link {link}; {now.who} applies it and moves on to link "
         f"{link + 1}.{_was_chosen(now, link)}"
     )
 
@@ -105,9 +105,9 @@ def why_learned(now: Moment) -> Why:
     """Explain a link learned from another server."""
     link, told_by = now.fields["instance"], name(now.fields["told_by"])
     return "learned", (
-        f"{told_by} has learned link {link} and tells {now.who}, which was still at it. What one "
-        f"server has learned is decided, so {now.who} takes {value(now.fields['link'])} without "
-        "counting votes, as if it had counted them."
+        f"{told_by} has learned link {link} and tells {now.who}, which had not. What one server "
+        f"has learned is decided, so {now.who} applies {value(now.fields['link'])} without "
+        "counting votes itself."
     )
 
 
@@ -116,9 +116,9 @@ def why_caught_up(now: Moment) -> Why:
     link, at = now.fields["instance"], now.server.link
     skipped = "" if at is None else f" from link {at}"
     return "caught-up", (
-        f"{now.who} jumps{skipped} to link {link}: it has missed the links before. All of them are "
+        f"{now.who} jumps{skipped} to link {link}: it missed the earlier ones. All of them are "
         f"decided, and their result is {state(now.fields['value'])}; what {now.who} promised or "
-        "accepted in them does not matter any more."
+        "accepted in them no longer matters."
     )
 
 
@@ -133,7 +133,7 @@ def why_called(now: Moment) -> Why:
     sent = {_type_of(event) for event in effects if event.kind == "sent"}
     queued = f"{now.who} queues it until it is in a link of the chain. "
     if "forwarded" in kinds:
-        goes = "It must not propose now, so it hands the request on to the one that leads"
+        goes = "It must not propose now, so it forwards the request to the leader"
     elif "answered" in kinds:
         queued, goes = "", f"{now.who} can answer at once"
     elif "Prepare" in sent:
@@ -142,7 +142,7 @@ def why_called(now: Moment) -> Why:
         goes = "It is the master, so it asks for acceptance at once"
     else:
         goes = "It waits until this server may propose it"
-    again = " It is asked again under the same id." if request in now.server.requests else ""
+    again = " This is a retry with the same id." if request in now.server.requests else ""
     return "request", (
         f"{name(now.fields['client'])} asks {now.who} for {asked}, under the id "
         f"{request_name(request)}.{again} {queued}{goes}."
@@ -161,7 +161,7 @@ def why_answered(now: Moment) -> Why:
         case "Chosen":
             return "answer", (
                 f"Link {outcome['link']} holds request {request}, or the read is as of that link. "
-                f"{now.who} has applied it, so its client can be told: nothing can undo it."
+                f"{now.who} has applied it, so it can answer its client: nothing can undo it."
             )
         case "Refused":
             return "refused-request", (
@@ -171,7 +171,7 @@ def why_answered(now: Moment) -> Why:
         case _:
             return "unknown", (
                 f"{now.who} cannot know whether request {request} is, or will be, in the chain: "
-                f"{text(outcome['reason'])}. To say yes or no would be a guess."
+                f"{text(outcome['reason'])}. Yes or no would be a guess."
             )
 
 
@@ -183,7 +183,7 @@ def _done(now: Moment, client: str, request: str) -> str:
     told = past.called.get(str(now.fields["request"]), 0)
     if past.sees_all and link < told and not _holds(past, link, str(now.fields["request"])):
         return (
-            f"{said}, as of link {link}. But somebody had been told of link {told} before {client} "
+            f"{said}, as of link {link}. But a client had already seen link {told} before {client} "
             f"asked: this answer is out of date. {BROKEN}"
         )
     return f"{said}: link {link} is decided and applied. No crash and no later round can undo it."
@@ -207,7 +207,7 @@ def why_returned(now: Moment) -> Why:
             )
         case _:
             return "unknown", (
-                f"{client} does not learn what became of request {request}: "
+                f"{client} does not learn the outcome of request {request}: "
                 f"{text(now.fields['reason'])}. It may be chosen already or be chosen later; "
                 "unknown is not the same as failed."
             )

@@ -10,7 +10,7 @@ from multipaxos.instruments.words.values import duration, name, request_name
 
 
 def why_lease_began(now: Moment) -> Why:
-    """Explain from when a master counts, and why it trusts less than a whole lease."""
+    """Explain when a master's lease starts, and why it trusts less than all of it."""
     seconds, since, until = (now.fields[field] for field in ("seconds", "from", "until"))
     late = left = ""
     if now.past.is_timed:
@@ -18,9 +18,9 @@ def why_lease_began(now: Moment) -> Why:
         left = f", so {duration(until - now.event.seconds)} are left"
     return "lease-began", (
         f"{_overlap(now)}{now.who} finds its own bid in the chain: it is master. It counts its "
-        f"lease not from now but from its bid{late}: the others learned of it later than that, and "
+        f"lease from its bid{late}, not from now: the others learned of it later, and "
         f"respect it for a whole lease from then on. {now.who} trusts it for {duration(seconds)} "
-        f"of its own clock{_shortened(now, seconds)}{left}. At the end of these the others still "
+        f"of its own clock{_shortened(now, seconds)}{left}. When that time is up, the others still "
         "respect it."
     )
 
@@ -53,19 +53,19 @@ def _shortened(now: Moment, seconds: float) -> str:
 
 
 def why_lease_ended(now: Moment) -> Why:
-    """Explain why a server is master no more."""
+    """Explain why a server is no longer master."""
     cause = now.cause
     if cause is not None and cause.kind == "timer fired":
         return "lease-ended", (
-            f"The hourglass that {now.who} turned when its bid left is empty, and no renewal was "
-            "found in the chain in time. It may not answer reads alone any more, because the "
-            "others will soon be free to elect another master."
+            f"The lease timer that {now.who} started with its bid has run out, and it saw no "
+            "renewal chosen in time. It may no longer answer reads alone, because the others "
+            "will soon be free to elect another master."
         )
     master = now.server.master
     who = "another server" if master in (None, now.event.server) else name(master)
     return "lease-ended", (
-        f"{now.who} learns that the chain names {who} as master: its own lease is of no use any "
-        "more, whatever its hourglass shows."
+        f"{now.who} learns that the chain names {who} as master: its own lease is void, whatever "
+        "its timer shows."
     )
 
 
@@ -76,7 +76,7 @@ def why_foreign_lease(now: Moment) -> Why:
     since = f"learns that the chain names {master} as master"
     if cause is not None and cause.kind == "started":
         since = (
-            f"starts again and does not know how long ago it learned that the chain names {master} "
+            f"restarts and does not know how long ago it learned that the chain names {master} "
             "as master"
         )
     elif message is not None and _asks_for_mastership(message):
@@ -84,7 +84,7 @@ def why_foreign_lease(now: Moment) -> Why:
     return "foreign-lease", (
         f"{now.who} {since}. From this moment it votes for "
         f"nobody else, and proposes nothing itself, for {length} of its own clock. {master} counts "
-        "from when its bid left, which was earlier: so its own trust ends before this does."
+        "from when it sent its bid, which was earlier, so its own lease ends first."
     )
 
 
@@ -95,7 +95,7 @@ def _asks_for_mastership(message: Mapping[str, Any]) -> bool:
 def why_forwarded(now: Moment) -> Why:
     """Explain why a request goes to the master."""
     master = name(now.fields["master"])
-    why = f"The lease of {master} runs" if now.past.has_leases else f"It is the turn of {master}"
+    why = f"The lease of {master} runs" if now.past.has_leases else f"It is {master}'s turn"
     return "forward", (
         f"{why}, so {now.who} must not propose request "
         f"{request_name(now.fields['request_id'])} itself. It sends it to {master}, and keeps it "
@@ -108,16 +108,16 @@ def why_hourglass_set(now: Moment) -> Why:
     lease = now.server.lease
     if lease is not None and lease["lease"] == now.fields["timer"]:
         return "bid", (
-            f"{now.who} turns the hourglass of the lease that it trusts already, and so trusts it "
+            f"{now.who} restarts the timer of its current lease, and so trusts it "
             f"for {duration(now.fields['after'])} from now on: longer than the others respect it. "
             f"{BROKEN}"
         )
     r = Settings().clock_rate_error
     return "bid", (
-        f"{now.who} asks to be master, or to stay it, and turns the hourglass of that lease now, "
-        f"when its request leaves: for {duration(now.fields['after'])}. That is a lease times (1 - "
-        f"r) / (1 + r), where clocks run within r of true time (usually {r:g}): however its clock "
-        "and the others' differ, its own time ends first."
+        f"{now.who} bids to become or remain master, and starts the lease timer as it sends the "
+        f"bid: {duration(now.fields['after'])}. That is a lease times (1 - r) / (1 + r), where "
+        f"clocks run within r of true time (usually {r:g}): however the clocks drift, its own time "
+        "ends first."
     )
 
 
@@ -129,8 +129,8 @@ def why_hourglass_fired(now: Moment) -> Why:
             "little longer; so at no instant do two servers trust a lease."
         )
     return "lease-ended", (
-        f"The hourglass of a bid is empty before {now.who} found the bid in the chain. What that "
-        "bid may still win is a lease that is over already, so it will not count."
+        f"A bid's lease timer ran out before {now.who} found the bid in the chain. Even if the bid "
+        "wins, its lease has already expired and will not count."
     )
 
 
@@ -154,7 +154,7 @@ def why_election_fired(now: Moment) -> Why:
         )
     return "election", (
         f"{now.who} respects nobody's lease now, and the random wait before a bid is over. It "
-        "proposes a link that names itself master: the chain decides, as on any link."
+        "proposes a link that names itself master: the chain decides, as for any link."
     )
 
 

@@ -36,13 +36,13 @@ def _so(now: Moment) -> str:
             )
         case "Promise":
             return (
-                f"{sender} still keeps its promise. {receiver} needs a quorum of them, from "
-                "whomever, and asks again if it gets none."
+                f"{sender} still keeps its promise. {receiver} needs a quorum of promises, from "
+                "any servers, and asks again if it gets none."
             )
         case "Accepted":
             return (
                 f"{sender} has accepted {number(message['proposal_id'])} anyway, and that "
-                f"counts: what is chosen depends on the disks. {receiver} only does not know it "
+                f"counts: what is chosen depends on the disks. {receiver} just does not know it "
                 "yet."
             )
         case "Nack":
@@ -50,7 +50,7 @@ def _so(now: Moment) -> str:
                 f"Refusals only save time: {receiver} notices anyway when its round gets no quorum."
             )
         case _:
-            return "What it tells is told again, or found out otherwise."
+            return "It is sent again, or its content is learned another way."
 
 
 def why_duplicated(now: Moment) -> Why:
@@ -58,7 +58,7 @@ def why_duplicated(now: Moment) -> Why:
     receiver = name(now.fields["receiver"])
     return "network", (
         f"The network makes a second copy of {label(now.fields['message'])} for {receiver}. A "
-        "repeated request gets the answer that it got, and a repeated answer counts once: servers "
+        "repeated request gets the same answer, and a repeated answer counts once: servers "
         "are counted, not messages."
     )
 
@@ -68,24 +68,24 @@ def why_wires(now: Moment) -> Why:
     blocked = {(one, other) for one, other in now.fields["blocked"][:PAIRS_MAX] if one != other}
     if not blocked:
         return "network", (
-            "Everybody reaches everybody again. What was lost is asked again, and whoever is "
-            "behind is told what it missed."
+            "All servers can reach each other again. Lost requests are repeated, and lagging "
+            "servers catch up."
         )
     quorums = now.past.quorums.of(now.past.newest_link)
     voters = sorted(quorums.acceptors)
     able = [uid for uid in voters if _reached(voters, uid, blocked) >= quorums.size]
     if not able:
-        progress = "Nobody is in both-way touch with a quorum: no new round can come to its end"
+        progress = "No server has two-way contact with a quorum: no new round can finish"
     else:
         verb = "is" if len(able) == 1 else "are"
         progress = (
-            f"{joined(able)} {verb} in both-way touch with a quorum, and can finish rounds; nobody "
-            "else can begin one that ends"
+            f"{joined(able)} {verb} in two-way contact with a quorum, and can finish rounds; "
+            "nobody else can"
             if len(able) < len(voters)
-            else "All still are in both-way touch with a quorum"
+            else "All still have two-way contact with a quorum"
         )
     return "network", (
-        f"Some messages do not pass from now on. {progress}. Two quorums always share a server, so "
+        f"Some messages are blocked from now on. {progress}. Two quorums always share a server, so "
         "no two sides can decide differently."
     )
 
@@ -100,11 +100,11 @@ def why_greeting(now: Moment) -> Why:
     if now.fields["message"]["votes_from"] > link:
         return "rejoined", (
             f"{now.who} must sit out the links below {now.fields['message']['votes_from']} and "
-            f"tells {receiver} so: whoever is idle closes them, with nothing in them if need be."
+            f"tells {receiver} so: an idle server closes them, with no-ops if necessary."
         )
     if now.fields["message"].get("digest"):
         return "differs", (
-            f"{now.who} tells {receiver} a digest of its state, which {receiver} compares with its "
+            f"{now.who} sends {receiver} a digest of its state, which {receiver} compares with its "
             "own for the same link: equal links must give equal states."
         )
     cause = now.cause
@@ -112,7 +112,7 @@ def why_greeting(now: Moment) -> Why:
         return "brevity", (
             f"{now.who} tells {receiver} that it is at link {link}, and under which number link "
             f"{link - 1} was decided. If {receiver} has accepted that one, it knows the link now, "
-            "though nobody told it the value again."
+            "without being sent the value again."
         )
     return "sync", (
         f"{now.who} says where it is: at link {link}. If it is behind, {receiver} helps; if it is "
@@ -156,8 +156,8 @@ def why_forward(now: Moment) -> Why:
     receiver = name(now.fields["receiver"])
     lasts = f"the lease of {receiver} runs" if now.past.has_leases else f"it is {receiver}'s turn"
     return "forward", (
-        f"{now.who} may not propose while {lasts}, and hands its clients' "
-        "requests on. It keeps them until they are in the chain, and sends them again if need be."
+        f"{now.who} may not propose while {lasts}, and forwards its clients' requests. It keeps "
+        "them until they are in the chain, and sends them again if need be."
     )
 
 
@@ -175,15 +175,15 @@ def why_nothing_came(now: Moment) -> Why:
     """Explain a request that has no visible effect."""
     kind = name(now.fields["message"]["type"])
     return "network", (
-        f"{now.who} has got the {kind}, and this trace shows nothing that came of it: the server "
-        "stopped before, or its next events are not in the trace."
+        f"{now.who} received the {kind}, but this trace shows no effect: the server stopped first, "
+        "or its next events are not in the trace."
     )
 
 
 def why_known_already(now: Moment) -> Why:
     """Explain a message whose content the receiver already knows."""
     return "help", (
-        f"{now.who} knows already what {name(now.fields['sender'])} tells of decided links: it "
+        f"{now.who} already knows the links that {name(now.fields['sender'])} sent: it "
         "asked twice, or found out in between. A link is applied once."
     )
 
@@ -191,8 +191,8 @@ def why_known_already(now: Moment) -> Why:
 def why_part_arrived(_now: Moment) -> Why:
     """Explain a part of a snapshot, or a request for one."""
     return "help", (
-        "A state that is too long for one message goes in parts, each asked for by the server "
-        "that is behind. It is taken over when all of them are there, not before."
+        "A state too large for one message is sent in parts, which the lagging server requests one "
+        "by one. It installs the state only when it has them all."
     )
 
 
@@ -201,11 +201,11 @@ def why_forward_arrived(now: Moment) -> Why:
     if is_to_be_named(now.fields["message"]):
         return why_naming_arrived(now)
     sender, server = name(now.fields["sender"]), now.server
-    holds = "is master" if server.lease is not None else "may not be master any more"
+    holds = "is master" if server.lease is not None else "may no longer be master"
     return "forward", (
         f"{now.who} {holds} and queues what the clients of {sender} ask for, as if they had asked "
-        f"here. {sender} answers them itself when it has learned the link; what is in the chain "
-        "already is not taken twice."
+        f"here. {sender} answers them itself when it has learned the link; a request already in "
+        "the chain is not added twice."
     )
 
 
@@ -213,6 +213,6 @@ def why_read_result_arrived(now: Moment) -> Why:
     """Explain a read's result on its way back to the client."""
     message = now.fields["message"]
     return "local-read", (
-        f"{name(now.fields['sender'])}, the master, has answered the read that {now.who} handed "
-        f"on: as of link {message['link']}. {now.who} tells its client."
+        f"{name(now.fields['sender'])}, the master, has answered the read that {now.who} "
+        f"forwarded: as of link {message['link']}. {now.who} tells its client."
     )

@@ -21,17 +21,17 @@ def why_started(now: Moment) -> Why:
     disk = now.server.disk
     if not now.fields["memory"]:
         return "start", (
-            f"{now.who} finds no state file. That is not an empty one: it may have voted and "
-            "forgotten. So it votes on nothing, and asks the others first where they are."
+            f"{now.who} finds no state file. That is not the same as an empty one: it may have "
+            "voted and forgotten. So it votes on nothing, and asks the others first where they are."
         )
     if disk is None:
         return "start", (
-            f"{now.who} starts with what is on its disk: it has kept all votes that it ever told "
-            "of, so it may vote at once."
+            f"{now.who} starts with what is on its disk: that includes every vote it ever sent, so "
+            "it may vote at once."
         )
     return "start", (
         f"{now.who} starts with what is on its disk: it is at link {disk['instance']}, "
-        f"{_votes(disk)}. It keeps to that, so nobody can tell the crash from a slow "
+        f"{_votes(disk)}. It honours that, so nobody can tell the crash from a slow "
         f"network.{_asks_first(now)}"
     )
 
@@ -40,7 +40,7 @@ def _asks_first(now: Moment) -> str:
     """Return why a server with a disk asks where the others are, if it does."""
     effects = (now.causes.events[place] for place in now.causes.effects(now.place))
     asks = any(e.kind == "sent" and e.fields["message"]["type"] == "WhereAreYou" for e in effects)  # type: ignore[index]
-    return " But the disk may be an older copy: so it asks the others before it votes." * asks
+    return " But the disk may be an older copy, so it asks the others before it votes." * asks
 
 
 def _votes(disk: Mapping[str, Any]) -> str:
@@ -66,9 +66,8 @@ def why_crashed(now: Moment) -> Why:
         else f"its disk: link {disk['instance']}, {_votes(disk)}"
     )
     return "crash", (
-        f"The process of {now.who} ends at once. Lost is {gone}. What stays is {stays}. What "
-        f"reached the others stays with them, too: {now.who} is needed for nothing that a quorum "
-        "of the others can do."
+        f"The process of {now.who} ends at once. It loses {gone}. It keeps {stays}. Messages "
+        f"already delivered still count, and a quorum of the others can go on without {now.who}."
     )
 
 
@@ -90,7 +89,7 @@ def why_wiped(now: Moment) -> Why:
 def why_halted(now: Moment) -> Why:
     """Explain why a server stops for good."""
     return "halt", (
-        f"{now.who} stops, and says why: {text(now.fields['reason'])} It sends nothing any more, "
+        f"{now.who} stops, and says why: {text(now.fields['reason'])} It sends nothing more, "
         "which is always safe."
     )
 
@@ -98,7 +97,7 @@ def why_halted(now: Moment) -> Why:
 def why_stopped(now: Moment) -> Why:
     """Explain an orderly end."""
     return "crash", (
-        f"{now.who} ends as it was asked to. To the protocol that is a crash like any other: what "
+        f"{now.who} stops on request. To the protocol that is a crash like any other: what "
         "is on its disk is all that matters."
     )
 
@@ -107,7 +106,7 @@ def why_paused(now: Moment) -> Why:
     """Explain what a pause does."""
     lease = " It trusts a lease, and cannot see it end now." if now.server.lease is not None else ""
     return "pause", (
-        f"{now.who} stands still, and does not know it: to the others it looks dead or "
+        f"{now.who} is paused and does not know it: to the others it looks dead or "
         f"slow.{lease} Messages wait for it."
     )
 
@@ -120,12 +119,12 @@ def why_resumed(now: Moment) -> Why:
         over = now.event.seconds >= lease["until"]
         trust = (
             " Its lease ended meanwhile, and it does not know. Before it answers a read alone it "
-            "must look at its clock again, after it has read the value."
+            "must check its clock again, after reading the value."
             if over
             else " Its lease still runs."
         )
     return "pause", (
-        f"{now.who} goes on where it stood, as if no time had passed. What it sends now may be "
+        f"{now.who} resumes where it stopped, as if no time had passed. What it sends now may be "
         f"long out of date: the others refuse what is below their promises.{trust}"
     )
 
@@ -133,8 +132,8 @@ def why_resumed(now: Moment) -> Why:
 def why_clock(now: Moment) -> Why:
     """Explain why a clock's rate matters."""
     rate = now.fields["rate"]
-    how = "too fast" if rate > 1 else "too slow" if rate < 1 else "as true time does"
-    lengths = "" if rate <= 0 else f" A lease of 10 s by it lasts {duration(10 / rate)}."
+    how = "too fast" if rate > 1 else "too slow" if rate < 1 else "at the true rate"
+    lengths = "" if rate <= 0 else f" A lease of 10 s on it lasts {duration(10 / rate)}."
     return "clock", (
         f"The clock of {now.who} runs {how} from now on.{lengths} Votes do not care. A lease stays "
         "safe as long as no clock errs by more than the cluster's settings allow."
@@ -147,7 +146,7 @@ def why_disk(now: Moment) -> Why:
     if fault == "mended":
         return "disk", f"The disk of {now.who} takes writes again."
     return "disk", (
-        f"The disk of {now.who}: {fault}. Whatever cannot be made durable must not be told: if the "
+        f"The disk of {now.who}: {fault}. What is not durable must not be revealed: if the "
         f"next save fails, {now.who} stops before a message leaves."
     )
 
@@ -156,5 +155,5 @@ def why_other_chain_arrived(now: Moment) -> Why:
     """Explain the news that somebody keeps another chain."""
     return "refuse-other-chain", (
         f"{name(now.fields['sender'])} keeps another chain. If a quorum says so, {now.who} "
-        "stops: its own chain is not the cluster's any more."
+        "stops: its own chain is no longer the cluster's."
     )

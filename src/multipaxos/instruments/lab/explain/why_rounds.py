@@ -35,15 +35,15 @@ def why_prepare(now: Moment) -> Why:
     n = number(proposal_id)
     seen = _highest_but(now, link, proposal_id)
     above = (
-        f"The highest number that it has met in this link is {number(seen)}; {n} is above that"
+        f"The highest number it has seen in this link is {number(seen)}; {n} is above that"
         if seen != NOTHING
-        else f"It has met no number in this link{_lowest(now)}, so it begins with {n}"
+        else f"It has seen no number in this link{_lowest(now)}, so it begins with {n}"
     )
     again = f" It has lost {counted(server.lost, 'round')} here before." if server.lost else ""
     return "prepare", (
-        f"{now.who} begins a round for link {link}. {above}, and the name in it is its own: nobody "
-        f"else can issue {n}.{again} It asks every server to promise it, and to report what it has "
-        f"accepted, because a value may be chosen already.{unsaved_promise(now)}"
+        f"{now.who} begins a round for link {link}. {above}. The number bears its name, so "
+        f"nobody else can issue {n}.{again} It asks every server to promise it, and to report what "
+        f"it has accepted, because a value may be chosen already.{unsaved_promise(now)}"
     )
 
 
@@ -68,9 +68,9 @@ def _repeated(now: Moment) -> Why:
     if now.cause is not None and now.cause.kind == "delivered":
         why = f"{name(now.fields['receiver'])} has shown that it missed something"
     return "retransmission", (
-        f"{now.who} asked {name(now.fields['receiver'])} before with {kind} {n}. {why}: the "
-        "request may be lost, or the answer. It asks again, with the same number and the same "
-        "value, so whoever answered already gives the same answer, and is counted once."
+        f"{now.who} already sent {kind} {n} to {name(now.fields['receiver'])}. {why}: the request "
+        "or the answer may be lost. It asks again, with the same number and the same value, so a "
+        "server that already answered repeats its answer and is counted once."
     )
 
 
@@ -149,8 +149,8 @@ def _is_late(now: Moment, link: int) -> str:
     if at is None or link >= at:
         return ""
     return (
-        f"{now.who} knows what link {link} decided and is at link {at}: what is said of link "
-        f"{link} changes nothing there any more."
+        f"{now.who} knows what link {link} decided and is at link {at}: messages about link {link} "
+        "no longer matter."
     )
 
 
@@ -164,8 +164,8 @@ def why_acceptance_arrived(now: Moment) -> Why:
     known = now.server.count(link, message["proposal_id"])
     if message["acceptor"] in known:
         return "count-acceptance", (
-            f"{now.who} knows already that {acceptor} has accepted {n}. It counts servers, not "
-            "messages: what comes twice counts once."
+            f"{now.who} already knows that {acceptor} has accepted {n}. It counts servers, not "
+            "messages: a duplicate counts once."
         )
     accepted = {*known, message["acceptor"]}
     have = f"{joined(sorted(accepted))} {'has' if len(accepted) == 1 else 'have'} accepted {n}"
@@ -220,14 +220,14 @@ def why_round_lost(now: Moment) -> Why:
     accepted = sorted(ballot.accepted)
     left = (
         f" {joined(accepted)} accepted it; that is no quorum, and a later proposer that hears of "
-        "it takes its value over."
+        "it adopts its value."
         if accepted and not now.quorums.have_accepted(accepted)
         else ""
     )
     return "round-lost", (
-        f"{by}, having promised up to {promised}. Those that have not refused are no quorum of "
-        f"{now.voters} any more, so {n} cannot succeed in link {link}.{left} {now.who} "
-        f"will begin another round above {promised}, after a wait."
+        f"{by}, having promised up to {promised}. The rest are not a quorum of {now.voters}, so "
+        f"{n} cannot succeed in link {link}.{left} {now.who} will begin another round above "
+        f"{promised}, after a wait."
     )
 
 
@@ -240,8 +240,8 @@ def why_backoff_set(now: Moment) -> Why:
     return "backoff", (
         f"{now.who} has lost {counted(losses, 'round')} in link {server.link}. Its next one begins "
         f"in {duration(after)}: drawn at random from a window, {drawn}, which doubles with each "
-        "loss. Two that duel draw different waits, and the larger the window, the likelier it is "
-        "that one of them has the time to finish."
+        "loss. Duelling proposers draw different waits, and the larger the window, the likelier it "
+        "is that one of them has the time to finish."
     )
 
 
@@ -259,9 +259,9 @@ def why_takeover(now: Moment) -> Why:
     vote = now.server.vote(now.fields["instance"])
     what = acceptance(accepted, vote.value) if vote.accepted == accepted else number(accepted)
     return "takeover", (
-        f"{now.who} has accepted {what} in link {now.fields['instance']} and heard nothing of it "
-        "for a while. It may be chosen, and whoever proposed it may be down. A round of its own "
-        "finds out: if it is chosen, the promises will report it."
+        f"{now.who} has accepted {what} in link {now.fields['instance']} and heard nothing about "
+        "it for a while. It may be chosen, and its proposer may be down. A round of its own finds "
+        "out: if it is chosen, the promises will report it."
     )
 
 

@@ -27,7 +27,7 @@ def why_saved(now: Moment) -> Why:
     if not early:
         return "save-before-send", said
     return "early-send", (
-        f"{said} Its Accept has left before: that tells what {now.who} wants, not what it has "
+        f"{said} Its Accept was sent first: it says what {now.who} wants, not what it has "
         "accepted, and its number can stand for no other value in a later life."
     )
 
@@ -114,15 +114,15 @@ def _is_on_disk(now: Moment, message: Mapping[str, Any]) -> str:
     what = "accepted" if message["type"] == "Accepted" else "promised"
     n = number(message["proposal_id"])
     if disk is None and not now.server.is_seen_whole:
-        return "What is on its disk this trace does not tell."
+        return "This trace does not show what is on its disk."
     if disk is None or disk["instance"] < link:
         on_disk = "nothing of this link"
     elif disk["instance"] > link or rank(disk[what]) >= rank(message["proposal_id"]):
-        return f"That {n} is {what} is on its disk already, so a crash cannot take it back."
+        return f"Its disk already records {n} as {what}, so a crash cannot take it back."
     else:
         on_disk = f"{what} {number(disk[what])}"
     return (
-        f"Its disk knows {on_disk}: after a crash it would have forgotten what it says here. "
+        f"Its disk records {on_disk}: after a crash it would have forgotten what it says here. "
         f"{BROKEN}"
     )
 

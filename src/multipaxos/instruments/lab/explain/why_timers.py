@@ -15,47 +15,47 @@ from multipaxos.instruments.words.values import duration, name, number
 _PURPOSES: Mapping[str, tuple[str, str]] = {
     "retransmit": ("retransmission", "to ask again if no quorum has answered by then"),
     "backoff": ("backoff", "to begin another round"),
-    "takeover": ("takeover", "to finish what it accepted, should nothing more be heard of it"),
+    "takeover": ("takeover", "to finish what it accepted, if it hears no more about it"),
     "sync": ("sync", "to tell another server where it is"),
     "catch up": ("sync", "to ask for help again, if none has come"),
-    "part": ("help", "to ask again for a part of a state that is missing"),
+    "part": ("help", "to ask again for a missing part of a state"),
     "pinned snapshot": ("help", "to drop a state that it keeps for a server that is behind"),
     "forward": ("forward", "to send waiting requests to the master again"),
-    "settle": ("early-send", "to save decided links, if no vote has made it save before"),
-    "tell": ("brevity", "to tell the others what was decided, if no request does so before"),
+    "settle": ("early-send", "to save decided links, if no vote has forced a save by then"),
+    "tell": ("brevity", "to tell the others what was decided, if no request does so first"),
     "own vote": ("early-send", "to vote itself, if the others' votes have not sufficed by then"),
     "rejoin": ("waiting", "to ask the others again where they are"),
     "vouch": ("refuse-unsure", "to ask the others again whether it has forgotten a vote"),
     "doubt": ("refuse-other-chain", "to judge what the others say of their chain"),
     "upgrade": ("waiting", "to ask again whether all servers are of this version"),
-    "expiry": ("chains-time", "to remove the next key whose time is over"),
-    "compare": ("differs", "to tell the others a digest of its state"),
-    "founding grace": ("founded", "to found a chain with those that are here, and wait no longer"),
+    "expiry": ("chains-time", "to remove the next key that expires"),
+    "compare": ("differs", "to send the others a digest of its state"),
+    "founding grace": ("founded", "to found a chain with the servers present, and stop waiting"),
     "foreign lease": ("foreign-lease", "to respect the master's lease until then"),
-    "election": ("election", "to seek mastership, after a wait that was drawn at random"),
-    "renewal": ("election", "to renew its lease before that ends"),
+    "election": ("election", "to seek mastership, after a random wait"),
+    "renewal": ("election", "to renew its lease before it ends"),
 }
 """The rule that each timer serves, and what it is set for."""
 
 _FIRED: Mapping[str, str] = {
     "retransmit": "No quorum has answered yet, so it asks again.",
     "backoff": "The wait after its lost round is over, so it begins another one.",
-    "takeover": "It has heard nothing more of what it accepted.",
+    "takeover": "It has heard nothing more about what it accepted.",
     "sync": "It is time to tell another server where it is.",
     "catch up": "No help has come; the next message that shows it is behind makes it ask again.",
     "part": "A part of the state has not come; it asks again.",
     "pinned snapshot": "Nobody has asked for the state in parts for a while.",
     "forward": "Requests still wait, so it sends them to the master again.",
-    "settle": "No vote has made it save what was decided, so it does that now.",
+    "settle": "No vote has forced it to save the decided links, so it saves them now.",
     "tell": "No request of its own has told the others what was decided, so it tells them now.",
     "own vote": "The others' votes have not sufficed in time, so it votes, too.",
     "rejoin": "Not enough have answered, so it asks again.",
-    "vouch": "Not all have answered; enough of them will do from now on.",
-    "doubt": "It looks at what the others have answered meanwhile.",
+    "vouch": "Not all have answered; from now on a quorum is enough.",
+    "doubt": "It checks what the others have answered.",
     "upgrade": "Some servers are still of an older version, so it asks again.",
-    "expiry": "If the time of a key is over, it has a link remove that key.",
-    "compare": "If links were decided since, it tells the others a digest of its state.",
-    "founding grace": "It has waited long enough for others that are new.",
+    "expiry": "If a key has expired, it proposes a link that removes it.",
+    "compare": "If links were decided since, it sends the others a digest of its state.",
+    "founding grace": "It has waited long enough for other new servers.",
 }
 
 
@@ -86,8 +86,8 @@ def why_timer_cancelled(now: Moment) -> Why | None:
         return None
     rule, words = purpose
     return rule, (
-        f"{now.who} had set its timer {name(timer)!r} {words}. That is not needed any more: no "
-        "timer outlives what it was set for."
+        f"{now.who} had set its timer {name(timer)!r} {words}. It is no longer needed: no timer "
+        "outlives its purpose."
     )
 
 

@@ -23,8 +23,8 @@ def _before_promise(now: Moment, link: int, proposal_id: str) -> str:
     before, p = now.server.vote(link).promised, number(proposal_id)
     if before is None:
         return (
-            f"What {now.who} had promised before this trace does not tell; it cannot have been "
-            f"higher than {p}: it promises."
+            f"This trace does not show what {now.who} had promised; it cannot have been higher "
+            f"than {p}: it promises."
         )
     if before == NOTHING:
         return (
@@ -150,8 +150,8 @@ def _promised(now: Moment) -> Why:
     since = "" if proposer_of(promised) != now.event.server else ", its own number"
     return "refuse-promised", (
         f"{_asked(now)} in link {now.fields['instance']}. {now.who} has promised "
-        f"{number(promised)}{since}, and {number(promised)} > {number(asked)}. To promise "
-        f"{number(promised)} was to refuse everything below it, however late it comes: otherwise "
+        f"{number(promised)}{since}, and {number(promised)} > {number(asked)}. Promising "
+        f"{number(promised)} means refusing everything below it, however late it comes: otherwise "
         f"{number(asked)} could still be chosen after {name(proposer_of(promised))} was told that "
         f"it was not. The answer names {number(promised)}, so that {name(proposer_of(asked))} "
         "knows what it must go above."
@@ -175,7 +175,7 @@ def _number_one(now: Moment) -> Why:
     owner = "the chain names no master yet" if master is None else f"it belongs to {name(master)}"
     return "refuse-number-one", (
         f"{_asked(now)}. Number 1 of link {now.fields['instance']} is the master's alone, and "
-        f"{owner}. {name(now.fields['sender'])} may hold itself for master, or may not know of "
+        f"{owner}. {name(now.fields['sender'])} may believe it is master, or may not know of "
         "another yet; its requests under number 1 get no vote, so no two values can travel under "
         "that number."
     )
@@ -194,12 +194,12 @@ def _founders(now: Moment) -> Why:
     if now.past.quorums.tells_members:
         return "refuse-founders", (
             f"{_asked(now)} for the first link of a chain, and {name(now.fields['sender'])} founds "
-            "it as earlier programs did, by a majority. That majority could forget it: it takes "
-            "everybody."
+            "it by a majority, as older versions did. That majority could forget it, so founding "
+            "needs every server."
         )
     return "refuse-founders", (
         f"{_asked(now)} for the first link of a chain that {name(now.fields['sender'])} founds "
-        f"without {now.who}. {now.who} votes only for founders that name it as it is in this life, "
+        f"without {now.who}. {now.who} votes only for founders that name its current life, "
         "so that a chain begins with the quorum that its first link names."
     )
 
@@ -207,9 +207,8 @@ def _founders(now: Moment) -> Why:
 def _no_memory(now: Moment) -> Why:
     kind = name(now.fields["message"]["type"])
     return "refuse-no-memory", (
-        f"{now.who} has no memory yet, so it takes no {kind}. It may have promised and accepted "
-        "what it does not know any more; before it has heard where the others are it takes part "
-        "in nothing."
+        f"{now.who} has no memory yet, so it ignores the {kind}. It may have forgotten promises "
+        "and acceptances, so it takes part in nothing until it has heard where the others are."
     )
 
 
@@ -217,16 +216,16 @@ def _no_member(now: Moment) -> Why:
     members = now.server.members
     who = "others" if members is None else joined(members)
     return "refuse-no-member", (
-        f"{_asked(now)} in link {now.fields['instance']}. The chain names {who} there, and not "
-        f"{now.who} as it is now. Its vote would not count, and it may have voted before and "
-        "forgotten it; so it gives none, and learns what the members decide."
+        f"{_asked(now)} in link {now.fields['instance']}. The chain names {who} there, not the "
+        f"current life of {now.who}. Its vote would not count, and it may have voted before and "
+        "forgotten it; so it casts none, and learns what the members decide."
     )
 
 
 def _unsure(now: Moment) -> Why:
     return "refuse-unsure", (
         f"{_asked(now)}. {now.who} has just started, and its disk may be an older copy. Until "
-        "enough others have said that they know of no later vote, it gives none."
+        "enough others have said that they know of no later vote, it casts none."
     )
 
 
@@ -234,22 +233,22 @@ def _other_chain(now: Moment) -> Why:
     return "refuse-other-chain", (
         f"The message of {name(now.fields['sender'])} is about chain {name(now.fields['chain'])}, "
         f"and {now.who} keeps another one. Links of two chains have nothing to do with each other; "
-        f"{now.who} says so and takes nothing of it."
+        f"{now.who} says so and ignores the message."
     )
 
 
 def _other_founding(now: Moment) -> Why:
     return "refuse-other-founding", (
-        f"What {name(now.fields['sender'])} tells rests on another link 0, that of chain "
-        f"{name(now.fields['chain'])}. {now.who} knows the link 0 of its own chain, and takes over "
-        "nothing that began otherwise."
+        f"What {name(now.fields['sender'])} sends is based on another link 0, that of chain "
+        f"{name(now.fields['chain'])}. {now.who} knows its own chain's link 0, and accepts no "
+        "history that began differently."
     )
 
 
 def _too_far(now: Moment) -> Why:
     return "refuse-too-far", (
         f"{name(now.fields['sender'])} offers a jump over {now.fields['links']} links. No cluster "
-        f"decides so many while {now.who} is away: it is taken for a forgery or an accident."
+        f"decides that many while {now.who} is away: it must be a forgery or an accident."
     )
 
 
@@ -258,7 +257,7 @@ def _behind(now: Moment) -> Why:
     return "refuse-behind", (
         f"{_asked(now)} in link {asked}. {now.who} knows what that link decided and is at link "
         f"{now.fields['instance']}; its votes on link {asked} are gone, and it must not vote there "
-        f"anew. {name(now.fields['sender'])} is behind, and {now.who} tells it what it missed."
+        f"again. {name(now.fields['sender'])} is behind, and {now.who} tells it what it missed."
     )
 
 
@@ -266,7 +265,7 @@ def _ahead(now: Moment) -> Why:
     asked = now.fields["asked"]
     return "refuse-ahead", (
         f"{_asked(now)} in link {asked}. {now.who} is at link {now.fields['instance']} and does "
-        "not know yet what comes before: not even who the master is there. It casts no vote now, "
+        "not know the earlier links yet, or even who the master is there. It casts no vote now, "
         "and asks for what it missed."
     )
 
