@@ -175,7 +175,7 @@ def test_the_last_chapter_leads_to_the_game_and_the_exercises(page: Page, site: 
 
     page.click("#tab-practice")
     wait_for_python(page, "return document.querySelector('.practice-code')?.value")
-    assert "receive_prepare does not come to an end" in check(page, ENDLESS)
+    assert "receive_prepare does not terminate" in check(page, ENDLESS)
     assert "takes too much memory" in check(page, GREEDY)
 
     assert check(page, NOTHING_REMEMBERED) == "Not yet: 1 of 6 cases are right."

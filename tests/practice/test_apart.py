@@ -13,7 +13,7 @@ BEGINNING = "def is_quorum(votes, servers):\n"
     [
         (
             "    while True: pass",
-            "In line 2 of quorum.py, is_quorum does not come to an end.",
+            "In line 2 of quorum.py, is_quorum does not terminate.",
         ),
         ("    while True:\n        print('hello' * 1000)", "is_quorum prints too much"),
         ("    return [0] * 10**12", "In line 2 of quorum.py, is_quorum takes too much memory."),

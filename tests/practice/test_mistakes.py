@@ -29,7 +29,10 @@ def test_a_skeleton_is_not_written_yet(name: str) -> None:
 @pytest.mark.parametrize(
     "source, said",
     [
-        ("def is_quorum(votes, servers)\n", "quorum.py is no Python: expected ':', in line 1."),
+        (
+            "def is_quorum(votes, servers)\n",
+            "quorum.py is not valid Python: expected ':', in line 1.",
+        ),
         ("def quorum():\n    pass\n", "quorum.py has no function is_quorum."),
         ("import nothing_like_it\n", "In line 1 of quorum.py, the file raised ModuleNotFoundError"),
         (
@@ -38,7 +41,7 @@ def test_a_skeleton_is_not_written_yet(name: str) -> None:
         ),
         (
             "def is_quorum(votes, servers):\n    return is_quorum(votes, servers)\n",
-            "In line 2 of quorum.py, is_quorum calls itself without end.",
+            "In line 2 of quorum.py, is_quorum recurses endlessly.",
         ),
         (
             "def is_quorum(votes, servers):\n    raise SystemExit\n",

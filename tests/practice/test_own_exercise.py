@@ -40,5 +40,5 @@ def test_a_file_that_is_no_exercise_is_named(folder: Path) -> None:
     """Whoever forgot a part of it is told which file it is about."""
     (folder / "mine.py").write_text("EXERCISE = 7\n")
 
-    with pytest.raises(ExerciseError, match=r"mine\.py is no exercise: it needs a name"):
+    with pytest.raises(ExerciseError, match=r"mine\.py is not an exercise: it needs a name"):
         exercises()

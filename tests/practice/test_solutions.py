@@ -36,33 +36,38 @@ WRONG = {
         ),
     ],
     "acceptance": [
-        ("number < promised", "number.number < 0", "I1", "told C"),
-        ("number < promised", "number != promised", "", "to promise it"),
+        ("number < promised", "number.number < 0", "I1", "promised C"),
+        ("number < promised", "number != promised", "", "also promises it"),
         ("number < promised", "number <= promised", "", "remembered"),
-        ("number < promised", "acceptor.state.accepted_value", "I3", "told C"),
+        ("number < promised", "acceptor.state.accepted_value", "I3", "promised C"),
         ("number < promised", "number.number < promised.number", "I1", "then names"),
     ],
     "quorum": [
         ("> len(servers) / 2", ">= len(servers) / 2", "I1", "Two of four"),
         ("> len(servers) / 2", ">= len(servers) // 2", "I1", "One server"),
-        ("len(voters)", "len(votes)", "I1", "doubled"),
+        ("len(voters)", "len(votes)", "I1", "duplicated"),
         ("set(votes) & set(servers)", "set(votes)", "", "no vote"),
         ("> len(servers) / 2", "== len(servers)", "", "nobody waits"),
     ],
     "value": [
-        ("own if highest.accepted_id == LOWEST else highest.accepted_value", "own", "I1", "go on"),
+        (
+            "own if highest.accepted_id == LOWEST else highest.accepted_value",
+            "own",
+            "I1",
+            "must propose it",
+        ),
         (
             "highest = max(promises, key=lambda promise: promise.accepted_id)",
             "highest = [p for p in promises if p.accepted_id > LOWEST or p is promises[-1]][0]",
             "I1",
             "higher",
         ),
-        ("promise.accepted_id)", "str(promise.accepted_id))", "", "not texts"),
+        ("promise.accepted_id)", "str(promise.accepted_id))", "", "not strings"),
         (
             "promise.accepted_id)",
             "[p.accepted_id for p in promises].count(promise.accepted_id))",
             "I1",
-            "go on",
+            "must propose it",
         ),
     ],
     "learner": [
@@ -98,7 +103,7 @@ WRONG = {
             "proposer.wait(proposer.random.uniform(0, longest))",
             "proposer.begin_round()",
             "undo",
-            "equally long",
+            "Equal waits",
         ),
         (
             "min(2.0, 0.005 * 2**proposer.lost_rounds)",
@@ -109,19 +114,24 @@ WRONG = {
         ("0.005 * 2**proposer.lost_rounds", "0.1", "", "more time"),
     ],
     "once": [
-        ("known is None or known.sequence < request.sequence", "True", "I9", "first time"),
+        ("known is None or known.sequence < request.sequence", "True", "I9", "original result"),
         (
             "known.sequence < request.sequence",
             "known.sequence != request.sequence",
             "I9",
             "below the newest",
         ),
-        ("known.result if known.sequence == request.sequence else None", "None", "", "first time"),
+        (
+            "known.result if known.sequence == request.sequence else None",
+            "None",
+            "",
+            "original result",
+        ),
         (
             "newest.get(request.client)",
             "max(newest.values(), key=lambda s: s.sequence, default=None)",
             "I9",
-            "for itself",
+            "its own requests",
         ),
     ],
     "lease": [

@@ -1,1 +1,1 @@
-"""Exercises: parts of the protocol that a reader writes, and the machine attacks."""
+"""Exercises: parts of the protocol that a reader writes and the checker attacks."""

@@ -83,8 +83,8 @@ def _read_verdict(path: Path) -> Verdict | None:
 def _why_not(ended: int | None) -> str:
     match ended:
         case None:
-            return f"It does not come to an end: it was stopped after {SECONDS_MAX} s."
+            return f"It does not terminate: it was stopped after {SECONDS_MAX} s."
         case _ if -ended in (signal.SIGXCPU, signal.SIGKILL):
-            return "It computes without end, and was stopped."
+            return "It loops for ever, and was stopped."
         case _:
             return "It ended the process in which it was checked."

@@ -34,7 +34,7 @@ LIMITS = {
 """Resource limits of the process: processor seconds, bytes of memory, file size, and so on."""
 
 CALL_SECONDS_MAX = 1.0
-"""A call that computes for this long is taken to be an endless loop."""
+"""A call that computes for this long counts as an endless loop."""
 
 REFUSED = {
     "socket.": "use the network",

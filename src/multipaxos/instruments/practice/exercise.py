@@ -58,7 +58,7 @@ class Run:
 
     script: str
     hint: str
-    otherwise: str = "it does not come to what was expected"
+    otherwise: str = "the outcome is not the expected one"
     seeds: int = 1
 
 

@@ -17,7 +17,7 @@ from multipaxos.trace import TraceEvent
 EXPECT = "expect"
 EVENTS_MAX = 5_000
 SHOWN_STEPS = 30
-ENDLESS = f"the servers never come to rest: more than {EVENTS_MAX:,} things happen"
+ENDLESS = f"the servers never come to rest: more than {EVENTS_MAX:,} events happen"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

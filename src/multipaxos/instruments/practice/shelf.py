@@ -27,7 +27,7 @@ def find_exercise(name: str) -> Exercise:
     """Return the exercise called *name*. Raises ExerciseError."""
     found = exercises()
     if name not in found:
-        raise ExerciseError(f"There is no exercise {name!r}; these are: {', '.join(found)}.")
+        raise ExerciseError(f"There is no exercise {name!r}; choose from: {', '.join(found)}.")
     return found[name]
 
 
@@ -36,7 +36,7 @@ def _exercises_in(folder: str) -> Exercises:
     found = dict(_read(OURS))
     if folder:
         if not Path(folder).is_dir():
-            raise ExerciseError(f"{VARIABLE} names {folder}, which is no folder.")
+            raise ExerciseError(f"{VARIABLE} names {folder}, which is not a folder.")
         found |= _read(Path(folder))
     return dict(sorted(found.items(), key=lambda item: (item[1].level, item[0])))
 
@@ -48,7 +48,7 @@ def _read(folder: Path) -> Iterator[tuple[str, Exercise]]:
         exercise = _exercise_in(path)
         if not path.stem.isidentifier() or not isinstance(exercise, Exercise):
             raise ExerciseError(
-                f"{path} is no exercise: it needs a name like ring.py, and an Exercise called "
+                f"{path} is not an exercise: it needs a name like ring.py, and an Exercise called "
                 "EXERCISE."
             )
         yield path.stem, exercise
@@ -56,7 +56,7 @@ def _read(folder: Path) -> Iterator[tuple[str, Exercise]]:
 
 def _exercise_in(path: Path) -> object:
     spec = spec_from_file_location(f"exercise_{path.stem}", path)
-    assert spec is not None, "a name that ends in .py is one of Python"
+    assert spec is not None, "a .py file always has a spec"
     assert spec.loader is not None
     module = module_from_spec(spec)
     try:

@@ -109,7 +109,7 @@ class Solution:
         except NotImplementedError as error:
             raise UnwrittenError(self._say(error, f"{what} is not written yet")) from error
         except SyntaxError as error:
-            said = f"{self.filename} is no Python: {error.msg}, in line {error.lineno}"
+            said = f"{self.filename} is not valid Python: {error.msg}, in line {error.lineno}"
             raise SolutionError(said) from error
         except (Exception, SystemExit, OutOfTimeError) as error:
             raise SolutionError(self._say(error, f"{what} {_deed(error)}")) from error
@@ -126,9 +126,9 @@ def _deed(error: BaseException) -> str:
         case SystemExit():
             return "ends the program"
         case OutOfTimeError():
-            return "does not come to an end"
+            return "does not terminate"
         case RecursionError():
-            return "calls itself without end"
+            return "recurses endlessly"
         case MemoryError():
             return "takes too much memory"
         case OSError(errno=errno) if errno == EFBIG:
@@ -139,7 +139,7 @@ def _deed(error: BaseException) -> str:
 
 
 def is_duration(value: object) -> bool:
-    """Tell whether *value*, which a solution gave, is a number of seconds."""
+    """Return whether a solution's *value* is a number of seconds."""
     return isinstance(value, int | float) and isfinite(value) and value >= 0
 
 

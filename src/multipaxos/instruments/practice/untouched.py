@@ -29,8 +29,8 @@ class Untouched:
                     continue
                 if not key.startswith("__"):
                     raise SolutionError(
-                        f"the solution changes {name}.{key}, which it imports: what is checked "
-                        "rests on that. Leave imported modules as they are"
+                        f"the solution changes {name}.{key}, which it imports: the checks depend "
+                        "on it. Leave imported modules as they are"
                     )
 
 

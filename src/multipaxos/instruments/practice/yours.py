@@ -39,7 +39,7 @@ def read_solution(name: str) -> Solution:
     except OSError as error:
         raise SolutionError(f"{path} cannot be read: {error.strerror}") from error
     except TextFileError as error:
-        raise SolutionError(f"{path} is no solution: {error}") from error
+        raise SolutionError(f"{path} is not a solution: {error}") from error
     return _solution(name, source)
 
 
@@ -54,7 +54,7 @@ def strategy_of(name: str, solution: Solution) -> type[BaseReplicatedValue]:
     """Return the strategy that plugs *solution* into a server."""
     exercise = find_exercise(name)
     given: dict[str, object] = {
-        "__doc__": f"{exercise.title}, as {solution.filename} has it.",
+        "__doc__": f"{exercise.title}, as written in {solution.filename}.",
         "solution": solution,
     }
     if exercise.mixin is not None:

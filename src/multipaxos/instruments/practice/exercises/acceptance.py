@@ -21,7 +21,7 @@ The acceptor's acceptance.
 The rule (Paxos Made Simple, section 2.2, phase 2b): an acceptor that is asked to accept a proposal
 accepts it, unless it has promised a higher number. It need not have promised this very number.
 
-Whoever accepts a number has thereby promised it: what is lower comes too late from then on.
+Accepting a number also promises it: from then on, lower numbers are too late.
 """
 
 from composable_paxos import Accept, Accepted, Acceptor, AcceptorState, Nack
@@ -29,7 +29,7 @@ from composable_paxos import Accept, Accepted, Acceptor, AcceptorState, Nack
 
 def receive_accept(acceptor: Acceptor, message: Accept) -> Accepted | Nack:
     """
-    Answer *message*, and note in *acceptor.state* what must be remembered.
+    Answer *message*, and record in *acceptor.state* what must be remembered.
 
     message.proposal_id is the proposal's number, such as 2.A, and message.value its value.
     acceptor.uid is this acceptor's name.
@@ -88,26 +88,26 @@ EXERCISE = Exercise(
             "B has promised 3.C. A asks it to accept y under 2.A.",
             AcceptorState(promised_id=C3),
             A2,
-            "B has told C that nothing below 3.C will be accepted any more.",
+            "B has promised C to accept nothing below 3.C.",
         ),
         _case(
-            "B has promised nothing: A's question was lost. A asks it to accept y under 2.A.",
+            "B has promised nothing: A's Prepare was lost. A asks it to accept y under 2.A.",
             AcceptorState(),
             A2,
-            "To accept 2.A is to promise it, too: otherwise something lower can come afterwards.",
+            "Accepting 2.A also promises it: otherwise a lower number could follow.",
         ),
         _case(
             "B has accepted x under 2.A. C asks it to accept y under 3.C.",
             AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="x"),
             C3,
-            "An acceptor may accept again and again. That no chosen value is lost by that is the "
-            "proposers' concern.",
+            "An acceptor may accept many times. It is the proposers' job not to lose a chosen "
+            "value.",
         ),
         _case(
             "B has accepted y under 2.A, and A asks for that once more.",
             AcceptorState(promised_id=A2, accepted_id=A2, accepted_value="y"),
             A2,
-            "The first answer may have been lost, so the same question gets the same answer.",
+            "The first answer may have been lost, so the same request gets the same answer.",
         ),
         _case(
             "B has accepted x under 2.B. A asks it to accept y under 2.A.",

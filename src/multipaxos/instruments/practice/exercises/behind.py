@@ -22,8 +22,8 @@ decide one link after the other, and each applies all of them in order. A server
 missed some. It need not learn them one by one: the state that they lead to is enough, and the
 number of the link that comes next.
 
-Every message tells its sender's link, and from time to time each server tells another one where it
-is. Messages may be late: a state may arrive that was sent long ago.
+Every message carries its sender's link, and from time to time each server tells another one where
+it is. Messages may be late: a state may arrive that was sent long ago.
 """
 
 from typing import Any
@@ -33,21 +33,21 @@ from multipaxos.instruments.practice.exercises.behind import Server
 
 def hear(server: Server, sender: str, link: int) -> None:
     """
-    Take note that *sender* is working on *link*: it knows all links below.
+    Called when *sender* is working on *link*: it knows all links below.
 
     server.link is the link that this server is working on.
     server.tell(name) tells another server just that.
-    server.help(name) sends it the state that all links below server.link lead to.
+    server.help(name) sends it the state after all links below server.link.
     """
     raise NotImplementedError
 
 
 def take(server: Server, link: int, state: Any) -> None:
     """
-    Take the *state* that all links below *link* lead to, as another server has sent it.
+    Handle the *state* after all links below *link*, sent by another server.
 
-    server.install(link, state) goes on from there. What this server has promised and accepted on
-    its own link is forgotten with that.
+    server.install(link, state) continues from there, and discards what this server has promised
+    and accepted on its own link.
     """
     raise NotImplementedError
 '''
@@ -75,11 +75,11 @@ class Server:
         self._on_tell(name)
 
     def help(self, name: PeerID) -> None:
-        """Send the server *name* the state that all links below this one lead to."""
+        """Send the server *name* the state after all links below this one."""
         self._on_help(name)
 
     def install(self, link: int, state: Any) -> None:
-        """Go on at *link* with *state*."""
+        """Continue at *link* with *state*."""
         self._on_install(link, state)
 
 
@@ -172,28 +172,28 @@ EXERCISE = Exercise(
             "It hears that B works on link 8.",
             *("hear", "B", 8),
             answer="tell B",
-            hint="B helps those of whom it hears that they are behind.",
+            hint="B helps a server once it hears that the server is behind.",
         ),
         _case(
             "It hears that B works on link 5, too.",
             *("hear", "B", 5),
             answer="nothing",
-            hint="Nobody is behind. Who answers every message gets an answer to that, and so on.",
+            hint="Nobody is behind. Answering every message would start an endless exchange.",
         ),
         _case(
-            "It gets the state that all links below 8 lead to.",
+            "It gets the state after all links below 8.",
             *("take", 8, "the state"),
             answer="install the state, go on at link 8",
             hint="This is what it has missed.",
         ),
         _case(
-            "It gets the state that all links below 3 lead to.",
+            "It gets the state after all links below 3.",
             *("take", 3, "the state"),
             answer="nothing",
             hint="This is old news: links 3 and 4 would be undone.",
         ),
         _case(
-            "It gets the state that all links below 5 lead to.",
+            "It gets the state after all links below 5.",
             *("take", 5, "the state"),
             answer="nothing",
             hint="It has that state, and has perhaps promised something on link 5 since.",

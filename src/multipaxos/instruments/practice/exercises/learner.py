@@ -15,7 +15,7 @@ The learner.
 
 The rule (Paxos Made Simple, sections 2.1 and 2.3): a proposal, which is a number with its value, is
 chosen when a majority of the acceptors has accepted it. Each acceptor tells the learners of every
-proposal that it accepts. A learner that takes a value for chosen must be right: its server acts on
+proposal that it accepts. A learner that declares a value chosen must be right: its server acts on
 it, and tells its clients.
 """
 
@@ -26,9 +26,9 @@ from composable_paxos import Accepted, ProposalID, Quorums
 
 def find_chosen(acceptances: Sequence[Accepted], quorums: Quorums) -> ProposalID | None:
     """
-    Return the number of a proposal that is certainly chosen; None if none is, as far as is known.
+    Return the number of a proposal that is certainly chosen; None if none is known to be.
 
-    acceptances are all that this server has heard of, in no order. The network may have doubled
+    acceptances are all those this server has received, unordered. The network may have duplicated
     some of them. Each has an acceptor, a proposal_id and a value.
     quorums.have_accepted(names) tells whether these acceptors are a majority: {"A", "B"} of three.
     """
@@ -101,7 +101,7 @@ EXERCISE = Exercise(
             A2,
             "Two of three have accepted 2.A: it is chosen, whatever C did.",
         ),
-        _case([_accepted("A", A2, "x")], None, "One acceptor is no majority."),
+        _case([_accepted("A", A2, "x")], None, "One acceptor is not a majority."),
         _case(
             [_accepted("A", A2, "x"), _accepted("A", A2, "x")],
             None,

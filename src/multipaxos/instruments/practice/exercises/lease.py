@@ -20,7 +20,7 @@ alone for a while. Until that is over, the others elect nobody else: otherwise t
 answer, and one of them with an old value.
 
 Nobody can compare two clocks. Each server measures time by its own, and any clock may be wrong by a
-share of clock_error: with 0.01, what is 10 s by a clock takes from 9.9 to 10.1 s. And news takes a
+fraction, clock_error: with 0.01, 10 s on a clock take from 9.9 to 10.1 s. And news takes a
 while, nobody knows how long: the others may know of an election before the master does.
 
 So the master must be the first to stop, in each run.
@@ -31,26 +31,26 @@ from multipaxos.instruments.practice.exercises.lease import Server
 
 def asked(server: Server) -> None:
     """
-    Take note that this server asks the others to elect it: its request leaves now.
+    Called when this server asks the others to elect it: its request leaves now.
 
-    server.trust(seconds) lets it answer reads alone once it is elected, and until so many seconds
-    from now are over. A later call counts anew, from then on.
-    server.lease_seconds is how long a lease is to last; server.clock_error is the share above.
+    server.trust(seconds) lets it answer reads alone once it is elected, for that many seconds
+    from now. A later call restarts the count.
+    server.lease_seconds is how long a lease is to last; server.clock_error is the fraction above.
     """
     raise NotImplementedError
 
 
 def elected(server: Server) -> None:
-    """Take note that this server has learned of its election. There may be nothing to do."""
+    """Called when this server learns of its election. There may be nothing to do."""
     raise NotImplementedError
 
 
 def other_elected(server: Server) -> None:
     """
-    Take note that this server has learned that another one is the master.
+    Called when this server learns that another one is the master.
 
     It is called after a restart, too: a server that was down does not know how long ago that was.
-    server.refuse_rivals(seconds) keeps this server from helping anybody else for so long.
+    server.refuse_rivals(seconds) keeps this server from helping anybody else for that long.
     """
     raise NotImplementedError
 '''
@@ -58,7 +58,7 @@ def other_elected(server: Server) -> None:
 LEASE_SECONDS = 10.0
 CLOCK_ERROR = 0.01
 HELD_SECONDS = LEASE_SECONDS * (1 - CLOCK_ERROR) / (1 + CLOCK_ERROR)
-"""A slow clock takes as long for this as a fast one for the whole lease."""
+"""A slow clock needs as long for this as a fast one for the whole lease."""
 AT_ONCE = 0.001
 UNTURNED = LEASE_SECONDS
 """Duration of a lease timer that the solution has not set yet; it must outlast the election."""
@@ -169,7 +169,7 @@ EXERCISE = Exercise(
             situation="A server asks the others to elect it, for a lease of 10 s.",
             ask=lambda solution: _told(solution, "asked"),
             answer="trusts its lease for 9.8 s",
-            hint="Count from here, and stop so early that the slowest clock is before the fastest: "
+            hint="Count from here, and stop so that the slowest clock ends before the fastest: "
             "10 (1 - 0.01) / (1 + 0.01).",
         ),
         Case(

@@ -22,8 +22,8 @@ same commands in the same order, and each request once.
 
 A client that gets no answer asks again, through another server. So a request may be chosen twice,
 and what somebody else wrote in between must not be undone. Each client numbers its requests 1, 2, 3
-and on, and makes one at a time. A copy of an old request may still turn up when the client has long
-made others.
+and so on, and makes one at a time. A copy of an old request may still turn up long after newer
+ones.
 """
 
 from collections.abc import Callable, Mapping
@@ -38,12 +38,12 @@ def apply(
     """
     Apply a chosen request, unless that was done before, and return the result for its client.
 
-    request.client and request.sequence say whose request it is, and which of that client's.
+    request.client and request.sequence say whose request it is, and its number.
     newest has, by client, the newest request that was applied: its sequence, and its result. All
     servers have the same. It is kept for you.
     do() applies the command, and returns the result.
 
-    A copy gets the result of the first time. Of an older one than the newest nobody waits for the
+    A duplicate gets the original result. If it is older than the newest, nobody waits for its
     result: return None.
     """
     raise NotImplementedError
@@ -123,7 +123,7 @@ class Applying(BaseReplicatedValue):
         self.snapshot = replace(self.snapshot, sessions=sessions)
 
 
-HINT = "Find out whether this request was applied before, and by what you can tell."
+HINT = "Work out whether this request was applied before, and how you can tell."
 
 EXERCISE = Exercise(
     title="Applying once",
@@ -136,7 +136,7 @@ EXERCISE = Exercise(
             1,
             {},
             "applied, and the result is new",
-            "Whoever is not in newest has had nothing applied.",
+            "A client that is not in newest has had nothing applied.",
         ),
         _case(
             "Request 1 of Ann was applied. Her request 2 is chosen.",
@@ -150,7 +150,7 @@ EXERCISE = Exercise(
             1,
             {"ann": 1},
             "not applied, and the result is old",
-            "Ann waits for an answer: she gets that of the first time.",
+            "Ann waits for an answer: she gets the original result.",
         ),
         _case(
             "Requests 1 and 2 of Ann were applied. A copy of request 1 is chosen.",
@@ -164,7 +164,7 @@ EXERCISE = Exercise(
             1,
             {"bob": 5},
             "applied, and the result is new",
-            "Each client numbers for itself.",
+            "Each client numbers its own requests.",
         ),
     ),
     mixin=Applying,

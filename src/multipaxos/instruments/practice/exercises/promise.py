@@ -31,7 +31,7 @@ from composable_paxos import Acceptor, AcceptorState, Nack, Prepare, Promise
 
 def receive_prepare(acceptor: Acceptor, message: Prepare) -> Promise | Nack:
     """
-    Answer *message*, and note in *acceptor.state* what must be remembered.
+    Answer *message*, and record in *acceptor.state* what must be remembered.
 
     message.proposal_id is the number asked for, such as 2.A. Numbers can be compared: 2.A < 2.B.
     acceptor.uid is this acceptor's name.
@@ -102,7 +102,7 @@ EXERCISE = Exercise(
             "B has promised 2.A, and A asks for that once more.",
             AcceptorState(promised_id=A2),
             A2,
-            "The first answer may have been lost, so the same question gets the same answer.",
+            "The first answer may have been lost, so the same request gets the same answer.",
         ),
         _case(
             "B has accepted x under 2.A. C asks for a promise to 3.C.",

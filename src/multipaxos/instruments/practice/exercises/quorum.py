@@ -14,7 +14,7 @@ Counting a quorum.
 
 The rule (Paxos Made Simple, section 2.1): a value is chosen when a majority of the servers has
 accepted it. Any two majorities have a server in common, and this one server is all that keeps two
-values from being chosen. The proposer's promises take a majority for the same reason.
+values from being chosen. The proposer's promises need a majority for the same reason.
 
 Each vote is a message, and the network may deliver a message twice.
 """
@@ -24,7 +24,7 @@ from collections.abc import Collection, Sequence
 
 def is_quorum(votes: Sequence[str], servers: Collection[str]) -> bool:
     """
-    Tell whether *votes* are enough.
+    Return whether *votes* are enough.
 
     votes has the name of a server for each message that arrived: ["A", "B"].
     servers are all that have a vote: {"A", "B", "C"}. Others may send something, too.
@@ -54,7 +54,7 @@ class Counting(PaxosInstance):
         if message.acceptor in self.promised_by and message.proposal_id == self.proposal_id:
             votes = [*sorted(self.promised_by), message.acceptor]
             if self.solution.ask("is_quorum", votes, self.quorums.acceptors, gives=bool):
-                # Who is missing does not matter any more.
+                # It no longer matters who is missing.
                 self.promised_by |= self.quorums.acceptors
         return super().receive_promise(message)
 
@@ -91,7 +91,7 @@ EXERCISE = Exercise(
         _case("A", "ABC", "One server alone decides nothing here.", answer=False),
         _case("AB", "ABCD", "Two of four: the other two could decide otherwise.", answer=False),
         _case("ABC", "ABCDE", "Three of five are more than half.", answer=True),
-        _case("AA", "ABC", "The network has doubled a message: it is one vote.", answer=False),
+        _case("AA", "ABC", "The network has duplicated a message: it is one vote.", answer=False),
         _case("AX", "ABC", "X has no vote: it may have been removed.", answer=False),
         _case("A", "A", "A server that is alone is a majority of one.", answer=True),
     ),

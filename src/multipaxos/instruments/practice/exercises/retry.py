@@ -20,11 +20,11 @@ Retransmission and backoff.
 
 The rule (Paxos Made Simple, sections 2.1 and 2.4): messages can be lost, so a proposer repeats what
 is not answered. And two proposers can keep each other from finishing for ever, each with a number
-above the other's. Chance must break the tie: who loses a round waits for a random while, drawn from
+above the other's. Randomness breaks the tie: a round's loser waits for a random time, drawn from
 a range that doubles with each lost round, up to some seconds.
 
-These functions decide nothing but when. No mistake in them can lead to two chosen values; it leads
-to none.
+These functions decide only the timing. A mistake in them cannot get two values chosen, but it can
+keep any from being chosen.
 """
 
 from multipaxos.instruments.practice.exercises.retry import Proposer
@@ -32,27 +32,27 @@ from multipaxos.instruments.practice.exercises.retry import Proposer
 
 def round_began(proposer: Proposer) -> None:
     """
-    Take note that a round has begun: its request has just been sent to all.
+    Called when a round has begun: its request has just been sent to all.
 
-    proposer.wait(seconds) has time_is_up called then. There is one such wait, the newest; none is
-    left when a value is chosen. A server answers within some milliseconds, if it does.
+    proposer.wait(seconds) schedules time_is_up. Only the newest wait counts, and none is
+    left when a value is chosen. A server answers within a few milliseconds, if at all.
     """
     raise NotImplementedError
 
 
 def round_lost(proposer: Proposer) -> None:
     """
-    Take note that too many servers refuse the round, because of a higher number.
+    Called when too many servers refuse the round, because of a higher number.
 
     proposer.lost_rounds is how many were lost so far, this one included.
-    proposer.random is a random.Random, another one for each server.
+    proposer.random is a random.Random, a different one for each server.
     """
     raise NotImplementedError
 
 
 def time_is_up(proposer: Proposer) -> None:
     """
-    Go on after a wait.
+    Called when a wait is over.
 
     proposer.is_lost tells whether the round is lost.
     proposer.begin_round() begins the next one, with a higher number.
@@ -242,16 +242,16 @@ EXERCISE = Exercise(
             situation="A round was lost, and the wait after it is over.",
             ask=lambda solution: _watched(solution, "time_is_up", lost=1),
             answer="begin a round",
-            hint="The old number will not be granted any more.",
+            hint="The old number will never be granted.",
         ),
         Case(
             situation="Two proposers have lost their third round at the same time. They wait ...",
             ask=_spread,
             answer="for different times",
-            hint="Who waits equally long meets again: draw the time from proposer.random.",
+            hint="Equal waits collide again: draw the time from proposer.random.",
         ),
         Case(
-            situation="One proposer has lost one round, another one seven. That one draws from ...",
+            situation="One proposer has lost one round, another seven. The second draws from ...",
             ask=_growth,
             answer="a wider range",
             hint="The more rounds were lost, the more time somebody needs to finish.",
@@ -260,7 +260,7 @@ EXERCISE = Exercise(
             situation="A proposer has lost 60 rounds. How long does it wait?",
             ask=_bound,
             answer="some seconds",
-            hint="A range that doubles for ever soon lasts for years: give it an upper end.",
+            hint="A range that doubles for ever soon lasts for years: give it an upper limit.",
         ),
     ),
     mixin=Retrying,
@@ -278,7 +278,7 @@ advance 60s
 expect answered ann/1
 """,
             otherwise="some messages were lost, and a minute later Ann has no answer",
-            hint="Whatever is sent may be lost, also what is sent for the second time.",
+            hint="Any message may be lost, even a retransmission.",
         ),
         Run(
             script="""
@@ -297,7 +297,7 @@ deliver A->B Prepare, B->A Promise
 expect chosen 1
 """,
             otherwise="A and C undo each other's rounds, and nothing is ever chosen",
-            hint="Who has lost a round must give the other one the time to finish.",
+            hint="The loser of a round must give the other one time to finish.",
         ),
         runs_by_chance(hint="Think of messages that are lost, and of servers that come back."),
     ),

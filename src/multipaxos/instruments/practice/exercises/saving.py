@@ -23,11 +23,10 @@ SKELETON = '''\
 Saving before sending.
 
 The rule (Paxos Made Simple, section 2.5): an acceptor records its answer in stable storage before
-it sends the answer. A crash takes the memory, and leaves the disk; and whoever got a promise relies
-on it, crash or no crash.
+it sends the answer. A crash loses the memory and keeps the disk, and a proposer relies on a
+promise, crash or no crash.
 
-To save takes ten milliseconds, in which the server does nothing else. So it is done when there is
-something to save, and only then.
+A save takes ten milliseconds and blocks the server. So save only when there is something to save.
 """
 
 from composable_paxos import Accepted, Nack, Promise
@@ -174,7 +173,7 @@ EXERCISE = Exercise(
             hint="A promise must survive a crash, too, not only what was accepted.",
         ),
         _case(
-            "B refuses 2.A, for it has promised 3.C.",
+            "B refuses 2.A, because it has promised 3.C.",
             REFUSAL,
             memory=ACCEPTED_AND_PROMISED,
             disk=ACCEPTED_AND_PROMISED,

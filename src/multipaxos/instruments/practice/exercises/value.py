@@ -26,7 +26,7 @@ def choose_value(promises: Sequence[Promise], own: Value) -> Value:
     """
     Return the value to propose: one that a promise reports, or the proposer's *own*.
 
-    A value can be anything. It is handed on as it is.
+    A value can be anything. Pass it on unchanged.
 
     promises are those of a majority, one for each server, in the order in which they came.
     promise.accepted_id is the number of what that server has accepted; LOWEST if that is nothing.
@@ -112,19 +112,19 @@ EXERCISE = Exercise(
     cases=(
         _case((NOTHING, NOTHING), "z", "Nobody reports anything, so the proposer is free."),
         _case(
-            (NOTHING, (A2, "x")), "x", "x may have been chosen, so the proposer must go on with it."
+            (NOTHING, (A2, "x")), "x", "x may have been chosen, so the proposer must propose it."
         ),
         _case(((A2, "x"), (B2, "y")), "y", HINT),
         _case(((B2, "y"), (A2, "x")), "y", HINT),
         _case(
             ((A2, "x"), (A2, "x"), (D3, "y")),
             "y",
-            "This is no vote: not the most frequent value counts, but the highest number.",
+            "This is not a vote: the highest number counts, not the most frequent value.",
         ),
         _case(
             ((ProposalID(10, "A"), "x"), (C3, "y")),
             "x",
-            "10.A is higher than 3.C: compare numbers, not texts.",
+            "10.A is higher than 3.C: compare numbers, not strings.",
         ),
     ),
     roles=Choosing,
@@ -139,6 +139,6 @@ EXERCISE = Exercise(
             "deliver C->A Accept",
             hint=HINT,
         ),
-        Orders(hint="Whatever may have been chosen must be proposed again."),
+        Orders(hint="Any value that may have been chosen must be proposed again."),
     ),
 )
