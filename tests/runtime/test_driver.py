@@ -313,7 +313,7 @@ def test_no_event_comes_within_another_that_waits_for_its_save() -> None:
     stage.driver.on_answer = lambda _: stage.driver.submit(ASKED, ("GET",))
     stage.on_next_event(lambda: everything(stage))
 
-    with pytest.raises(AssertionError, match="SavedBeforeSent: an event within another"):
+    with pytest.raises(AssertionError, match="SavedBeforeSent: an event began during another"):
         stage.driver.submit(ASKED, ("SET", "x"))
 
     assert "save" not in stage.log

@@ -75,7 +75,7 @@ def test_server_of_the_old_chain_stops_with_a_way_to_come_back(survived: Simulat
 
     said = survived.servers["B"].halted
     assert said is not None
-    assert said.startswith("Server A goes on alone")
+    assert said.startswith("Server A continues alone")
     assert "move its state file to a safe place" in said
     assert "multipaxos members add B" in said
 
@@ -110,7 +110,7 @@ def test_other_survivors_stop_and_newcomers_find_the_new_chain() -> None:
     cluster.start("B")
     cluster.run_for(30)
 
-    assert (cluster.servers["C"].halted or "").startswith("Server A goes on alone")
+    assert (cluster.servers["C"].halted or "").startswith("Server A continues alone")
     assert cluster.servers["B"].replica.chain_id == cluster.servers["A"].replica.chain_id
 
 

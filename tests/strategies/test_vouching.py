@@ -306,7 +306,7 @@ def test_whoever_runs_the_server_is_told_what_to_do_instead() -> None:
     outbox = tell(hand, "B", (90, ProposalID(1, "A")))
 
     assert outbox.warning is not None
-    assert "B has heard of it at link 90, and the copy is of link 5" in outbox.warning
+    assert "B saw it at link 90, and the copy is of link 5" in outbox.warning
     assert "start it without state" in outbox.warning
 
 

@@ -318,7 +318,7 @@ class ReplicatedValue(AsyncMethods):
         self._undelivered.extend(told(changes, self.server))
 
     def _deliver_changes(self) -> None:
-        assert self._on_change is not None, "only who listens is told"
+        assert self._on_change is not None, "changes are reported only to a listener"
         while self._undelivered:
             change = self._undelivered[0]
             try:
@@ -333,7 +333,7 @@ class ReplicatedValue(AsyncMethods):
 
     def _halted(self, reason: str) -> None:
         # Defer it: the driver is in the middle of the event that stops it.
-        assert self._surroundings is not None, "only what was started stops"
+        assert self._surroundings is not None, "it was started before it stops"
         self._stop_reason = reason
         self._surroundings.later(0, lambda: self._end_halted(reason))
 

@@ -165,7 +165,7 @@ class Driver:
         """Call *event*, a method of the protocol object, and perform its effects."""
         if self.halted:
             return
-        assert not self.is_saving, "SavedBeforeSent: an event within another, before its save"
+        assert not self.is_saving, "SavedBeforeSent: an event began during another's save"
         # Timers count from here, before the event's save and sends: a master's lease must start no
         # later than the moment its renewal is sent.
         started_at = self.event_began = self.replica.now = self.clock.seconds()

@@ -194,7 +194,7 @@ class _Process:
     def _stop_as_told(self) -> None:
         # The signal may arrive twice: Ctrl+C also reaches the parent, which forwards it.
         if not (self._is_ended or self._is_finishing):
-            assert self._server is not None, "the reactor runs for a server"
+            assert self._server is not None, "the reactor runs only with a server"
             self._is_finishing = True
             self.manager.say("Stopped, as it was told to.")
             self._server.finish(self.stop)

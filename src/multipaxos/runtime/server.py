@@ -179,7 +179,7 @@ class Server:
         """Wrap *port* in TLS; a client that connects without TLS is sent *to_others*."""
         from multipaxos.runtime.tls.connections import TlsConnections  # noqa: PLC0415 - slow import
 
-        assert self.certificate is not None, "only who has a certificate encrypts"
+        assert self.certificate is not None, "encryption needs a certificate"
         return TlsConnections(
             port,
             self.certificate,
@@ -406,7 +406,7 @@ class Server:
 
     def take_faults(self, line: bytes) -> None:
         """Inject the network faults in *line*, or raise FaultLineError. Needs *takes_faults*."""
-        assert self.faulty is not None, "a server that takes no faults is told of none"
+        assert self.faulty is not None, "fault injection must be enabled"
         self.faulty.faults = parse_faults(line, self.replica.membership.servers)
 
     # -- internals ---------------------------------------------------------------------------------

@@ -1,1 +1,1 @@
-"""What makes servers quick, and changes nothing else: strategies that a plain server lacks."""
+"""Strategies that only make servers faster; a plain server does not run them."""

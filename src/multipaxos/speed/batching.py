@@ -12,7 +12,8 @@ from multipaxos.chain.strategy import Strategy
 
 LINK_CHARACTERS_MAX = 48 * 1024
 """
-One link holds about so many characters, unless its first update has more.
+The approximate size limit of a link, unless its first update is larger. An Accept then usually fits
+a datagram. That is some five hundred updates of a few words.
 
 An Accept then mostly fits a datagram. That is some five hundred updates of a few words.
 """
@@ -24,8 +25,8 @@ class Batching(BaseReplicatedValue):
 
     The batch is as large as the load: while a link is in flight, updates gather for the next one. A
     lone update waits for nobody. Links stay serial, one instance after the other, so there are no
-    gaps that a new master would have to close. What a second link in flight would add, and cost,
-    docs/explanation/performance.md says.
+    gaps that a new master would have to close. docs/explanation/performance.md weighs a second link
+    in flight.
     """
 
     strategy = Strategy("batching", is_plain=False, for_masters=True)

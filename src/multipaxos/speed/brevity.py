@@ -1,4 +1,4 @@
-"""Brevity: what everybody can know already is not said again."""
+"""Brevity: do not resend what every server already knows."""
 
 from dataclasses import replace
 from typing import Any
@@ -18,15 +18,14 @@ class Brevity(QuickValue):
     Sends acceptances, without their value, only to the proposer, which announces decisions.
 
     Every server is asked to accept, and a number stands for one value (OneValuePerNumber). So an
-    acceptance needs no value; and whoever has accepted what was decided needs only hear of the
-    number to know the link. Each message says under which one the link before its own was decided:
-    mostly that is the next request to accept. Where none follows, the others are told after
-    *tell_seconds*, and at once if a client of theirs waits. With n servers a link takes 2(n - 1)
-    messages, where telling all takes (n + 1)(n - 1), most of them with the value. (Paxos Made
-    Simple, 2.3: a distinguished learner)
+    acceptance needs no value; and a server that accepted the decided proposal needs only its number
+    to know the link. Each message says which number decided the previous link; usually that message
+    is the next Accept. If none follows, the others are told after *tell_seconds*, or at once if one
+    of their clients waits. With n servers a link takes 2(n - 1) messages; telling all takes
+    (n + 1)(n - 1), most of them with the value. (Paxos Made Simple, 2.3: a distinguished learner)
 
-    State: the proposal that resolved the link in hand; those requests of other servers' clients
-    that wait; for which link the others must be *told*, None if they need not be.
+    State: the proposal that resolved the current link; the waiting requests of other servers'
+    clients; the link that the others must be *told* about, or None.
     """
 
     strategy = Strategy("brevity", is_plain=False, for_masters=True)
@@ -40,7 +39,7 @@ class Brevity(QuickValue):
 
     @override
     def tell_acceptance(self, accepted: Accepted) -> None:
-        """Tell the proposer, oneself, and who would not learn it otherwise; super() tells all."""
+        """Tell the proposer, this server, and plain servers; super() tells all."""
         self.send(self.uid, accepted)
         for uid in self.peers:
             if self.speaks_plainly(uid):
@@ -119,7 +118,7 @@ class Brevity(QuickValue):
     def _tell_all(self) -> None:
         self._to_tell = None
         for uid in self.peers:
-            # A plain server counts acceptances itself. Ahead already, it would take this for a call
+            # A plain server counts acceptances itself. If it is ahead, it would read this as a call
             # for help.
             if not self.speaks_plainly(uid):
                 self.send(uid, Sync(votes_from=self.votes_from))

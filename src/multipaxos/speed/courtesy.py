@@ -1,4 +1,4 @@
-"""Courtesy: quick servers speak to those that take no shortcuts as the textbook does."""
+"""Courtesy: fast servers use textbook messages with peers that take no shortcuts."""
 
 from typing import Any
 
@@ -16,8 +16,8 @@ class Courtesy(QuickValue):
 
     With brevity, an acceptance goes to its proposer only, and without the value; the others learn
     from the next message what was decided. A server that was started plain, or without brevity,
-    neither says nor understands that. It is known by its acceptances: they have the value, and say
-    nothing of the link before. So quick servers adapt to plain ones, not the other way round.
+    neither sends nor understands that. Its acceptances identify it: they carry the value, and say
+    nothing about the previous link. So quick servers adapt to plain ones, not the other way round.
 
     State: the servers that speak *plainly*.
     """
@@ -25,7 +25,7 @@ class Courtesy(QuickValue):
     strategy = Strategy("courtesy", for_masters=True, is_plain=False, is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without having heard anybody."""
+        """Begin with no plain peer known."""
         super().__init__(**arguments)
         self._plain: set[PeerID] = set()
 
@@ -40,5 +40,5 @@ class Courtesy(QuickValue):
 
     @override
     def speaks_plainly(self, uid: PeerID) -> bool:
-        """Tell whether *uid* was last heard to, without super(), which says that nobody does."""
+        """Return whether *uid* last spoke plainly, without super(), which returns False."""
         return uid in self._plain

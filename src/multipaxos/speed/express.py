@@ -1,13 +1,14 @@
 """
-The express lane: what a busy cluster does nearly all the time, in straight lines.
+The express lane: a straight-line fast path for what a busy cluster does nearly all the time.
 
 A master proposes its clients' updates, the others vote for them, the master counts the votes.
 Through the strategies each of these steps takes a hundred calls and more, most of which find that
-there is nothing to do. Here each step first asks whether all is as usual. If so, it does what is
-left to do; if not, it touches nothing, and the strategies handle the event.
+there is nothing to do. Here each step first checks for the common case. If so, it does the
+remaining work; if not, it touches nothing, and the strategies handle the event.
 
-A step leaves the same state, and the same effects, as the strategies would. Two servers that get
-the same events, one of them without this file, show that in tests/strategies/test_express.py.
+A step leaves the same state, and the same effects, as the strategies would.
+tests/strategies/test_express.py shows that by feeding the same events to servers with and without
+this file.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -50,7 +51,7 @@ from multipaxos.strategies.vouching import Vouching
 K = TypeVar("K")
 
 HARMLESS = frozenset({"choose_quorums", "first_rules", "roles"})
-"""Hooks that another strategy may extend: they are asked for here as well, or long before."""
+"""Hooks that another strategy may extend: they are called here too, or much earlier."""
 
 
 class Express(
@@ -77,12 +78,11 @@ class Express(
     """
     Handles the common case under a stable master on a fast path.
 
-    It stands for exactly these; where one is left out, it is left out, too, and where another is
-    added, it is not used.
+    It replaces exactly its base classes. If one is left out or another is added, it is not used.
 
     State: whether it *stands for all* strategies of its server; whether an event *has begun*; and
-    the rest of its step, which *completes* the outbox. Of several messages that are one event, it
-    takes the first and late votes; after any other it leaves the outbox to the strategies.
+    the rest of its step, which *completes* the outbox. If one event has several messages, it
+    handles the first and any late votes; after any other, the strategies complete the outbox.
     """
 
     strategy = Strategy(
@@ -110,7 +110,7 @@ class Express(
     # -- what is usual -----------------------------------------------------------------------------
 
     def _is_usual(self) -> bool:
-        """Tell whether this server votes, is up to date, and has nothing but updates in hand."""
+        """Return whether this server votes, is up to date, and is handling only updates."""
         return (
             self._stands_for_all
             # It votes, and one vote decides nothing.
@@ -130,11 +130,11 @@ class Express(
         )
 
     def _leads_as_usual(self) -> bool:
-        """Tell whether this server is master, and its lease runs."""
+        """Return whether this server is master, and its lease runs."""
         return self.in_office and self.lease is not None and self._is_usual()
 
     def _has_updates_only(self) -> bool:
-        """Tell whether a link is to be proposed, and clients' updates are all that it can hold."""
+        """Return whether a link is due, and can hold only clients' updates."""
         return (
             bool(self.queue)
             and self.paxos.wish is None
@@ -145,7 +145,7 @@ class Express(
         )
 
     def _follows_as_usual(self, envelope: Envelope, message: Accept) -> bool:
-        """Tell whether the master asks for a vote on the next link, and for the first time."""
+        """Return whether the master asks for a vote on the next link for the first time."""
         master, last = self.snapshot.master, self.paxos.state
         return (
             master is not None
@@ -158,7 +158,7 @@ class Express(
                 # The link before is known already, ...
                 last.promised_id == LOWEST
                 if envelope.instance == self.instance
-                # ... or it is the one that this server voted for, as the master tells by the way.
+                # ... or it is the one that this server voted for, as the master's hint says.
                 else envelope.instance == self.instance + 1
                 and last.accepted_id == envelope.decided_by
                 and self._is_learned_as_usual(last.accepted_value)
@@ -167,7 +167,7 @@ class Express(
         )
 
     def _is_learned_as_usual(self, link: Link | None) -> bool:
-        """Tell whether *link*, for which it voted, holds updates, and the vote is saved."""
+        """Return whether *link*, for which it voted, holds updates, and the vote is saved."""
         return (
             isinstance(link, Updates)
             and _are_plain(link.updates)
@@ -177,7 +177,7 @@ class Express(
         )
 
     def _is_counted_as_usual(self, envelope: Envelope, message: Accepted) -> bool:
-        """Tell whether *message* is a vote for the link that this server, as master, asked for."""
+        """Return whether *message* is a vote for the link that this master proposed."""
         paxos = self.paxos
         return (
             envelope.instance == self.instance
@@ -190,7 +190,7 @@ class Express(
         )
 
     def _is_late_as_usual(self, envelope: Envelope, message: Accepted) -> bool:
-        """Tell whether *message* is a vote for a link that was decided without it."""
+        """Return whether *message* is a vote for a link that was decided without it."""
         return (
             envelope.instance < self.instance
             and envelope.chain_id == self.chain_id
@@ -288,7 +288,7 @@ class Express(
         return self._in_flight[1]
 
     def _avoids(self, read: Command, changing: frozenset[str] | None) -> bool:
-        """Tell whether *read* looks at no key that is *changing*; without keys it looks at all."""
+        """Return whether *read* avoids the *changing* keys; one without keys reads them all."""
         keys = [self.machine.keys(command) for command in commands_of(read)] or [()]
         return changing is not None and all(keys) and all(map(changing.isdisjoint, keys))
 
@@ -358,7 +358,7 @@ class Express(
     # -- what they have in common ------------------------------------------------------------------
 
     def _is_first(self) -> bool:
-        """Tell whether what comes now begins an event; if not, the strategies complete that."""
+        """Return whether this begins an event; if not, the strategies complete the event."""
         is_first, self._has_begun, self._complete = not self._has_begun, True, None
         return is_first
 
@@ -380,7 +380,7 @@ class Express(
             self._note_vote(accept, accepted)
 
     def _learn(self, resolution: Resolution, *, first_seen_at: float) -> None:
-        """Apply the link that was decided, and go on to the next instance."""
+        """Apply the link that was decided, and move on to the next instance."""
         if self.is_watched:
             self._note_resolution(resolution)
         number, link, before = self.instance, resolution.value, self.snapshot
@@ -449,17 +449,17 @@ class Express(
 
 
 def _do_nothing() -> None:
-    """Complete an outbox to which nothing is to be added."""
+    """Complete an outbox that needs nothing more."""
 
 
 def _are_plain(updates: Iterable[Update]) -> bool:
-    """Tell whether *updates* leave the chain's members and rules as they are."""
+    """Return whether *updates* leave the chain's members and rules as they are."""
     return all(update.command[0] != MULTIPAXOS for update in updates)
 
 
 @lru_cache
 def _is_all_there_is(server: type) -> bool:
-    """Tell whether *server* has no other methods than those that :class:`Express` stands for."""
+    """Return whether *server* has only the methods that :class:`Express` replaces."""
     return all(
         name in HARMLESS or name in vars(Express) or not isinstance(method, FunctionType)
         for layer in server.__mro__

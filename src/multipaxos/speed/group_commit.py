@@ -1,7 +1,7 @@
 """
 Group commit: a server saves when it votes, and little else has to wait for that.
 
-The argument stands in docs/explanation/memory.md; in short:
+The full argument is in docs/explanation/memory.md; in short:
 
 - What a server knows of decided links is true whether it is saved or not: a quorum has saved the
   acceptances that decided them. A server that goes back to its last vote has forgotten nothing that
@@ -27,7 +27,7 @@ from multipaxos.chain.voting import MASTERS_NUMBER
 from multipaxos.speed.quick import QuickValue
 
 DECIDED_LINKS_MAX = 16
-"""So many links are decided at most between two saves."""
+"""The maximum number of links decided between two saves."""
 
 
 class GroupCommit(QuickValue):
@@ -35,7 +35,7 @@ class GroupCommit(QuickValue):
     Saves decided links with the next vote, and lets an Accept overtake its proposer's save.
 
     When no vote follows, what was decided is saved after *settle_seconds*, or DECIDED_LINKS_MAX
-    links, so that a server that is started again has not much to ask for. State: whether a vote was
+    links, so that a server that restarts has little to ask for. State: whether a vote was
     cast, or announced, in a link that was left since the last save (*votes are at stake*), whether
     the wait for the next vote runs, and is *over*.
 
@@ -47,7 +47,7 @@ class GroupCommit(QuickValue):
     decided_links_max: ClassVar = DECIDED_LINKS_MAX
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with all saved."""
+        """Begin with everything saved."""
         super().__init__(**arguments)
         self.votes_are_at_stake = False
         self._is_settling = False
@@ -55,7 +55,7 @@ class GroupCommit(QuickValue):
 
     @override
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:
-        """Tell whether nothing but decided links is new, without super(), which waits for none."""
+        """Return whether only decided links are new, without super(), which never defers."""
         if (
             self._wait_is_over
             or self.votes_are_at_stake
@@ -71,7 +71,7 @@ class GroupCommit(QuickValue):
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
-        """Let an Accept leave early, without super(), which lets nothing."""
+        """Let an Accept leave early, without super(), which allows nothing."""
         return (
             isinstance(message, Accept)
             and not self.votes_are_at_stake
@@ -83,7 +83,7 @@ class GroupCommit(QuickValue):
         """
         Answer early unless a vote of this event helped to decide; super() never does.
 
-        What is answered was decided before the present instance, whose votes the save is about.
+        An answer concerns an earlier link, while the save holds votes on the current one.
         """
         return not self.votes_are_at_stake
 
@@ -96,12 +96,12 @@ class GroupCommit(QuickValue):
         super().advance_instance(instance, snapshot, learned=learned)
 
     def timeout_settle(self) -> None:
-        """Save what was decided: no vote came to be saved with it."""
+        """Save the decided links, since no vote has triggered a save."""
         self._is_settling = False
         self._wait_is_over = self.durable is not self.saved
 
     def _is_promised(self, proposal_id: ProposalID) -> bool:
-        """Tell whether no later life of this server can use *proposal_id* in this instance."""
+        """Return whether no later life of this server can use *proposal_id* in this instance."""
         return proposal_id.number == MASTERS_NUMBER or (
             self.saved is not None
             and proposal_id <= _acceptor_at(self.saved, self.instance).promised_id
@@ -109,7 +109,7 @@ class GroupCommit(QuickValue):
 
 
 def _votes_alike(saved: DurableState, state: DurableState) -> bool:
-    """Tell whether a server that goes back from *state* to *saved* takes no vote back."""
+    """Return whether going back from *state* to *saved* takes no vote back."""
     return (
         state.acceptor == _acceptor_at(saved, state.instance)
         and state.votes_from == saved.votes_from
@@ -120,5 +120,5 @@ def _votes_alike(saved: DurableState, state: DurableState) -> bool:
 
 
 def _acceptor_at(saved: DurableState, instance: int) -> AcceptorState:
-    """Return what *saved* says of votes on *instance*: nothing, where it is at another link."""
+    """Return the votes on *instance* in *saved*; none if it is at another link."""
     return saved.acceptor if saved.instance == instance else AcceptorState()

@@ -146,7 +146,7 @@ class Partitioning(QuickValue):
             self.set_timer(CUT, PAUSE_SECONDS)
 
     def timeout_cut(self) -> None:
-        """Go on with the requested parts, or cut the next one while the receiver is busy."""
+        """Continue with the requested parts, or cut the next one while the receiver is busy."""
         outgoing, requested, self._requested = self.outgoing, self._requested, {}
         if outgoing is None:
             return

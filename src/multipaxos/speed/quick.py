@@ -1,4 +1,4 @@
-"""What servers that take shortcuts have beyond the textbook: the hooks that only speed needs."""
+"""The hooks that only the speed strategies need, beyond the textbook."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ from multipaxos.speed.transfer import OutgoingSnapshot
 
 class QuickValue(BaseReplicatedValue):
     """
-    Lets strategies send before a save, put a save off, and tell with fewer words.
+    Lets strategies send before a save, defer a save, and send shorter messages.
 
     By itself it changes nothing. State: the snapshot that is *outgoing* to others in parts, None if
     there is none.
@@ -29,18 +29,18 @@ class QuickValue(BaseReplicatedValue):
 
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:  # noqa: ARG002 - for strategies
         """
-        Tell whether *state* need not be saved now, if *saved* is on the disk. By default it must.
+        Return whether saving *state* can wait, given *saved* on disk. False by default.
 
-        Whatever this server says afterwards must be true of a server that goes back to *saved*.
+        Anything this server sends afterwards must stay true if it restarts from *saved*.
         """
         return False
 
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:  # noqa: ARG002 - the same
-        """Tell whether *message* may leave before the save of its event. By default nothing may."""
+        """Return whether *message* may leave before its event's save. False by default."""
         return False
 
     def answers_may_overtake_save(self) -> bool:
-        """Tell whether clients may be answered before the save of this event. By default not."""
+        """Return whether clients may be answered before this event's save. False by default."""
         return False
 
     @override
@@ -65,10 +65,10 @@ class QuickValue(BaseReplicatedValue):
         """Handle *message*, about the instance in progress, before this event ends."""
         self.send(self.uid, message)
 
-    # -- telling with fewer words ------------------------------------------------------------------
+    # -- shorter messages --------------------------------------------------------------------------
 
     def speaks_plainly(self, uid: PeerID) -> bool:  # noqa: ARG002 - for strategies
-        """Tell whether *uid* needs textbook messages. False by default."""
+        """Return whether *uid* needs textbook messages. False by default."""
         return False
 
     # -- a large state -----------------------------------------------------------------------------
@@ -80,18 +80,18 @@ class QuickValue(BaseReplicatedValue):
         if isinstance(message, SnapshotPart):
             self.receive_part(envelope, message)
         else:
-            assert isinstance(message, FetchPart), "the textbook knows all others"
+            assert isinstance(message, FetchPart), "the base class handles all other messages"
             self.receive_fetch_part(envelope, message)
 
     def receive_part(self, envelope: Envelope, message: SnapshotPart) -> None:
-        """Handle a part of the state that the links below a later instance lead to."""
+        """Handle a part of the snapshot at a later instance."""
 
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
         """Handle the request for a part."""
 
     def repeat_request(self, uid: PeerID) -> None:
-        """Ask *uid* once more, and alone, to accept what all were asked to accept, if they were."""
+        """Resend the Accept in flight, if there is one, to *uid* alone."""
         request = self.paxos.request_in_flight()
-        # A Prepare may be one that waits for its backoff, and that was not even promised here.
+        # A Prepare may still be waiting for its backoff, and not even be promised here.
         if isinstance(request, Accept) and self.may_propose():
             self.send(uid, request)

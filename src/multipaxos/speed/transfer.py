@@ -52,7 +52,7 @@ def characters_of_state(state: State, *, enough: int | None = None) -> int:
 
 
 def goes_in_parts(snapshot: Snapshot, part_characters: int = PART_CHARACTERS) -> bool:
-    """Tell whether *snapshot* has several entries and is too long for one message."""
+    """Return whether *snapshot* has several entries and is too long for one message."""
     state = snapshot.value
     return (
         isinstance(state, Map)
@@ -93,14 +93,14 @@ class OutgoingSnapshot:
         return characters_of_state(few) * len(state) <= WHOLE_CHARACTERS_MAX * len(few)
 
     def is_progress(self, uid: PeerID, number: int) -> bool:
-        """Record that part *number* is sent to *uid*; tell whether it never got that far before."""
+        """Record that part *number* is sent to *uid*; return whether that is progress."""
         is_further = number > self.furthest.get(uid, -1)
         if is_further:
             self.furthest[uid] = number
         return is_further
 
     def prepare(self, number: int) -> bool:
-        """Do one step of the work that part *number* needs; tell whether all of it is done."""
+        """Do one step of the work that part *number* needs; return whether it is finished."""
         stop_at = self._uncut - STEP_ENTRIES
         while len(self._parts) <= number and self._uncut:
             entries = self._sorter.step()

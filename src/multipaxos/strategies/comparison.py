@@ -84,7 +84,7 @@ class Comparison(BaseReplicatedValue):
         if self.quorums.can_decide(alike):
             self.halt(
                 f"{words[0].upper()}{words[1:]}, though all applied the same links. This server's "
-                "program, its state machine or its memory is not as theirs: mend that, move the "
+                "program, its state machine or its memory differs from theirs: fix that, move the "
                 "state file away, and start the server again, to take the state from the others"
             )
         elif not others_know:

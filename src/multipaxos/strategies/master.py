@@ -66,7 +66,8 @@ class MasterLease(BaseReplicatedValue):
         if updates is not None or not self.wanted:
             return updates
         self.wanted = False
-        # The bid's name tells this proposal from one made before a crash, whose hourglass is gone.
+        # The bid's name distinguishes this proposal from one made before a crash, whose hourglass
+        # is gone.
         self.bid = NewMaster(
             uid=self.uid, lease_seconds=self.settings.lease_seconds, bid=self.draw_name()
         )

@@ -1,4 +1,4 @@
-"""Recovery: a chain goes on when a majority of its members is gone for good."""
+"""Recovery: a chain continues when a majority of its members is gone for good."""
 
 from dataclasses import replace
 from typing import Any
@@ -40,7 +40,7 @@ class Recovering(BaseReplicatedValue):
         clients and fencing tokens never go back.
         """
         super().go_on_alone()
-        assert self.founding is not None, "there must be a chain to go on with"
+        assert self.founding is not None, "recovery needs a chain"
         before = self.snapshot.charter
         rules = self.first_rules() if before is None else before.rules
         rules = replace(rules, promise_size=0, accept_size=0)
@@ -106,15 +106,15 @@ class Recovering(BaseReplicatedValue):
         company = [uid for uid, founding in known.items() if founding == self.founding]
         if self.chain_id and heirs and not self.quorums.can_decide([self.uid, *company]):
             self.halt(
-                f"Server {heirs[0]} goes on alone: somebody said there that the other members are "
-                "gone for good, this one among them. What only this server has is in no chain any "
-                f"more. {_how_to_join(self.uid)}"
+                f"Server {heirs[0]} continues alone: an operator there declared the other members "
+                "lost, including this one. Anything that only this server has is no longer in any "
+                f"chain. {_how_to_join(self.uid)}"
             )
 
 
 def _how_to_join(uid: PeerID) -> str:
     return (
-        "To let it join the others, move its state file to a safe place, keep that, and start the "
-        f"server again; where 'multipaxos members' does not list {uid}, add it with 'multipaxos "
+        "To let it join the others, move its state file to a safe place, keep it, and start the "
+        f"server again; if 'multipaxos members' does not list {uid}, add it with 'multipaxos "
         f"members add {uid}'."
     )

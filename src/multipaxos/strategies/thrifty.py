@@ -21,7 +21,7 @@ class Thrifty(BaseReplicatedValue):
 
     @override
     def send_accept(self, accept: Accept) -> None:
-        """Ask this server and as many others as it takes, without super(), which asks all."""
+        """Ask this server and just enough others, without super(), which asks all."""
         there = sorted(self.paxos.promised_by, key=lambda uid: (uid != self.uid, uid))
         quorum = there[: self.quorums.accept_size]
         if not self.quorums.have_accepted(quorum):

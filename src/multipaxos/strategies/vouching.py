@@ -173,7 +173,7 @@ class Vouching(BaseReplicatedValue):
         )
         if self.was_member:
             self.warn(
-                f"an older copy of its state was put back: {witness} has heard of it at link "
+                f"an older copy of its state was put back: {witness} saw it at link "
                 f"{heard[0]}, and the copy is of link {self._remembered[0]}. It has forgotten how "
                 "it voted since, so it takes the state from the others, and votes again when they "
                 "have admitted it. Never restore the files of a single server: start it without "

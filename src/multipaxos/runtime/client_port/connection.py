@@ -186,7 +186,7 @@ class ClientConnection(Protocol):
     def answer(self, outcome: Outcome) -> None:
         """Reply with the *outcome* of the pending request, and serve the next one."""
         asked, self.in_protocol = self.in_protocol, None
-        assert asked is not None, "only what was asked is answered"
+        assert asked is not None, "every answer has a request"
         if self.port.observer is not None:
             self.port.observer.returned(asked.request_id, asked.command, outcome)
         if asked.reply is not None:

@@ -35,7 +35,7 @@ def split_quoted(line: bytes) -> list[bytes] | None:
 
 def _after_blanks(line: bytes, place: int) -> int:
     blanks = _BLANKS.match(line, place)
-    assert blanks is not None, "no blank at all is enough"
+    assert blanks is not None, "the pattern matches zero blanks"
     return blanks.end()
 
 

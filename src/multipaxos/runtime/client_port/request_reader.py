@@ -249,7 +249,7 @@ class RequestReader:
         parser: Any = hiredis.Reader()  # It takes any buffer, though its type hint says bytes.
         parser.feed(self._stream, self._begin, end - self._begin)
         request = parser.gets() if self._headers.arguments else []
-        assert isinstance(request, list), "what the headers say, the parser finds"
+        assert isinstance(request, list), "the parser agrees with the headers"
         self._begin = end
         self._headers = _Headers()
         self._restart_parser()

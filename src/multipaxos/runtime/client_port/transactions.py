@@ -117,7 +117,7 @@ def _replies(
 ) -> Iterator[resp.Reply]:
     for action in actions:
         if isinstance(action, Propose):
-            assert action.encoding is not None, "only what has no id is queued"
+            assert action.encoding is not None, "only requests without an id are queued"
             yield action.encoding.result(next(results))
         else:
             yield reply_at_once(action)

@@ -64,7 +64,7 @@ class StreamPort(Factory):
             reason = f"more than {self.connections_max} connections"
             self.arrivals.refuse(Refusal.CROWDED, reason, source)
             return None
-        assert self._reactor is not None, "who does not listen gets no connections"
+        assert self._reactor is not None, "connections arrive only while listening"
         return StreamConnection(self, source, self._reactor)
 
 

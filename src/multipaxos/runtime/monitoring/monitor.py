@@ -101,5 +101,5 @@ class Monitor(Unmonitored):
         return self.why_not_healthy() or server.why_not_ready()
 
     def _asked(self) -> "Server":
-        assert self._server is not None, "nobody asks before it listens"
+        assert self._server is not None, "no request arrives before listening"
         return self._server
