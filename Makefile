@@ -1,22 +1,22 @@
-# The commands of everyday work: "make" alone lists them.
+# Everyday commands: "make" alone lists them.
 
 PYTHON ?= python3
-# A Python that was named replaces the one that .venv was made with; the default takes what is there.
+# An explicit PYTHON replaces the one that .venv was made with; the default keeps it.
 NAMED := $(if $(filter-out file,$(origin PYTHON)),named)
 BIN := .venv/bin
-# Where the environment forbids Python to keep what it compiled, each program would compile itself anew.
+# Without cached bytecode, every program would be recompiled each time it starts.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-# The tests that take every branch of the algorithm. Counting lines makes tests three times as slow: the others do without.
+# The tests that cover every branch of the algorithm. Coverage makes tests three times slower, so the others skip it.
 ALGORITHM := tests/chain tests/composable_paxos tests/paper tests/runtime/test_codec.py \
 	tests/runtime/test_redis_replies.py tests/strategies \
 	tests/test_composition.py tests/test_machines.py
 # They search for minutes.
 ATTACKS := tests/exploration tests/simulation/test_bugs_found.py
-# Whole clusters in one process, and what shows and judges their runs.
+# Whole clusters in one process, and the tools that show and check their runs.
 SIMULATED := tests/invariants tests/lab tests/scenarios tests/simulation tests/trace
-# Half a minute of tests: the algorithm and its strategies, clause by clause of the paper.
+# Half a minute of tests: the algorithm and its strategies, following the paper clause by clause.
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
@@ -28,10 +28,10 @@ help:  ## list the targets
 demo: runtime-venv  ## install into .venv and show three servers agreeing, failing and recovering
 	@$(BIN)/multipaxos demo
 
-bench: runtime-venv  ## measure shortly how fast three servers are; ARGS="--failover" asks for more
+bench: runtime-venv  ## run a short benchmark of three servers; ARGS="--failover" measures more
 	@$(BIN)/multipaxos bench --seconds 2 --warm-up 0.5 $(ARGS)
 
-quick: test-venv  ## tell within a minute whether a change is sane
+quick: test-venv  ## run a one-minute sanity check
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target types quick-tests format-check lint layers
 
 quick-tests: test-venv
@@ -39,15 +39,15 @@ quick-tests: test-venv
 
 test: check  ## install into .venv and run everything that CI runs
 
-check: format-check lint layers  ## run all checks below; the first faults come within seconds
+check: format-check lint layers  ## run all checks below; the first failures show within seconds
 	@mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED)
-	@# Tests of real servers wait more than they work: one more than there are cores runs beside them.
+	@# Tests of real servers mostly wait, so one more job runs than there are cores.
 	@# The shortest come last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
 		$(MAKE) --no-print-directory --jobs=3 --output-sync=target live browser others simulated attacks coverage types
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
-format: test-venv  ## format the code and mend what the linter can mend
+format: test-venv  ## format the code and apply the linter's fixes
 	$(BIN)/ruff check --fix-only --quiet .
 	$(BIN)/ruff format .
 
@@ -63,17 +63,17 @@ types: test-venv  ## check the types
 layers: test-venv  ## check who imports whom
 	$(BIN)/lint-imports --no-cache --no-logo
 
-tests: test-venv  ## run the tests only; ARGS="-k lease" chooses among them
+tests: test-venv  ## run the tests only; ARGS="-k lease" selects some
 	$(BIN)/pytest $(ARGS)
 
-coverage: test-venv  ## run the tests of the algorithm; demand that they take every branch of it
+coverage: test-venv  ## run the tests of the algorithm; require full branch coverage
 	$(BIN)/coverage run -m pytest $(ALGORITHM)
 	$(BIN)/coverage report
 
 others: test-venv  ## run the tests that no other target runs
 	$(BIN)/pytest $(patsubst %,--ignore=%,$(ALGORITHM) $(ATTACKS) $(SIMULATED) tests/live tests/browser)
 
-simulated: test-venv  ## run the tests of the simulator, and of all that tells of its runs
+simulated: test-venv  ## run the tests of the simulator, and of the tools that show its runs
 	$(BIN)/pytest $(SIMULATED) $(patsubst %,--ignore=%,$(ATTACKS))
 
 attacks: test-venv  ## explore exhaustively, and find every bug that can be switched on
@@ -82,7 +82,7 @@ attacks: test-venv  ## explore exhaustively, and find every bug that can be swit
 live: test-venv  ## run the tests with real processes and sockets
 	$(BIN)/pytest tests/live
 
-browser: test-venv  ## look at the lab in a real browser, where there is one
+browser: test-venv  ## test the lab in a real browser, if there is one
 	$(BIN)/pytest tests/browser
 
 docs: docs-venv  ## make a site of the manual, with search, in build/manual/site
@@ -92,10 +92,10 @@ site: docs  ## put the story, the lab and the manual into build/site, for any we
 	@$(BIN)/multipaxos lab --export build/site
 	@$(BIN)/python tools/site/join.py
 
-screenshots: test-venv  ## take the pictures of the lab anew, where there is a browser
+screenshots: test-venv  ## retake the pictures of the lab, if there is a browser
 	$(BIN)/python -m tools.screenshots
 
-lock: build/uv  ## take the newest versions into requirements/, which every other target installs
+lock: build/uv  ## pin the newest versions in requirements/, which every other target installs
 	@sh tools/lock.sh build/uv/bin/uv
 
 newest: build/uv  ## run the tests with the newest version of everything, in build/newest

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Renew requirements/*.txt: the newest versions that pyproject.toml allows, for every Python and system.
+# Update requirements/*.txt: the newest versions that pyproject.toml allows, for every Python and system.
 # tools/lock.sh UV
 set -eu
 
@@ -11,7 +11,7 @@ lock() {
     file=requirements/$1.txt
     shift
     {
-        echo '# The versions that were tested. "make lock" writes this file anew.'
+        echo '# The versions that were tested. "make lock" regenerates this file.'
         "$uv" pip compile "$@" --quiet --upgrade --system-certs --universal --python-version 3.11 \
             --generate-hashes --no-emit-index-url --no-header --no-annotate
     } >"$file.new"

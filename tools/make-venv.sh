@@ -1,12 +1,12 @@
 #!/bin/sh
 # Make .venv ready to use, with the project installed in it: tools/make-venv.sh PYTHON [EXTRA [named]]
 #
-# With "named", a .venv that another Python than PYTHON made is made again; without, it will do.
+# With "named", a .venv made by a Python other than PYTHON is rebuilt; otherwise it is kept.
 #
-# The project is installed in place, so that a change of its source needs no new installation. Everything
+# The project is installed in place, so source changes need no reinstall. Everything
 # else comes in the versions of requirements/. A note in .venv records the directory, the pyproject.toml and
 # the versions of the last one: nothing happens while they still hold. A .venv that was moved, interrupted or
-# has lost its Python is made again.
+# has lost its Python is rebuilt.
 set -eu
 
 python=${1:-python3}
@@ -18,7 +18,7 @@ venv=$root/.venv
 begun=$venv/.begun
 installed=$venv/.installed${extra:+-$extra}
 
-# Say what is wrong in one sentence and end with exit code 2.
+# Print a one-sentence error and exit with code 2.
 refuse() {
     echo "multipaxos: $*" >&2
     exit 2
@@ -35,7 +35,7 @@ origin() {
     "$1" -c 'import sys; print(sys.version, getattr(sys, "base_prefix", ""))' 2>/dev/null
 }
 
-# Tell whether .venv is complete, works, belongs to this directory and is of the Python that was named.
+# Succeed if .venv is complete, works, belongs to this directory and uses the named Python.
 is_usable() {
     test ! -e "$begun" &&
         test "$(cat "$venv/.root" 2>/dev/null)" = "$root" &&
@@ -43,7 +43,7 @@ is_usable() {
         { test -z "$named" || test "$(origin "$python")" = "$(origin "$venv/bin/python")"; }
 }
 
-# Replace $python by the interpreter to make .venv with, or refuse. (This runs under old Pythons, too.)
+# Replace $python with the interpreter to make .venv with, or refuse. (This runs under old Pythons, too.)
 choose_python() {
     "$python" -c 'pass' >/dev/null 2>&1 ||
         refuse "'$python' does not run: install Python 3.11 or newer" \
@@ -65,12 +65,12 @@ make_venv() {
     mkdir "$venv"
     : >"$begun"
     "$python" -m venv --without-pip "$venv" || refuse "'$python' could not make .venv (its message is above)"
-    # To put one in takes longer than all else, and the pip of $python will do.
+    # Installing pip takes longer than everything else, and the pip of $python will do.
     pip --version >/dev/null 2>&1 || put_pip_in
     echo "$root" >"$venv/.root"
 }
 
-# Install what the arguments $@ say, which pip and uv understand alike.
+# Install the arguments $@, which pip and uv both understand.
 install() {
     if test -x "$venv/bin/uv"; then
         "$venv/bin/uv" pip install --quiet --system-certs --python "$venv" --no-build-isolation "$@"
@@ -83,7 +83,7 @@ pip_install() {
     pip install --quiet --disable-pip-version-check --no-input --no-build-isolation "$@"
 }
 
-# Run the pip that there is: that of .venv, or of the Python that made it.
+# Run the available pip: that of .venv, or of the Python that made it.
 pip() {
     if test -x "$venv/bin/pip"; then
         "$venv/bin/python" -m pip "$@"
@@ -92,7 +92,7 @@ pip() {
     fi
 }
 
-# Get uv, which takes a fifth of pip's time; but it does not know of an index that pip was told of.
+# Get uv, which takes a fifth of pip's time; but it ignores an index configured for pip.
 get_uv() {
     ! pip config list 2>/dev/null | grep -E '\.(no-index|index-url)=' >/dev/null &&
         pip_install --require-hashes --no-deps --no-compile --requirement requirements/uv.txt 2>/dev/null
@@ -102,7 +102,7 @@ put_pip_in() {
     "$venv/bin/python" -m ensurepip --default-pip >/dev/null
 }
 
-# Tell whether .venv's Python must build immutables, which has no wheel for Python 3.14, but cannot.
+# Succeed if .venv's Python must build immutables, which has no wheel for Python 3.14, but cannot.
 lacks_compiler() {
     "$venv/bin/python" -c '
 import os, shutil, sys, sysconfig
@@ -110,14 +110,14 @@ header = os.path.join(sysconfig.get_path("include"), "Python.h")
 sys.exit(sys.version_info < (3, 14) or (os.path.exists(header) and shutil.which("cc") is not None))'
 }
 
-# Install the versions that were tested, which their hashes vouch for.
+# Install the tested versions, verified by their hashes.
 install_requirements() {
-    # These files are complete: nothing is left to find out.
+    # These files are complete: there is nothing to resolve.
     install --require-hashes --no-deps --requirement requirements/build.txt || return
     if test -z "$extra"; then
         install --require-hashes --no-deps --compile --requirement requirements/runtime.txt
     else
-        # Most of what only the tests need is never imported: Python compiles the rest when it is.
+        # Most of what only the tests need is never imported: Python compiles the rest on import.
         install --require-hashes --no-deps --no-compile --requirement "requirements/$extra.txt"
     fi
 }
@@ -125,7 +125,7 @@ install_requirements() {
 install_all() {
     if lacks_compiler; then
         # The part of immutables that is written in C only makes it faster. With "true" as the compiler it is
-        # left out, and nobody must keep the result for others.
+        # left out, so the result must not be cached.
         export CC=true PIP_NO_CACHE_DIR=1 UV_NO_CACHE=1
     fi
     if get_uv && install_requirements; then
@@ -140,7 +140,7 @@ install_project() {
     : >"$begun"
     echo "multipaxos: installing into .venv" >&2
     if ! { install_all && install --no-deps --editable .; }; then
-        rm -f "$begun"  # Who installs takes back what it did; only an interruption leaves a half-made .venv.
+        rm -f "$begun"  # The installer undoes its changes; only an interruption leaves half a .venv.
         refuse "pip could not install the project (its message is above): is there a network connection?"
     fi
     describe >"$installed"

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Run the tests with other versions than those of requirements/, in an environment of their own.
+# Run the tests with versions other than those in requirements/, in a separate environment.
 # tools/try-versions.sh UV PYTHON newest|oldest [ARGUMENT OF PYTEST ...]
 set -eu
 
@@ -10,7 +10,7 @@ shift 3
 cd "$(dirname "$0")/.."
 venv=build/$which
 
-# What a dependency itself depends on has no lower bound here: it comes in the newest version.
+# Indirect dependencies have no lower bound here, so they get the newest version.
 case $which in
     newest) resolution=highest ;;
     oldest) resolution=lowest-direct ;;
