@@ -206,6 +206,7 @@ INTERNAL = frozenset(
         "REASON_LENGTH_MAX",
         "REPLY_CHARACTERS_MAX",
         "RELEASE_DIGITS_MAX",
+        "REREAD_BYTES_MAX",
         "REST_SECONDS_MAX",
         "SCAN_STEPS_MAX",
         "SCOUT_SECONDS_MAX",
