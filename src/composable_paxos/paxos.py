@@ -14,7 +14,7 @@ PeerID: TypeAlias = str
 """The name of a server, unique in its cluster: ``A``, ``B``, ``C`` ..."""
 
 Value: TypeAlias = Any
-"""What the servers agree on. It is carried and compared, never looked into; None is no value."""
+"""What the servers agree on. Paxos only carries and compares it. None means no value."""
 
 
 class ProposalID(NamedTuple):
@@ -98,7 +98,7 @@ Message: TypeAlias = Prepare | Promise | Accept | Accepted | Nack
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resolution:
-    """A learner's finding, never sent: *value* is chosen, and these *acceptors* accepted it."""
+    """A learner's result, never sent: *value* is chosen, and these *acceptors* accepted it."""
 
     proposal_id: ProposalID
     value: Value
@@ -174,7 +174,7 @@ class AcceptorState:
     accepted_value: Value = None
 
     def __post_init__(self) -> None:
-        """Assert what no acceptor can come to remember."""
+        """Assert the invariant AcceptedWithinPromise."""
         assert self.accepted_id <= self.promised_id, "AcceptedWithinPromise: accepted above promise"
 
 
@@ -186,7 +186,7 @@ class Acceptor:
     """
 
     def __init__(self, uid: PeerID, state: AcceptorState) -> None:
-        """Resume from *state*: a new one at first, after a crash the one that was saved."""
+        """Resume from *state*: empty at first, the saved one after a crash."""
         self.uid = uid
         self.state = state
 
@@ -236,9 +236,9 @@ class Proposer:
     """
     Drives rounds, as in 2.2: Prepare, a quorum of promises, then one Accept.
 
-    State: the *wish*, which this server proposes if no other value binds it. Of the current round:
-    its *proposal_id* (``LOWEST`` before the first), who promised, who refused, the acceptance that
-    binds it, and whether it has asked to accept.
+    State: the proposer's own value (*wish*), which it proposes if no promise reports another. Of
+    the current round: its *proposal_id* (``LOWEST`` before the first), who promised, who refused,
+    the highest acceptance reported, and whether the Accept was sent.
 
     Invariant (OneValuePerNumber): one proposal id stands for one value. So the caller must save its
     own acceptor's promise of a number before the Prepare leaves; after a crash, rounds are numbered
@@ -268,12 +268,12 @@ class Proposer:
 
     @property
     def value(self) -> Value:
-        """What the current round proposes: the value that binds it, else the wish, else None."""
+        """The value to propose: the highest one reported, else the proposer's own, else None."""
         return self.wish if self.adopted_id == LOWEST else self._adopted_value
 
     def propose_value(self, value: Value) -> Accept | None:
         """
-        Wish for *value*; the first wish stays.
+        Set the proposer's own value, unless it has one already.
 
         Returns the Accept if a quorum had promised and was waiting for a value.
         """
@@ -297,7 +297,7 @@ class Proposer:
         it, and it is used once, for one value, also across crashes. Then phase 1 could report
         nothing that binds the proposer. (3: a new leader executes phase 1 once)
         """
-        assert self.wish is None or self.wish == value, "OneValuePerNumber: another wish is set"
+        assert self.wish is None or self.wish == value, "OneValuePerNumber: another value is set"
         self._begin_round(proposal_id)
         self.wish = value
         self.asked_to_accept = True
@@ -315,7 +315,7 @@ class Proposer:
             return None
         # A set of names, not a count: a duplicated promise is still one promise.
         self.promised_by.add(message.acceptor)
-        # P2c: the value of the highest-numbered acceptance in the quorum binds us; our own wish is
+        # P2c: the value of the highest-numbered acceptance in the quorum binds us; our own value is
         # free only if none was reported.
         if message.accepted_id > self.adopted_id:
             self.adopted_id = message.accepted_id
@@ -382,7 +382,6 @@ class Learner:
     """
 
     def __init__(self, quorums: Quorums) -> None:
-        """Begin without any acceptance known."""
         self.quorums = quorums
         self.resolution: Resolution | None = None
         self._newest: dict[PeerID, ProposalID] = {}
@@ -427,8 +426,7 @@ class PaxosInstance(Proposer, Acceptor, Learner):
     """
     One server's part in choosing one value.
 
-    The roles share what they have seen: a number that was met as acceptor is not issued again as
-    proposer.
+    The proposer numbers its rounds above every proposal that the acceptor has seen.
     """
 
     def __init__(
@@ -444,7 +442,7 @@ class PaxosInstance(Proposer, Acceptor, Learner):
     def receive(
         self, message: Message
     ) -> Prepare | Promise | Accept | Accepted | Nack | Resolution | None:
-        """Hand *message* to the role that it concerns and return the answer."""
+        """Pass *message* to the role that handles it, and return the reply."""
         match message:
             case Prepare():
                 return self.receive_prepare(message)

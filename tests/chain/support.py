@@ -19,6 +19,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import CatchUp, ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
+from multipaxos.instruments.exploration.chain_events import parts_of
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
@@ -190,7 +191,7 @@ def sent(outbox: Outbox, *kinds: type) -> list[tuple[PeerID, object]]:
     """Return the receivers and messages of *outbox*, of these *kinds* only if there are any."""
     return [
         (envelope.receiver, envelope.message)
-        for part in outbox.parts
+        for part in parts_of(outbox)
         for envelope in part.send
         if not kinds or isinstance(envelope.message, kinds)
     ]

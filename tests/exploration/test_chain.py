@@ -17,7 +17,14 @@ from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_na
 from multipaxos.instruments.exploration.chain_bounds import ChainBounds
 from multipaxos.instruments.exploration.chain_case import PARTS, chain_case
 from multipaxos.instruments.exploration.chain_contents import WHOLE, Contents
-from multipaxos.instruments.exploration.chain_events import Event, Fire, Receive, Restart, Stage
+from multipaxos.instruments.exploration.chain_events import (
+    Event,
+    Fire,
+    Receive,
+    Restart,
+    Stage,
+    parts_of,
+)
 from multipaxos.instruments.exploration.chain_model import Action, ChainModel, State
 from multipaxos.instruments.exploration.chain_process import NEEDLESS, Process, copy_of
 from multipaxos.instruments.exploration.engine import explore
@@ -367,7 +374,10 @@ def test_what_is_left_out_makes_no_difference(explored: Explored) -> None:
 
         assert played.process.key() == keys[stage.server][number]
         sent = [
-            e.message for _, outbox in played.outboxes for part in outbox.parts for e in part.send
+            e.message
+            for _, outbox in played.outboxes
+            for part in parts_of(outbox)
+            for e in part.send
         ]
         assert all(isinstance(message, CatchUp | Sync) for message in sent)
         tried += 1

@@ -19,6 +19,7 @@ from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
+from multipaxos.instruments.exploration.chain_events import parts_of
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.pipelines import inner
 from multipaxos.runtime.driver import Driver
@@ -185,7 +186,7 @@ def test_a_master_that_nobody_watches_tells_nothing_of_its_steps() -> None:
     )
     decided = replica.take_outbox()
 
-    told = [answer.request_id for part in decided.parts for answer in part.answers]
+    told = [answer.request_id for part in parts_of(decided) for answer in part.answers]
     assert told == [asked]
     assert decided.save is not None
     assert proposed.events == decided.events == ()

@@ -81,8 +81,8 @@ class LocalRead:
     A master's read without a round. It is good if *lease* still runs after the value was read.
 
     The driver looks at the clock and calls ``release_read(this)`` if *lease* runs, otherwise
-    ``timeout(lease)`` and ``retry_read(this)``. The *outcome* is in here already, for a process may
-    pause between reading the value and reading the clock. *origin* is the server whose client
+    ``timeout(lease)`` and ``retry_read(this)``. The *outcome* is computed first, because a process
+    may pause between reading the value and reading the clock. *origin* is the server whose client
     asked.
     """
 
@@ -97,8 +97,7 @@ class Changes:
     """
     What *link* changed in the state, in order.
 
-    None instead of *changes*: a catch-up skipped the links up to this one, and their changes are
-    unknown.
+    *changes* is None if a catch-up skipped the links up to this one.
     """
 
     link: int
@@ -110,8 +109,7 @@ class Applied:
     """
     The *commands* that *link* applied to the state *before*, with *machine*.
 
-    :func:`multipaxos.machines.state_machine.changes_of` finds out what they changed if somebody
-    asks.
+    :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand.
     """
 
     link: int
@@ -125,10 +123,9 @@ class Outbox:
     """
     The effects of one event, gathered while it lasts.
 
-    What is *early* need not wait for the save. Each of the *timers* runs for so many seconds,
-    counted from the event; None stops it. The *charter* is there when it changed: it says where new
-    members are. *warning* is a sentence for whoever runs the server, which goes on; *halt* is the
-    one with which it stops.
+    What is *early* need not wait for the save. *timers* maps each to its seconds from the start of
+    the event; None cancels it. *charter* is set when the members or rules change. *warning* is a
+    message for the operator; *halt* is the reason why the server must stop.
     """
 
     early: "Outbox | None" = None
@@ -142,8 +139,3 @@ class Outbox:
     charter: Charter | None = None
     warning: str | None = None
     halt: str | None = None
-
-    @property
-    def parts(self) -> "tuple[Outbox, ...]":
-        """What leaves before the save, if anything, and what leaves after it."""
-        return (self,) if self.early is None else (self.early, self)

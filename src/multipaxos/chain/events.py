@@ -34,10 +34,9 @@ class EventKind(StrEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
     """
-    One fact: *details* by name, as docs/reference/trace.md lists them for the *kind*.
+    One trace event, with the *details* that docs/reference/trace.md lists for its *kind*.
 
-    *template* says it in words, with the names of details in braces. Most events are only counted,
-    so the text is made when somebody reads it.
+    *template* is a format string over the details. Most events are only counted, so it is lazy.
     """
 
     kind: EventKind
@@ -46,12 +45,12 @@ class Event:
 
     @property
     def text(self) -> str:
-        """The fact in words."""
+        """The event in words."""
         return self.template.format_map(self.details)
 
 
 def literally(text: str) -> str:
-    """Return a template that says just *text*."""
+    """Escape *text* for use as a template."""
     return text.replace("{", "{{").replace("}", "}}")
 
 
@@ -62,7 +61,7 @@ class Reason(StrEnum):
     LEASE = "lease"  # Another server's lease still runs (master).
     NUMBER_ONE = "number one"  # The number belongs to the master alone (master, None if none).
     VOTES_FROM = "votes from"  # Votes below link votes_from may have been forgotten (votes_from).
-    FOUNDERS = "founders"  # The proposer founds a chain without this server, or as of old.
+    FOUNDERS = "founders"  # The proposer founds a chain without this server or rules.
     NO_MEMBER = "no member"  # The chain does not name this server in its present life.
     NO_MEMORY = "no memory"  # This server has no memory yet.
     UNSURE = "unsure"  # This server has started again, and may have an old copy of its state.

@@ -32,9 +32,9 @@ from multipaxos.machines.values import characters_of
 RESULT_CHARACTERS_MAX = 1024
 """A longer text is not remembered as a result: sessions must stay small beside the state."""
 SHARED_CHARACTERS_MAX = 64
-"""The same for each result of a pipeline, if they are longer together ..."""
+"""The limit for each result of a pipeline whose results are too long together."""
 SHARED_RESULTS_MAX = 128
-"""... and no more than so many."""
+"""A pipeline with more results than this is not remembered one by one."""
 
 TOO_LARGE = Failure("ERR this was done before, and its result was too large to be remembered")
 
@@ -128,7 +128,7 @@ def _apply_updates(
             outcome = Chosen(link=number, result=result)
             if value is not before:
                 applied.append(command)
-            # A read needs no memory: to read again is harmless, and its result may be large.
+            # A read needs no session: repeating it is harmless, and its result may be large.
             if not is_read:
                 done.append(command)
                 sessions.pop(request_id.client, None)
@@ -157,7 +157,7 @@ def _apply_updates(
 
 
 def _amended(after: Snapshot, charter: Charter, version: int, newest: StateMachine) -> Snapshot:
-    """Return what a new *charter* makes of the snapshot *after* its link, kept in *version*."""
+    """Adapt the snapshot *after* a link to its new *charter*; its state is in *version*."""
     value = after.value
     for later in range(version + 1, charter.rules.machine_version + 1):
         value = newest.of_version(later).upgraded(value)

@@ -15,10 +15,9 @@ from multipaxos.machines.state_machine import Command, Result, State
 
 class RequestID(NamedTuple):
     """
-    The name of a request; a retry through any server is applied once.
+    The id of a request; a retry through any server is applied once.
 
-    *client* is unique to a client's life; *sequence* counts its requests, which it sends one by
-    one.
+    *client* is unique to one run of a client; *sequence* counts its requests, sent one at a time.
     """
 
     client: str
@@ -66,7 +65,7 @@ class Refused:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unknown:
-    """Nobody knows here whether the request was or will be applied, for this *reason*."""
+    """The server cannot tell whether the request was or will be applied, for this *reason*."""
 
     reason: str
 
@@ -80,7 +79,7 @@ NOT_PROPOSED = Unknown(reason=f"{FORGOTTEN.reason}; this time it was not propose
 """
 The same, from a server that did not propose the request.
 
-If the client asked no other server, the request was not applied, and may be made anew.
+If the client asked no other server, the request was not applied, and may be sent again.
 """
 
 
@@ -112,8 +111,8 @@ class Updates:
     """
     Commands for the state machine, applied in this order.
 
-    *passed* is how much later than the last such link this one was proposed: at least so many
-    microseconds, whatever clock its proposer has. 0 where the state machine does not ask.
+    *passed* is a lower bound for the microseconds since the last such link was proposed, whatever
+    the proposer's clock. It is 0 if the state machine keeps no time.
     """
 
     updates: tuple[Update, ...]
@@ -177,10 +176,10 @@ class Snapshot:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backup:
     """
-    What a new chain begins with, if not with nothing: the state that the chain *chain_id* had.
+    The state of the chain *chain_id*, from which a new chain starts.
 
-    The new one goes on at *instance*, far above the old one's links, so that numbers that clients
-    have from there never come again. It remembers *sessions_max* clients, and none of the old ones.
+    The new chain continues at *instance*, far above the old links, so clients never see a link
+    number twice. It remembers *sessions_max* clients, and none of the old ones.
     """
 
     chain_id: str

@@ -13,11 +13,10 @@ from multipaxos.machines.state_machine import Result
 
 RELEASE = 2
 """
-The release of the protocol that servers tell each other.
+The protocol release that servers announce to each other.
 
-0 has no charter; 1 tells no clock, and begins no chain with a backup.
-
-New messages and links are sent only where all who must understand them do.
+Release 0 has no charter; 1 reports no clock and cannot found a chain from a backup. New messages
+and links are sent only if all their receivers understand them.
 """
 CHARTER_RELEASE = 1
 CLOCK_RELEASE = 2
@@ -29,8 +28,8 @@ class Sync:
     """
     Any server to another: the envelope says which link I am at.
 
-    Whoever is behind gets help. The sender votes from link *votes_from* on. *digest* is a link, and
-    the digest of the state before it; None if the sender does not say.
+    The one that is behind gets help. The sender votes from link *votes_from* on. *digest* is a
+    link, and the digest of the state before it; None if the sender does not say.
     """
 
     votes_from: int
@@ -78,7 +77,7 @@ class FetchPart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OtherChain:
-    """Server to one whose envelope named another chain: mine is the envelope's."""
+    """Reply to a message about another chain: this envelope names mine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,8 +101,8 @@ class WhereAreYou:
     """
     Any server to all others: tell me your link.
 
-    It has no memory or no chain, or has heard of too few for a while. *birth* names its present
-    life, *release* its protocol.
+    The sender has no memory or no chain, or has lately heard from too few peers. *birth* names its
+    present life, *release* its protocol.
     """
 
     birth: str
@@ -113,7 +112,7 @@ class WhereAreYou:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IAmAt:
     """
-    Any server to one that asked it, in its life *asked_in*, where it is.
+    The reply to a :class:`WhereAreYou` whose birth was *asked_in*.
 
     *birth* is the answering server's own. It is a *newborn* if it knows no chain; otherwise
     *founding* is link 0. *may_have_voted_on* is the last link on which it may have voted. *heard*

@@ -53,18 +53,16 @@ class BaseReplicatedValue(Voting):
     One server's part in keeping the chain: learns, applies, proposes its clients' updates.
 
     State, beside that of the base classes: the *queue* of updates that are in no link yet; the
-    *lease*, the timer that runs while this server may answer reads alone; the *whereabouts* of the
-    other servers, as they told this life of the server; and whether it *is replaying* links that it
-    was told together.
+    *lease*, the timer that runs while this server may answer reads alone; the *whereabouts* that
+    peers have reported since its birth; and whether it *is replaying* a batch of missed links.
 
     Call one of the events, then perform :meth:`take_outbox`.
     """
 
     strategy: ClassVar = Strategy()
-    """What a strategy says of itself. Each has its own."""
+    """Each strategy declares its own."""
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with an empty queue; *arguments* are those of :class:`ChainPosition`."""
         super().__init__(**arguments)
         self.queue: dict[RequestID, Update] = {}
         self.lease: Timer | None = None
@@ -141,7 +139,7 @@ class BaseReplicatedValue(Voting):
             self.send(read.origin, answered)
 
     def retry_read(self, read: LocalRead) -> None:
-        """Take *read* anew: the lease ended before the read could be answered."""
+        """Start *read* over: the lease ended before the read could be answered."""
         self.take_update(read.update, origin=read.origin)
         self.propose_next()
 
@@ -188,7 +186,7 @@ class BaseReplicatedValue(Voting):
             self.ask_for_help(envelope.sender)
 
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
-        """Handle the state that the links below the envelope's instance lead to."""
+        """Handle a snapshot of the state before the envelope's instance."""
 
     def receive_decided(self, envelope: Envelope, message: Decided) -> None:
         """Handle links that another server has learned."""
@@ -203,7 +201,7 @@ class BaseReplicatedValue(Voting):
         """Handle a message that is not in the textbook."""
 
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
-        """Remember where a server is, if it answers this life of the server."""
+        """Record a peer's position, unless it answers an earlier life of this server."""
         if message.asked_in == self.birth:
             self.whereabouts[envelope.sender] = message
 
@@ -233,7 +231,7 @@ class BaseReplicatedValue(Voting):
         """Begin another chain with this server's state, and with this server only."""
 
     def waits_for(self) -> tuple[PeerID, ...]:
-        """Return the servers that this one must hear of before it takes part."""
+        """Return the servers that this one must hear from before it takes part."""
         return ()
 
     def differing_peers(self) -> tuple[PeerID, ...]:
@@ -277,12 +275,12 @@ class BaseReplicatedValue(Voting):
 
     def propose_next(self) -> None:
         """Choose the value to propose in this instance, if there is none yet."""
-        # In the midst of a replay, this instance is about to close. A request for it would leave,
-        # and its own promise, which is not saved any more, would not stand behind it.
+        # During a replay this instance is about to close. A Prepare for it would be sent, but
+        # this server's own promise of that number would never be saved.
         if self.paxos.wish is None and not self.is_replaying and self.may_propose():
             link = self.next_link()
             if link is not None:
-                # It returns no Accept: a round begins only once there is a wish.
+                # It returns no Accept: a round begins only once there is a value.
                 self.paxos.propose_value(link)
 
     def next_link(self) -> Link | None:
@@ -293,7 +291,7 @@ class BaseReplicatedValue(Voting):
 
     def first_rules(self) -> Rules:
         """Return the initial rules of a new or upgraded chain."""
-        # Not all servers of an old chain may have the newest version of somebody's own machine.
+        # Some servers of an old chain may lack the newest version of a custom machine.
         machine = self.newest_machine
         version = machine.version if self.founding is None or machine.is_built_in else 1
         return Rules(sessions_max=self.settings.sessions_max, machine_version=version)
@@ -316,8 +314,7 @@ class BaseReplicatedValue(Voting):
         """
         Tell whether *uid* may vote and propose in this instance, as far as this server knows.
 
-        A server that lost its memory may not until a link names its new life, for which it asks
-        everybody.
+        A server that lost its memory may not while its request to be readmitted is pending.
         """
         if uid == self.uid:
             return not self.memoryless and self.is_member and self.instance >= self.votes_from
@@ -325,7 +322,7 @@ class BaseReplicatedValue(Voting):
         return uid in self.voters and not any(named_by(command) == uid for command in asks)
 
     def time_to_read_at(self) -> int:
-        """Return the chain's time for whoever reads now: by default that of the newest link."""
+        """Return the chain's time for a read made now: by default that of the newest link."""
         return self.snapshot.time
 
     def leader(self) -> PeerID | None:
@@ -378,7 +375,7 @@ class BaseReplicatedValue(Voting):
                 sessions_max=self.sessions_max,
             )
         except UnknownVersionError as error:
-            # It has not applied that link. Started with another program, it learns it once more.
+            # The link is not applied. After an upgrade, the server learns it again.
             self.halt(f"At link {number}, {error}")
             return
         self.unsaved_links.append(DecidedLink(number=number, link=link))
@@ -431,7 +428,7 @@ class BaseReplicatedValue(Voting):
         """Handle the beginning of an instance. Does nothing by default."""
 
     def begin_life(self) -> None:
-        """Leave the state without memory: this server votes, or knows the chain."""
+        """Stop being memoryless: this server votes, or knows the chain."""
         if self.memoryless:
             self.memoryless = False
             self.joined()
@@ -444,7 +441,7 @@ class BaseReplicatedValue(Voting):
         """Handle the end of another server's lease: propose what waits, by default."""
         self.propose_next()
 
-    # -- whom a message concerns -------------------------------------------------------------------
+    # -- checking and routing messages -------------------------------------------------------------
 
     def _receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
         match message:
@@ -494,13 +491,13 @@ class BaseReplicatedValue(Voting):
         """Return what is wrong with *link* as link 0; empty if nothing is."""
         if not isinstance(link, Founding) or link.rules is None:
             return "as older versions do"
-        # A server that is to be added later may run already, and list itself.
+        # A future member may be running already, and list itself as a founder.
         uids = {uid for uid, _ in link.founders}
         return "" if uids == {*self.voters} else "with other servers than are configured here"
 
 
 def _is_for_newcomers(envelope: Envelope) -> bool:
-    """Tell whether *envelope* founds a chain, or tells all of one."""
+    """Tell whether *envelope* founds a chain, or carries its whole state."""
     match envelope.message:
         case CatchUp() | SnapshotPart():
             return True

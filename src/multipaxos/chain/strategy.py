@@ -1,4 +1,4 @@
-"""What a strategy says of itself, in its own file."""
+"""How a strategy declares itself, in its own file."""
 
 from dataclasses import KW_ONLY, dataclass
 
@@ -8,14 +8,13 @@ class Strategy:
     """
     A strategy's *name*, and which servers have it.
 
-    It *needs* other strategies, by name: they come with it. One that *is usual* is there unless
-    left out; one *for masters* only where the server seeks mastership. One that is not *removable*
-    keeps what other servers rely on. One that is not *plain* is neither in the textbook nor needed
-    for safety. One that is not *explored* makes no difference in the explorer, whose network loses
-    nothing.
+    *needs* names the strategies that come with it. *is_usual*: on by default. *for_masters*: only
+    in servers that elect a master. *is_removable*: false if other servers rely on it. *is_plain*:
+    in the textbook, or needed for safety. *is_explored*: false if it makes no difference in the
+    explorer, whose network loses nothing.
 
-    A strategy of your own needs no name: it is called ``package.module:Class``. It extends the
-    hooks of all others, or only of those below the one that it goes *inside* of.
+    A strategy of your own needs no name: it is called ``package.module:Class``. It goes on top of
+    the stack, or right below the strategy that *inside* names.
     """
 
     name: str = ""

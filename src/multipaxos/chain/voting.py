@@ -48,21 +48,21 @@ class ChainPosition:
     One server's place in the chain, and what it asks its driver for.
 
     Durable state: *birth*, *founders*, *founding*, *instance*, *votes_from*, *snapshot*, and the
-    acceptor's state in *paxos*; :class:`DurableState` explains them. Nobody asks for a save:
-    whatever changed is saved. A server is *memoryless* until it votes or learns the chain: it may
-    have had a state before, and lost it.
+    acceptor's state in *paxos*; :class:`DurableState` explains them. Every change to it is saved
+    automatically. A server is *memoryless* until it votes or learns the chain: it may have had a
+    state before, and lost it.
 
-    Derived for the instance in progress: the *voters* and their *quorums*; whether this server *is
-    a member* in its present life (only members vote), or *is an outsider*, whom the chain does not
-    even expect; how many clients the chain remembers, and so how many updates may wait here.
+    Derived from that: the *voters* and their *quorums*; whether this server *is a member* in its
+    present life (only members vote), or *is an outsider*, not even listed by uid; how many clients
+    the chain remembers, and so how many updates may wait here.
 
     Of the event in progress: when it began, by this server's clock (*now*, which the driver sets);
-    the *outbox*, the messages to oneself, and the requests whose clients wait here. Events for the
-    trace are noted only while somebody *is watching*.
+    the *outbox*, the messages to oneself, and the requests whose clients wait here. Trace events
+    are recorded only if the server *is watched*.
     """
 
     roles: type[PaxosInstance] = PaxosInstance
-    """What takes part in an instance: the roles of single-decree Paxos, or a variant of them."""
+    """The class that runs one instance: single-decree Paxos, or a variant."""
 
     def __init__(
         self,
@@ -159,7 +159,7 @@ class ChainPosition:
         return f"{self.rng.getrandbits(64):016x}"
 
     def become_stranger(self) -> None:
-        """Begin a new life: this server no longer knows how it voted."""
+        """Take a new birth, because this server no longer knows how it voted."""
         self.birth = self.draw_name()
         self.votes_from = 0
         self.founders = ()
@@ -167,7 +167,7 @@ class ChainPosition:
         self.paxos = self._new_paxos(AcceptorState())
 
     def _take_place(self) -> None:
-        """Find out who votes on the instance in progress, and whether this server does."""
+        """Derive the voters, quorums and limits from the durable state."""
         charter = self.snapshot.charter
         if self.founding is not None:
             self.machine = self.newest_machine.of_version(version_of_machine(charter))
@@ -238,13 +238,13 @@ class ChainPosition:
         self.outbox.reads += (read,)
 
     def tell_charter(self) -> None:
-        """Tell the driver who the members are, and so where to find them; and the trace."""
+        """Report the members and their addresses to the driver and the trace."""
         charter = self.outbox.charter = self.snapshot.charter
         if charter is not None:
             self.note(EventKind.MEMBERS, literally(charter.in_words()), charter=charter)
 
     def warn(self, sentence: str) -> None:
-        """Tell whoever runs this server a *sentence* that says what to do, and go on."""
+        """Warn the operator with a *sentence* that says what to do."""
         self.outbox.warning = sentence
 
     def halt(self, reason: str) -> None:
@@ -252,7 +252,7 @@ class ChainPosition:
         self.outbox.halt = reason
 
     def note(self, kind: EventKind, template: str, **details: object) -> None:
-        """Tell the trace a fact, with what a viewer needs to explain it: see :class:`Event`."""
+        """Record an :class:`Event` for the trace."""
         if self.is_watched:
             details = {"instance": self.instance, **details}
             self.outbox.events += (Event(kind=kind, template=template, details=details),)
@@ -260,7 +260,7 @@ class ChainPosition:
     def note_refusal(
         self, message: Message | ChainMessage, refusal: Refusal, *, sender: PeerID
     ) -> None:
-        """Tell the trace that *message* of *sender* was refused, and why."""
+        """Record that *message* from *sender* was refused, and why."""
         self.note(
             EventKind.REFUSED,
             literally(f"refused {name_of(message)}: {refusal.words}"),
@@ -361,7 +361,7 @@ class Voting(ChainPosition, ABC):
     def resolve(self, resolution: Resolution) -> None:
         """Handle the choice of a value."""
 
-    # -- the acceptor's silence --------------------------------------------------------------------
+    # -- voting, or refusing to --------------------------------------------------------------------
 
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
         """

@@ -139,4 +139,4 @@ class JsonConsole:
         self._lines.say(MESSAGE, text.plain.strip())
 
     def close(self) -> None:
-        """Do nothing: the stream belongs to whoever opened it."""
+        """Do nothing: the stream belongs to the caller."""

@@ -117,7 +117,7 @@ class QuickDriver(Driver):
         finish = partial(self._finish, running)
         self._background = running, outbox, self.clock.call_later(PATIENCE_SECONDS, finish)
         running.add_done_callback(lambda _: self._call_from_thread(finish))
-        # Whoever sees the new state must also have seen the changes that led to it.
+        # Anything that sees the new state must also have seen the changes that led to it.
         for changes in outbox.changes:
             self.on_changes(changes)
         return False

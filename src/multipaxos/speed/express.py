@@ -298,7 +298,7 @@ class Express(
         """Ask all to accept a link with the updates that wait, and accept it."""
         passed = self._passed() if self.machine.keeps_time else 0
         updates = tuple(self._first_that_fit(self.queue.values()))
-        self._wished_at = self.now
+        self._proposed_at = self.now
         self.driving = True
         self.cancel_timer(Timer.TAKEOVER)
         self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
@@ -338,7 +338,7 @@ class Express(
             self._complete = _do_nothing
             return
         others_wait = any(update.request_id in self._of_others for update in link.updates)
-        self._learn(resolution, first_seen_at=self._wished_at)
+        self._learn(resolution, first_seen_at=self._proposed_at)
         if self.reads:
             self._read_all()
         if self._has_updates_only():

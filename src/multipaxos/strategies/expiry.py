@@ -19,6 +19,7 @@ SECOND = 1_000_000
 REMOVED_TOGETHER = 500
 """The most keys that one link removes, so that it does not delay other updates."""
 FORMER_ENDS_MAX = 1000
+"""The heap is rebuilt when it has this many more stale entries than live ones."""
 SILENCE_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
@@ -52,9 +53,8 @@ class Expiring(BaseReplicatedValue):
     strategy = Strategy("expiry", is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without knowing when anything was proposed."""
         super().__init__(**arguments)
-        self._last_at = self._accepted_at = self._wished_at = 0.0
+        self._last_at = self._accepted_at = self._proposed_at = 0.0
         self._ends: dict[str, int] = {}
         self._heap: list[tuple[int, str]] = []
         self._awaited: int | None = None
@@ -77,7 +77,7 @@ class Expiring(BaseReplicatedValue):
     def next_link(self) -> Link | None:
         link = super().next_link()
         if link is not None:
-            self._wished_at = self.now
+            self._proposed_at = self.now
         # Servers of the first release, which know no charter, know no time either.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
         if knows_time and isinstance(link, Updates):
@@ -95,7 +95,7 @@ class Expiring(BaseReplicatedValue):
         if isinstance(link, Updates):
             # Counting from a later instant is safe: it only loses time.
             if link == self.paxos.wish:
-                self._last_at = self._wished_at
+                self._last_at = self._proposed_at
             elif link == self.paxos.state.accepted_value:
                 self._last_at = self._accepted_at
             else:

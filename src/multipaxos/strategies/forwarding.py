@@ -36,7 +36,6 @@ class Forwarding(BaseReplicatedValue):
     forwards_at_once_max: ClassVar = FORWARDS_AT_ONCE_MAX
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with nothing to forward."""
         super().__init__(**arguments)
         self._to_be_forwarded: list[Update] = []
         self._oldest_waiting: RequestID | None = None

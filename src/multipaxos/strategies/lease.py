@@ -38,7 +38,6 @@ class LeaseRespect(BaseReplicatedValue):
     strategy = Strategy("lease", is_removable=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without a lease to respect; :meth:`joined` finds the one that the state names."""
         super().__init__(**arguments)
         self.respected = False
         self.counts_for: NewMaster | None = None

@@ -60,7 +60,6 @@ class Rejoining(BaseReplicatedValue):
     strategy = Strategy("rejoin", is_removable=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without the right to found a chain."""
         super().__init__(**arguments)
         self.may_found = False
         self._could_found = False

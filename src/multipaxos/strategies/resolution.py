@@ -25,7 +25,6 @@ class Resolving(BaseReplicatedValue):
     strategy = Strategy("resolution")
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin idle."""
         super().__init__(**arguments)
         self.driving = False
         self.backoff_seconds = self.settings.backoff_seconds_min

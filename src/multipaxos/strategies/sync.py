@@ -29,7 +29,6 @@ class Synchronization(BaseReplicatedValue):
     strategy = Strategy("sync")
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with no request pending."""
         super().__init__(**arguments)
         self.asked = False
 

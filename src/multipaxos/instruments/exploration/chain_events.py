@@ -93,7 +93,7 @@ class Played:
     @property
     def sent(self) -> Iterator[Envelope]:
         """All messages, in the order in which they left."""
-        return (e for _, outbox in self.outboxes for part in outbox.parts for e in part.send)
+        return (e for _, outbox in self.outboxes for part in parts_of(outbox) for e in part.send)
 
     def interrupted(self) -> tuple[DurableState, Outbox] | None:
         """Return the disk and the effects that leave before the save, or None if none do."""
@@ -200,3 +200,8 @@ class Stage:
         played.outboxes.append((played.process.disk, outbox))
         played.process = played.process.after(outbox)
         played.turns.extend(turn_of(*change) for change in outbox.timers.items())
+
+
+def parts_of(outbox: Outbox) -> tuple[Outbox, ...]:
+    """Return what leaves before the save, if anything, and what leaves after it."""
+    return (outbox,) if outbox.early is None else (outbox.early, outbox)

@@ -15,6 +15,7 @@ from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise,
 from multipaxos.chain.effects import Outbox
 from multipaxos.chain.links import DurableState, Founding, Link, Outcome, RequestID
 from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.exploration.chain_events import parts_of
 from multipaxos.instruments.exploration.chain_step import Step
 from multipaxos.instruments.invariants.cluster import VOTES, Invariants, ServerCheck
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
@@ -96,7 +97,7 @@ def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
 def told_by(outbox: Outbox, disk: DurableState) -> tuple[object, ...]:
     """Return all that the checkers see of *outbox* and of the *disk* before it."""
     votes = tuple(event for event in outbox.events if event.kind in VOTES)
-    left = tuple((part.send, part.answers) for part in outbox.parts)
+    left = tuple((part.send, part.answers) for part in parts_of(outbox))
     return disk, outbox.save, votes, left
 
 
@@ -170,7 +171,7 @@ class Hearing:
                 check.saved(outbox)
             for envelope in outbox.send:
                 check.sent(envelope)
-            for answer in (answer for part in outbox.parts for answer in part.answers):
+            for answer in (answer for part in parts_of(outbox) for answer in part.answers):
                 self.cluster.check_return(
                     uid,
                     requests[answer.request_id],

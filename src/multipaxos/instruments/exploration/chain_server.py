@@ -26,6 +26,7 @@ from multipaxos.instruments.exploration.chain_events import (
     Receive,
     Restart,
     Stage,
+    parts_of,
 )
 from multipaxos.instruments.exploration.chain_judge import told_by
 from multipaxos.instruments.exploration.chain_process import Process
@@ -248,7 +249,7 @@ class ChainServer:
             ),
             move=self.clocks.move(self.index, played.turns),
             answers=tuple(
-                a for _, outbox in outboxes for part in outbox.parts for a in part.answers
+                a for _, outbox in outboxes for part in parts_of(outbox) for a in part.answers
             ),
             outboxes=outboxes,
             votes=first.snapshot is not last.snapshot
