@@ -3,7 +3,7 @@
 from functools import cache
 
 import pytest
-from tests.exploration.disasters import disaster_of
+from tests.exploration.disasters import case_of, disaster_of
 
 from composable_paxos import PaxosInstance, Quorums
 from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names
@@ -14,6 +14,7 @@ from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.role_bounds import RoleBounds
 from multipaxos.instruments.exploration.roles import RolesModel
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.trace import check_trace
 
 OF_ROLES = [
     pytest.param(bug, disaster, id=f"{bug.name}-{disaster.breaks.split()[0]}")
@@ -69,6 +70,19 @@ def test_the_shortest_disaster_of_a_chain(bug: Bug, disaster: Disaster) -> None:
     strategies = strategy_names(master=bug.master, without=without)
     bounds = ChainBounds(**{"master": bug.master, **bug.bounds})  # type: ignore[arg-type]
     assert violation_of_the_right(strategies, bounds) is None
+
+
+@pytest.mark.parametrize("bug", [bug.name for bug in BUGS.values() if "sessions" in bug.bounds])
+def test_a_disaster_of_sessions_is_told_to_its_end(bug: str) -> None:
+    """The trace includes the wrong link, even if choosing it is what breaks the invariant."""
+    found = disaster_of(bug)
+
+    events = case_of(bug).tell(found)
+
+    check_trace(events)
+    assert found.violation is not None
+    chosen = [event.fields["instance"] for event in events if event.kind == "chosen"]
+    assert chosen[-1] == found.violation.link
 
 
 @cache

@@ -55,10 +55,6 @@ _NOTHING_COMES = (
     "an exploration looks for states that must not be, and here the good one never comes; "
     "multipaxos simulate waits for it."
 )
-_ALL_REMEMBERED = (
-    "the chain that is explored remembers all clients that it has; multipaxos simulate can let it "
-    "forget, with --sessions."
-)
 _NO_PARTS = (
     "the state that is explored fits one message; multipaxos simulate can make it too large."
 )
@@ -296,7 +292,8 @@ BUGS_OF_CHAINS = (
         mixin=NotesAgeAnew,
         breaks=(_ONCE, _LINEARIZABLE),
         plan={"state": "dictionary", "sessions": 2, "clients": 20, "rate": 10.0},
-        not_explored=_ALL_REMEMBERED,
+        bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1, "crashes": 1},
+        shortest=(Disaster(breaks=_ONCE, steps=17, states=1_897),),
     ),
     Bug(
         name="newest-client-lost",
@@ -304,7 +301,8 @@ BUGS_OF_CHAINS = (
         mixin=ForgetsTheNewestClient,
         breaks=(_ONCE, _LINEARIZABLE),
         plan={"sessions": 2, "clients": 6},
-        not_explored=_ALL_REMEMBERED,
+        bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1},
+        shortest=(Disaster(breaks=_ONCE, steps=11, states=217),),
     ),
     Bug(
         name="mixed-snapshots",

@@ -1,6 +1,7 @@
 """A path through the chain model as a trace: what a viewer needs to draw and explain it."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -27,6 +28,7 @@ from multipaxos.instruments.exploration.chain_events import (
 )
 from multipaxos.instruments.exploration.chain_model import Action, ChainModel
 from multipaxos.instruments.invariants.model import ChainModel as LinksSoFar
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.register import Register
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.events import TraceObserver
@@ -189,7 +191,9 @@ class ChainStory:
         if quorums.chosen[quorums.bits_of(accepted_by)] and under not in self.chosen:
             self.chosen.add(under)
             if envelope.instance == self.chain.length and value is not None:
-                self.chain.add(value)
+                # A link that applies a request twice is the violation that this path ends with.
+                with suppress(InvariantViolation):
+                    self.chain.add(value)
             self.everything.record(
                 "chosen",
                 {
