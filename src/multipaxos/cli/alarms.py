@@ -7,6 +7,7 @@ from typing import Any
 from rich.text import Text
 
 from multipaxos.client import ClientError
+from multipaxos.machines.charter import Rules, quorums_of
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
 
@@ -23,8 +24,9 @@ def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict
     voters = [member["uid"] for member in newest["members"] if member["votes"]]
     if not found.keys() >= set(voters):
         return {}  # Not all voters were asked.
-    sizes = (newest["rules"][f"{phase}_size"] for phase in ("promise", "accept"))
-    needed = max(size or len(voters) // 2 + 1 for size in sizes)
+    sizes = {name: newest["rules"][name] for name in ("promise_size", "accept_size")}
+    quorums = quorums_of(voters, Rules(sessions_max=1, **sizes))
+    needed = max(quorums.promise_size, quorums.accept_size)
     missing = [uid for uid in voters if not _serves(statuses.get(uid))]
     rule = (
         f"{needed} of {_names(voters)} must take part, and {_names(missing)} "
