@@ -10,10 +10,10 @@ from random import Random
 from typing import Any, ClassVar, TypeVarTuple
 
 import pytest
-from tests.strategies.support import running_with_master
+from tests.strategies.support import others, running_with_master
 from typing_extensions import override
 
-from composable_paxos import Accept, Accepted, PaxosInstance
+from composable_paxos import Accept, Accepted, PaxosInstance, ProposalID
 from multipaxos.chain.effects import Applied, Outbox
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
@@ -189,6 +189,27 @@ def test_a_master_that_nobody_watches_tells_nothing_of_its_steps() -> None:
     assert told == [asked]
     assert decided.save is not None
     assert proposed.events == decided.events == ()
+
+
+@pytest.mark.parametrize("is_rivals", [False, True])
+def test_a_follower_learns_its_value_only_if_its_number_won(*, is_rivals: bool) -> None:
+    """A rival's value may have won the link, while this server still respects the master."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    leading = cluster.servers[master].replica
+    leading.propose_updates([(RequestID("client", 1), ("SET", "x"), None)])
+    early = leading.take_outbox().early
+    assert early is not None
+    request = early.send[0]
+    follower = cluster.servers[request.receiver].replica
+    follower.receive(request)
+    follower.take_outbox()
+    (rival,) = others(cluster, master, request.receiver)
+    winner = ProposalID(2, rival) if is_rivals else ProposalID(1, master)
+
+    follower.receive(replace(request, instance=request.instance + 1, decided_by=winner))
+
+    assert follower.snapshot.value == (None if is_rivals else "x")
 
 
 def test_it_stands_for_all_usual_strategies() -> None:
