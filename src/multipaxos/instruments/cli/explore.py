@@ -111,7 +111,7 @@ def explore(  # noqa: PLR0917 - click passes them by name
 
     The servers run the real code. The search is breadth-first, so the run that it finds for a
     broken invariant is a shortest one; it is drawn as a diagram. Without other options, --model
-    chain explores several parts in one to two minutes: with a master, a write, a read, a retry, a
+    chain explores several parts in about a minute: with a master, a write, a read, a retry, a
     crash.
 
     Exit code 0: no invariant broke. Exit code 1: an invariant broke.

@@ -53,7 +53,7 @@ PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
 
 
 def chain_parts(*, without: Sequence[str] = (), extra: Sequence[str] = ()) -> Sequence[Case]:
-    """Return the explorations that together take one to two minutes, the smallest first."""
+    """Return the explorations that together take about a minute, the smallest first."""
     return [
         replace(
             chain_case(bounds, without=without, extra=extra),
