@@ -55,10 +55,6 @@ _NOTHING_COMES = (
     "the explorer looks for bad states, but here the good state is never reached; multipaxos "
     "simulate waits for it."
 )
-_ALL_REMEMBERED = (
-    "the explored chain remembers all its clients; multipaxos simulate --sessions makes it forget "
-    "some."
-)
 _NO_PARTS = "the explored state fits in one message; multipaxos simulate can make it larger."
 _NO_TIME = "no time passes while states are explored; multipaxos simulate has clocks."
 _QUICK = ("brevity", "group-commit")
@@ -294,7 +290,8 @@ BUGS_OF_CHAINS = (
         mixin=NotesAgeAnew,
         breaks=(_ONCE, _LINEARIZABLE),
         plan={"state": "dictionary", "sessions": 2, "clients": 20, "rate": 10.0},
-        not_explored=_ALL_REMEMBERED,
+        bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1, "crashes": 1},
+        shortest=(Disaster(breaks=_ONCE, steps=17, states=1_897),),
     ),
     Bug(
         name="newest-client-lost",
@@ -302,7 +299,8 @@ BUGS_OF_CHAINS = (
         mixin=ForgetsTheNewestClient,
         breaks=(_ONCE, _LINEARIZABLE),
         plan={"sessions": 2, "clients": 6},
-        not_explored=_ALL_REMEMBERED,
+        bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1},
+        shortest=(Disaster(breaks=_ONCE, steps=11, states=217),),
     ),
     Bug(
         name="mixed-snapshots",
