@@ -3,7 +3,6 @@
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -49,7 +48,8 @@ def _running(*words: str) -> Iterator[str]:
         try:
             yield next(found[0] for line in process.stdout if (found := LINK.search(line)))
         finally:
-            process.send_signal(signal.SIGINT)
+            # Not SIGINT: a shell's background job ignores it, and so do that job's children.
+            process.terminate()
             process.wait(END_SECONDS_MAX)
             process.stdout.read()
 
