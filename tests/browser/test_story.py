@@ -61,20 +61,23 @@ const all = (selector) => [...document.querySelectorAll(selector)];
 const box = (element) => element.getBoundingClientRect();
 const boxes = (selector) =>
   all(selector).filter((one) => one.checkVisibility({ visibilityProperty: true })).map(box);
-const isTouched = (shape) => all(".outline").some((line) => {
+const isTouched = (shape, gap) => all(".outline").some((line) => {
   const { left, right, top, bottom } = box(shape);
   const toPicture = line.getScreenCTM().inverse();
-  const corners = [left - 1, right + 1].flatMap((x) =>
-    [top - 1, bottom + 1].map((y) => new DOMPoint(x, y).matrixTransform(toPicture)));
+  const corners = [left - gap, right + gap].flatMap((x) =>
+    [top - gap, bottom + gap].map((y) => new DOMPoint(x, y).matrixTransform(toPicture)));
   return new Set(corners.map((corner) => line.isPointInFill(corner))).size > 1;
 });
 const checks = {
-  "off the screen": () => boxes("#words, #answers, #next, #back, #picture").some((one) =>
+  "off the screen": () => boxes("#words, #answers, #next, #back, #wheel, #picture").some((one) =>
     one.left < -1 || one.top < -1 || one.right > innerWidth + 1 || one.bottom > innerHeight + 1),
   "under the buttons": () => boxes("#say > *").some((one) => one.bottom > boxes("nav")[0].top),
+  "picture on the words": () =>
+    boxes(".outline, .card").some((one) => one.bottom > boxes("#words")[0].top),
   "small target": () => boxes("button, summary, #wheel, #play").some((one) =>
     Math.min(one.width, one.height) < 43.5),
-  "line through a customer": () => all(".customer > *").some(isTouched),
+  "line through a customer": () => all(".customer > *").some((one) => isTouched(one, 1)),
+  "line against a card": () => all(".card").some((one) => isTouched(one, 4)),
   "messages overlap": () => boxes(".message").some((one, index, others) =>
     others.slice(0, index).some(({ left, right, top, bottom }) =>
       one.left < right && left < one.right && one.top < bottom && top < one.bottom)),
@@ -98,7 +101,7 @@ const show = (name) => new Promise((resolve) => {
 
 
 def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
-    """Nothing to scroll, targets of 44 pixels, and no majority's line through a customer."""
+    """Nothing to scroll, targets of 44 pixels, and no majority's line on a customer or a card."""
     chapters = map(told, range(1, len(titles()) + 1))
     names = [frame["name"] for chapter in chapters for frame in chapter["frames"]]
     open_story(page)

@@ -44,6 +44,16 @@ def test_who_and_what_is_named_is_in_the_picture(frames: list[Mapping[str, Any]]
                 assert f"'{named}'" in shown, (frame["name"], named)
 
 
+def test_the_words_account_for_each_server_that_asks(frames: list[Mapping[str, Any]]) -> None:
+    """A number on a card that the chapter has not mentioned is a riddle."""
+    said = " ".join(frame["words"] for frame in frames)
+    for frame in frames:
+        for server in frame["beats"][-1]["scene"]["servers"].values():
+            number = server.get("promised", "")
+            # Numbers 1 and 2 are the first tries, which need no word.
+            assert number[:1] in "12" or number in said, (frame["name"], number)
+
+
 def test_a_question_has_a_right_answer_and_a_wrong_one(frames: list[Mapping[str, Any]]) -> None:
     """The right one goes on; a wrong one comes back, unless what follows refutes it."""
     by_name = {frame["name"]: frame for frame in frames}

@@ -33,7 +33,8 @@ function storyMembersRow({ members = [] }, size) {
 /** The newest slots, each with its number below its value. */
 function storySlotsRow({ list }, size) {
   if (!list) return null;
-  const shown = list.filter(([, value]) => value !== "nothing").slice(-STORY_SLOTS_SHOWN);
+  // An empty slot is shown only where it would leave a gap in the numbers.
+  const shown = list.slice(0, list.findLastIndex(([, value]) => value !== "nothing") + 1).slice(-STORY_SLOTS_SHOWN);
   const draw = (x, y) => shown.flatMap(([slot, value], index) => storySlot(slot, value, x + 15 + index * 38, y, size));
   return { key: `list ${list}`, isHigh: true, draw };
 }

@@ -2,7 +2,8 @@
 
 import { domSvg } from "./dom.js";
 
-const STORY_BRIDGE = 14;
+const STORY_BRIDGE = 9;
+const STORY_APART = 7; // how far a second line runs outside the first
 
 /** Return the path along *corners*, each rounded by at most *radius*. */
 function storyRounded(corners, radius) {
@@ -31,12 +32,14 @@ function storyNeighbours(places, members) {
 }
 
 /** Return the corners of the shape. It passes non-members on the near side. */
-function storyCorners(places, members, inset) {
+function storyCorners(places, members, outset) {
   const edges = places.isTall
     ? { from: "top", to: "bottom", near: "right", far: "left" }
     : { from: "left", to: "right", near: "top", far: "bottom" };
   const inwards = { top: 1, left: 1, bottom: -1, right: -1 };
-  const edge = (name, side) => places.at[name].box[edges[side]] + inwards[edges[side]] * inset;
+  // Between two servers there is no room for a line further out, and no other line runs there.
+  const isBetween = (name, side) => ({ from: name !== places.names[0], to: name !== places.names.at(-1) })[side];
+  const edge = (name, side) => places.at[name].box[edges[side]] - (isBetween(name, side) ? 0 : inwards[edges[side]] * outset);
   const groups = storyNeighbours(places, members);
   const near = edge(members[0], "near");
   const bridge = near + inwards[edges.near] * STORY_BRIDGE;
@@ -52,16 +55,16 @@ function storyCorners(places, members, inset) {
 
 /** Draw a line around *members*; the *place* of it among several keeps them apart. */
 export function storyOutline(places, members, place, attributes) {
-  const corners = storyCorners(places, members, 7 * place);
-  return domSvg("path", { d: storyRounded(corners, places.isTall ? 26 : 40), pathLength: 1, ...attributes });
+  const corners = storyCorners(places, members, STORY_APART * place);
+  return domSvg("path", { d: storyRounded(corners, places.isTall || places.isSmall ? 26 : 40), pathLength: 1, ...attributes });
 }
 
 /** Return the point at which the star of a choice stands: on the line, where no message passes. */
 export function storyStarPlace(places, members, place) {
   const inOrder = places.names.filter((name) => members.includes(name));
   const { box } = places.at[inOrder[0]];
-  if (places.isTall) return { x: box.right - 34 - 34 * place, y: box.top + 6 };
-  const [aside, y] = [36 + 34 * place, box.top + 4 + 7 * place];
+  if (places.isTall) return { x: box.right - 34 - 34 * place, y: box.top + 6 - STORY_APART * place };
+  const [aside, y] = [36 + 34 * place, box.top + 4 - STORY_APART * place];
   // Messages pass between servers: at the end of the row there are none.
   const isAtEnd = inOrder[0] !== places.names[0] && inOrder.at(-1) === places.names.at(-1);
   return { x: isAtEnd ? places.at[inOrder.at(-1)].box.right - aside : box.left + aside, y };

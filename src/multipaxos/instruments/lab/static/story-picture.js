@@ -9,7 +9,7 @@ import { STORY_WITHOUT_CHOICES, storyTalk } from "./story-words.js";
 
 const STORY_STAR = "M0 -15 L4.4 -5.2 L15 -4.3 L6.9 2.7 L9.4 13 L0 7.4 L-9.4 13 L-6.9 2.7 L-15 -4.3 L-4.4 -5.2 Z";
 
-function storyServer(name, scene, { since, before, places, view, lit }) {
+function storyServer(name, scene, { since, before, places, view, lit, hasClocks }) {
   const place = places.at[name];
   const server = scene.servers[name];
   const { x, y, radius } = place;
@@ -22,7 +22,7 @@ function storyServer(name, scene, { since, before, places, view, lit }) {
     storyText(name, x, y, { size: radius * 0.68, anchor: "middle", class: "name" }),
     server.status === "asleep" ? storyText("asleep", x, y + radius * 0.52, { size: radius * 0.34, anchor: "middle", class: "faint" }) : null,
     server.lease?.[0] === name ? storyCrown(x, y - radius - 4, 1.8) : null,
-    server.lease && view === "list" ? clock(server.lease[1]) : null,
+    server.lease && hasClocks && view === "list" ? clock(server.lease[1]) : null,
     server.backs_off ? clock(0.62) : null,
     storyCard(server, { place, places, view, since: since?.servers[name], before: before?.servers[name] }),
   );
@@ -100,24 +100,26 @@ function storyTrack(message, places) {
  * in motion. `around` are the groups that a line encloses, `lit` the servers that the words are about,
  * `gone` the messages that are not drawn here.
  */
-export function storyDraw(svg, scene, { since = null, before = null, view = "", around = [], lit = [], isTall = false, rows = 2, most = rows, gone = [] }) {
+export function storyDraw(svg, scene, { since = null, before = null, view = "", around = [], lit = [], hasClocks = true, isTall = false, rows = 2, most = rows, gone = [] }) {
   const places = storyPlaces(Object.keys(scene.servers), isTall, { rows, most });
   const waiting = scene.under_way.filter(({ id }) => !gone.includes(id));
   const choices = STORY_WITHOUT_CHOICES.has(view) ? [] : storyChoices(scene, places, before, around);
   const isPointing = around.length > 0;
-  // The majority that chose a value keeps its colour, so that two lines can be told apart.
+  // A majority that accepted a chosen value has its colour; one that has only promised has none.
   const colourOf = (members) => {
-    const choice = scene.chosen.find(({ by }) => by.toSorted().join() === members.toSorted().join());
+    const hasVoted = (value) => members.every((name) => scene.servers[name].accepted?.[1] === value);
+    const isOfOneNumber = new Set(members.map((name) => scene.servers[name].accepted?.[0])).size === 1;
+    const choice = scene.chosen.find(({ by, value }) => by.toSorted().join() === members.toSorted().join() || (isOfOneNumber && hasVoted(value)));
     return choice ? `choice is-${choice.value}` : "";
   };
-  svg.setAttribute("viewBox", `0 -12 ${places.width} ${places.height + 12}`);
+  svg.setAttribute("viewBox", `-8 -20 ${places.width + 16} ${places.height + 24}`);
   svg.classList.toggle("is-pointing", isPointing);
   svg.replaceChildren(
     ...storyWalls(scene, places),
     ...around.map((members, index) => storyOutline(places, members, storyOverlaps(around, index), { class: `outline is-pointed ${colourOf(members)}` })),
     ...(isPointing ? [] : choices.map(({ outline }) => outline)),
     ...scene.under_way.map((message) => storyTrack(message, places)),
-    ...places.names.map((name) => storyServer(name, scene, { since, before, places, view, lit })),
+    ...places.names.map((name) => storyServer(name, scene, { since, before, places, view, lit, hasClocks })),
     ...storyOrders(scene, places),
     ...choices.map(({ star }) => star),
     ...waiting.map((message) => storyEnvelope(message, places, view)),

@@ -80,6 +80,7 @@ export function storyCustomer({ value, told, stale, isBroken }, x, y, scale = 1)
   return domSvg(
     "g", { class: isServed && (isBroken || stale) ? "customer is-wrong" : "customer", transform: `translate(${x} ${y}) scale(${scale})` },
     person,
+    isRead && isServed ? storyText("?", -15, -20, { class: "name faint", anchor: "middle" }) : null,
     storyChip(isRead ? (told ?? "?") : value, 22, 2, 13),
     isServed ? domSvg("circle", { class: "receipt", cx: 33, cy: 14, r: 8.5 }) : null,
     isServed ? domSvg("path", { class: "tick", d: stale ? "M30 11 l6 6 m0 -6 l-6 6" : "M29 14 l3 3 l5 -6" }) : null,

@@ -70,7 +70,7 @@ function storyServerSaid(name, server, view) {
 function storyOrderSaid({ value, told, stale }) {
   if (told === "nothing") return "got no answer";
   if (value !== "read") return `${told === undefined ? "wants" : "got"} ${value}`;
-  return told === undefined ? "asks what was sold last" : `was told ${told}${stale ? ", which is out of date" : ""}`;
+  return told === undefined ? "asks who bought last" : `was told ${told}${stale ? ", which is out of date" : ""}`;
 }
 
 /** Describe *scene* for a screen reader: what the picture shows, and no more. */

@@ -18,7 +18,12 @@ const storyPart = (id) => document.getElementById(id);
 /** Sort the points of a frame by their first word: `around A B` is one of several. */
 function storyPoints({ points }) {
   const all = (word) => points.filter(([first]) => first === word).map(([, ...rest]) => rest);
-  return { around: all("around"), lit: all("look").flatMap(([, ...names]) => names), view: all("show")[0]?.[0] ?? "" };
+  return {
+    around: all("around"),
+    lit: all("look").flatMap(([, ...names]) => names),
+    view: all("show")[0]?.[0] ?? "",
+    hasClocks: all("without").length === 0,
+  };
 }
 
 /** If the control that was *focused* is gone, move the focus to where the story goes on. */
@@ -97,6 +102,7 @@ class Story {
     storyPart("back").disabled = this.before() === null;
     next.hidden = frame.question !== undefined || this.after() === null;
     next.textContent = isSide && !/[a-h]/.test(frame.next) ? "Take it back" : "Next";
+    storyPart("wheel").classList.toggle("is-next", this.after() === null);
     storyPart("wheel").href = this.frames.wheel(chapter, frame);
     const canPlay = frame.play !== undefined && this.frames.game !== undefined;
     storyPart("play").hidden = !canPlay;

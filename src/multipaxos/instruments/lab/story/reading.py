@@ -13,6 +13,7 @@ A chapter as it is written: a Markdown page that can be read as it is.
     > around A B                            a line around these servers; the others step back
     > look at B                             the same for one
     > show list                             what the cards show; above all frames, for the chapter
+    > without clocks                        leases are not drawn yet
     > aside                                 what this frame does is undone after it
     > in short                              only its last change is shown
     > play own-value                        a button opens this game; "correct" has no bug
@@ -37,7 +38,7 @@ INDENT = "    "
 RULE = "---"
 POINT = re.compile(
     r"around( \w+)+|look at( \w+)+|show (votes|tickets|numbers|list|members)|"
-    r"aside|in short|play [\w-]+"
+    r"without clocks|aside|in short|play [\w-]+"
 )
 """The valid directives. The modules telling and playing describe the last three."""
 NAME = re.compile(r"(\d+)-[\w-]+")
@@ -159,7 +160,7 @@ class _Reader:
         if not POINT.fullmatch(point):
             raise self._fault(
                 f"{point!r} points at nothing: write around A B, look at A, aside, in short, "
-                "play GAME, or show votes, tickets, numbers, list or members"
+                "without clocks, play GAME, or show votes, tickets, numbers, list or members"
             )
         is_for_all = self._runs == [[]] and self._asked is None
         (self._points if is_for_all else self._newest.points).append(point)
