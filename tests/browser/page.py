@@ -39,7 +39,9 @@ class Page:
 
     def wait(self, condition: Callable[[], Found | None], what: str) -> Found:
         """Wait until *condition* returns something, which is returned."""
-        waiting = WebDriverWait(self.driver, WAIT_SECONDS_MAX, LOOK_SECONDS)
+        # An element may be drawn anew between finding it and asking it.
+        redrawn = [StaleElementReferenceException]
+        waiting = WebDriverWait(self.driver, WAIT_SECONDS_MAX, LOOK_SECONDS, redrawn)
         found = waiting.until(lambda _: condition(), what)
         assert found is not None, what
         return found

@@ -172,7 +172,10 @@ def test_a_stretch_is_frozen_into_the_viewer(cluster: Page) -> None:
         assert cluster.title.endswith("of the running cluster")
         cluster.press_on_page("D")  # Only the part of the diagram around the position is drawn.
         cluster.settle()
-        return "frozen" in cluster.text("#spacetime")
+        is_there = "frozen" in cluster.text("#spacetime")
+        if not is_there:
+            ask(cluster, "A", "frozen")
+        return is_there
 
-    # The page freezes only the events that it has, and they come later than the answer.
+    # The page gets the events later than the answer; on a slow machine, 30 s may also have passed.
     cluster.wait(freeze, "its decision")

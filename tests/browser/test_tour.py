@@ -108,6 +108,7 @@ def test_who_takes_the_wheel_comes_back_to_the_same_place(page: Page) -> None:
     begin(page)
     for step in range(1, 4):
         go(page, "next", f"step {step} ")
+    page.settle()  # The position is drawn a frame after the tour's count.
     place = page.text(".timebar-position")
     # The first branch brings the row of tabs with it, which makes the pictures a little smaller.
     take_the_wheel_and_return(page)
