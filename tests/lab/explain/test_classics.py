@@ -40,8 +40,8 @@ def test_a_value_that_was_accepted_binds_the_next_proposer(told: Callable[[str],
     ]
     assert paragraphs(run, "crash") == [
         (
-            "The process of A ends at once. Lost is its round 2.A, its clients' requests "
-            '(set "x") and the acceptances that it had counted. What stays is its disk: link 1, '
+            "The process of A ends at once. It loses its round 2.A, its clients' requests "
+            '(set "x") and the acceptances that it had counted. It keeps its disk: link 1, '
             'promised 2.A, accepted 2.A with "x". What reached the others stays with them, too: A '
             "is needed for nothing that a quorum of the others can do."
         )
@@ -210,9 +210,8 @@ def test_a_partition_says_who_can_still_decide(told: Callable[[str], Told]) -> N
 
     assert paragraphs(run, "network", "wires") == [
         (
-            "Some messages do not pass from now on. C, D and E are in both-way touch with a "
-            "quorum, "
-            "and can finish rounds; nobody else can begin one that ends. Two quorums always share "
+            "Some messages do not pass from now on. C, D and E can exchange messages with a "
+            "quorum, and so finish rounds; nobody else can. Two quorums always share "
             "a server, so no two sides can decide differently."
         ),
         (
@@ -229,7 +228,7 @@ def test_with_other_quorums_a_partition_is_measured_by_them(told: Callable[[str]
 
     (said,) = paragraphs(run, "network", "wires")
 
-    assert "Nobody is in both-way touch with a quorum: no new round can come to its end" in said
+    assert "Nobody can exchange messages with a quorum: no new round can finish" in said
 
 
 def test_a_refused_request_to_accept_is_measured_by_the_quorum_of_acceptances(
@@ -281,7 +280,7 @@ def test_nine_servers_that_all_stand_alone_are_nine_groups(told: Callable[[str],
     run = told(f"servers {names}\npartition {' | '.join(names.split())}\n")
 
     assert run[1].said[-1] == f"Partition: {' | '.join(names.split())}."
-    assert "Nobody is in both-way touch with a quorum" in paragraphs(run, "network", "wires")[0]
+    assert "Nobody can exchange messages with a quorum" in paragraphs(run, "network", "wires")[0]
 
 
 def test_a_read_that_the_master_answers_at_once_is_not_queued(told: Callable[[str], Told]) -> None:

@@ -5,7 +5,6 @@ from typing import Any
 
 from multipaxos.instruments.lab.explain.moment import Moment, Why
 from multipaxos.instruments.words.values import (
-    counted,
     founders_in_words,
     joined,
     name,
@@ -37,8 +36,8 @@ def why_members(now: Moment) -> Why:
         else ""
     )
     return "members", (
-        f"{said} {joined(voters)} vote there: {counted(len(voters), 'server')}, of which {size} "
-        f"are a quorum.{wait} Nobody can vote on a link without having learned those before, so "
+        f"{said} Voting there: {joined(voters)}. A quorum is {size} of {len(voters)}.{wait} "
+        "Nobody can vote on a link without having learned those before, so "
         "all its voters know the same members."
     )
 

@@ -75,14 +75,13 @@ def why_wires(now: Moment) -> Why:
     voters = sorted(quorums.acceptors)
     able = [uid for uid in voters if _reached(voters, uid, blocked) >= quorums.size]
     if not able:
-        progress = "Nobody is in both-way touch with a quorum: no new round can come to its end"
+        progress = "Nobody can exchange messages with a quorum: no new round can finish"
     else:
-        verb = "is" if len(able) == 1 else "are"
         progress = (
-            f"{joined(able)} {verb} in both-way touch with a quorum, and can finish rounds; nobody "
-            "else can begin one that ends"
+            f"{joined(able)} can exchange messages with a quorum, and so finish rounds; "
+            "nobody else can"
             if len(able) < len(voters)
-            else "All still are in both-way touch with a quorum"
+            else "All can still exchange messages with a quorum"
         )
     return "network", (
         f"Some messages do not pass from now on. {progress}. Two quorums always share a server, so "

@@ -66,7 +66,7 @@ def why_crashed(now: Moment) -> Why:
         else f"its disk: link {disk['instance']}, {_votes(disk)}"
     )
     return "crash", (
-        f"The process of {now.who} ends at once. Lost is {gone}. What stays is {stays}. What "
+        f"The process of {now.who} ends at once. It loses {gone}. It keeps {stays}. What "
         f"reached the others stays with them, too: {now.who} is needed for nothing that a quorum "
         "of the others can do."
     )

@@ -120,7 +120,7 @@ def _is_on_disk(now: Moment, message: Mapping[str, Any]) -> str:
     elif disk["instance"] > link or rank(disk[what]) >= rank(message["proposal_id"]):
         return f"That {n} is {what} is on its disk already, so a crash cannot take it back."
     else:
-        on_disk = f"{what} {number(disk[what])}"
+        on_disk = f"only that it {what} {number(disk[what])}"
     return (
         f"Its disk knows {on_disk}: after a crash it would have forgotten what it says here. "
         f"{BROKEN}"
