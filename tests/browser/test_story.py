@@ -154,8 +154,15 @@ def test_a_message_arrives_before_its_effect_unless_motion_is_reduced(page: Page
     page.one(".is-pointed ~ .choice .star")
 
 
+IS_STAR_IN_VIEW = """
+const star = document.querySelector("#spacetime [data-decision]").getBoundingClientRect();
+const view = document.querySelector("#spacetime .st-scroll").getBoundingClientRect();
+return star.top >= view.top + 24 && star.bottom <= view.bottom; // Names of columns cover the top.
+"""
+
+
 def test_who_takes_the_wheel_is_in_the_lab_at_that_instant(page: Page) -> None:
-    """With the same script; and a link to a run still leads there."""
+    """With the same script, and the choice in view; and a link to a run still leads there."""
     open_story(page, "#3.5")
     frame = next(frame for frame in told(3)["frames"] if frame["name"] == "3.5")
 
@@ -163,7 +170,9 @@ def test_who_takes_the_wheel_is_in_the_lab_at_that_instant(page: Page) -> None:
     page.wait_for_run()
 
     assert page.at == frame["at"]
-    assert page.title.startswith("The proposer dies")
+    assert page.title == "The proposer dies"
+    page.settle()
+    assert page.run(IS_STAR_IN_VIEW)
     page.driver.get(page.link.replace("/lab?", "/?") + "#scenario=01_happy_path")
     page.wait_for_run()
 

@@ -92,6 +92,16 @@ def test_the_lab_plays_the_same_run(frames: list[Mapping[str, Any]]) -> None:
 
 
 @pytest.mark.parametrize("chapter", chapters(), ids=NAMES)
+def test_the_lab_shows_the_chapter_s_title_and_plain_words(chapter: Chapter) -> None:
+    """It has no emphasis, and would show the asterisks."""
+    for script in told(chapter.number)["runs"]:
+        title, *captions = (line for line in script.splitlines() if line.startswith("#"))
+
+        assert title == f"# {chapter.title}"
+        assert [caption for caption in captions if "*" in caption] == []
+
+
+@pytest.mark.parametrize("chapter", chapters(), ids=NAMES)
 def test_what_is_said_to_be_chosen_is_chosen_in_that_very_frame(chapter: Chapter) -> None:
     """Not before, and not later: so say the judges, who see every disk."""
     story = told(chapter.number)

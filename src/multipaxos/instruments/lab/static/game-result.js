@@ -20,7 +20,7 @@ function gameWon(game, moves, violation, actions) {
   const against = game.moves === null ? "" : moves > game.moves ? ` The shortest known play has ${game.moves}.` : " Nobody is known to need fewer.";
   return domNode(
     "section", { class: "game-result is-won", "data-game-result": "won", role: "status" },
-    domNode("h3", { text: `Two values are chosen: you win, in ${gameMoveWords(moves)}.` }),
+    domNode("h3", { text: `You win, in ${gameMoveWords(moves)}.` }),
     domNode("p", { text: `${domCut(violation.text, 500)}.${against}` }),
     gameEventLink("What exactly went wrong", violation.event, actions),
   );
@@ -37,7 +37,7 @@ function gameSaviour(saviour, actions) {
 /** Say in one line how the game stands. */
 export function gameStandingWords(run) {
   const { payload } = run;
-  if (gameVictory(payload)) return "Two values are chosen: you have won.";
+  if (gameVictory(payload)) return "Two values are chosen.";
   const { decision, knowing } = gameStanding(payload, run.state(run.events.length));
   if (!decision) return "Nothing is chosen yet.";
   const who = knowing.length === 0 ? "nobody knows it yet" : `${knowing.join(", ")} ${knowing.length === 1 ? "knows" : "know"} it`;

@@ -70,7 +70,7 @@ function handsMenus(store, actions) {
   return [
     handsMenu("messages", "Messages", (body, state) => handsFillMessages(body, state, actions)),
     handsMenu("servers", "Servers", (body, state) => handsFillServers(body, state, actions)),
-    handsMenu("timers", "Timers and clocks", (body, state) => handsFillTimers(body, state, actions)),
+    handsMenu("timers", "Timers", (body, state) => handsFillTimers(body, state, actions)),
     handsMenu("network", "Network", createHandsNetwork(actions)),
     handsMenu("clients", "Clients", (body, state) => handsFillClients(body, state, actions)),
     handsMenu("time", "Time", (body, state) => handsFillTime(body, state, actions)),

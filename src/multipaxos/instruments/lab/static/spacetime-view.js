@@ -9,6 +9,7 @@ import { SpacetimeScene } from "./spacetime-scene.js";
 import { createSpacetimeToolbar } from "./spacetime-toolbar.js";
 
 const SPACETIME_ROW = 1.75; // height of a row, in em of the page, at zoom 1
+const SPACETIME_LOWEST = 0.94; // how far down the window the present line may stand
 const SPACETIME_FORK = 0.3; // where two runs part in the window onto them, from its top
 
 function spacetimeEm() {
@@ -62,10 +63,14 @@ export function createSpacetimeView(element, store, actions, { compared = false 
   let layout = null;
 
   // The present line stands still while the run moves: the picture depends on run and position only.
-  // What is hidden below it needs no room.
+  // What is hidden below it needs no room, and the future gives way to the latest star.
   const follow = (at, height) => {
-    const share = store.state.diagram.future ? 0.66 : 0.94;
-    scroller.scrollTop = Math.round(scene.presentAt(at) - height * share);
+    const share = store.state.diagram.future ? 0.66 : SPACETIME_LOWEST;
+    const present = scene.presentAt(at);
+    const star = scene.place.items.findLast(({ type, y }) => type === "chosen" && y < present);
+    const withStar = star ? star.top - scene.place.head : Infinity;
+    const usual = present - height * share;
+    scroller.scrollTop = Math.round(present - withStar <= height * SPACETIME_LOWEST ? Math.min(usual, withStar) : usual);
   };
 
   // Align two compared runs at their fork.

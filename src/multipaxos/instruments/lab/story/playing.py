@@ -85,7 +85,7 @@ class Playing:
         for frame in self.frames:
             deeds = deeds_of(frame)
             if deeds:
-                lines += [f"# {frame.words}", *(line.command for line in deeds)]
+                lines += [f"# {frame.words.replace('*', '')}", *(line.command for line in deeds)]
         return "\n".join([*lines, ""])
 
     def _beat(self, line: Line) -> Beat | None:

@@ -72,7 +72,7 @@ def tell(chapter: Chapter) -> Mapping[str, Any]:
         "number": chapter.number,
         "title": chapter.title,
         "frames": frames,
-        "runs": [run.script(f"{chapter.title}: {run.frames[0].words}") for run in runs],
+        "runs": [run.script(chapter.title) for run in runs],
     }
 
 
