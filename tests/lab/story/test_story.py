@@ -44,6 +44,16 @@ def test_who_and_what_is_named_is_in_the_picture(frames: list[Mapping[str, Any]]
                 assert f"'{named}'" in shown, (frame["name"], named)
 
 
+def test_the_words_account_for_each_server_that_asks(frames: list[Mapping[str, Any]]) -> None:
+    """A number on a card that the chapter has not mentioned is a riddle."""
+    said = " ".join(frame["words"] for frame in frames)
+    for frame in frames:
+        for server in frame["beats"][-1]["scene"]["servers"].values():
+            number = server.get("promised", "")
+            # Numbers 1 and 2 are the first tries, which need no word.
+            assert number[:1] in "12" or number in said, (frame["name"], number)
+
+
 def test_a_question_has_a_right_answer_and_a_wrong_one(frames: list[Mapping[str, Any]]) -> None:
     """The right one goes on; a wrong one comes back, unless what follows refutes it."""
     by_name = {frame["name"]: frame for frame in frames}
@@ -79,6 +89,16 @@ def test_the_lab_plays_the_same_run(frames: list[Mapping[str, Any]]) -> None:
         events = len(play(script).stage.events)
 
         assert events >= max(frame["at"] for frame in frames if frame["run"] == place)
+
+
+@pytest.mark.parametrize("chapter", chapters(), ids=NAMES)
+def test_the_lab_shows_the_chapter_s_title_and_plain_words(chapter: Chapter) -> None:
+    """It has no emphasis, and would show the asterisks."""
+    for script in told(chapter.number)["runs"]:
+        title, *captions = (line for line in script.splitlines() if line.startswith("#"))
+
+        assert title == f"# {chapter.title}"
+        assert [caption for caption in captions if "*" in caption] == []
 
 
 @pytest.mark.parametrize("chapter", chapters(), ids=NAMES)
