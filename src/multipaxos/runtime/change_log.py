@@ -7,8 +7,8 @@ on all servers, so a watcher can resume on another server.
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from itertools import chain
+from dataclasses import dataclass, field
+from itertools import chain, islice
 from typing import NamedTuple
 
 from multipaxos.chain.effects import Applied, Changes
@@ -34,11 +34,16 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PlacedChange:
-    """The change at *position*: *key* now has *value*. The key is None in an unkeyed machine."""
+    """
+    The change at *position*: *key* now has *value*. The key is None in an unkeyed machine.
+
+    Its watchers share its encoded *pushes*, one for each version of Redis' protocol.
+    """
 
     position: Position
     key: str | None
     value: State
+    pushes: dict[int, bytes] = field(default_factory=dict, compare=False)
 
 
 class ChangesMissingError(Exception):
@@ -138,7 +143,7 @@ class ChangeLog:
             )
         count = self.next_number - number
         # Copy first: the consumer may cause more changes.
-        yield from [self._changes[place] for place in range(-count, 0)]
+        yield from reversed([*islice(reversed(self._changes), max(0, count))])
 
     def wake(
         self, who: object, action: Callable[[int], None] | None, key: str | None = None

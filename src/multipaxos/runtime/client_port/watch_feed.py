@@ -1,8 +1,6 @@
 """Streams changes to a watching connection, in order."""
 
-from collections import deque
 from collections.abc import Callable
-from functools import lru_cache
 
 import msgspec
 
@@ -19,8 +17,6 @@ from multipaxos.runtime.reactor import DelayedCall, Scheduler
 
 BYTES_TOGETHER = 4096
 """The approximate size of each write to a lagging watcher; a change is never split."""
-PUSHES_KEPT = 2048
-"""The size of the cache of short encoded changes: thousands of clients may watch one key."""
 BEAT_SECONDS = 1.0
 """The heartbeat interval."""
 
@@ -111,25 +107,30 @@ class WatchFeed:
         if not self._may_write():
             return
         try:
-            changes = deque(self._log.since(self._number))
-            # Each write may fill the output, and each may end the watch.
-            while changes and self._may_write():
-                pushes = bytearray()
-                while changes and len(pushes) < BYTES_TOGETHER:
-                    change = changes.popleft()
-                    self._number += 1
-                    # On a lagging server, the watcher's position may still be ahead of the log.
-                    is_wanted = is_watched(change.key, self._watch.key, self._watch.prefix)
-                    if is_wanted and change.position > self._position:
-                        pushes += _push(change, self._encoding)
-                if pushes:
-                    self._write(bytes(pushes))
+            self._write_changes()
             self._has_all = self._number == self._log.next_number and self._may_write()
         except ChangesMissingError:
             self.stop()
             gap = resp.integer(self._log.complete_after.link)
             self._write(resp.array([resp.bulk("gap"), gap]))
             self._on_gap()
+
+    def _write_changes(self) -> None:
+        key, prefix, encoding = self._watch.key, self._watch.prefix, self._encoding
+        pushes = bytearray()
+        for change in self._log.since(self._number):
+            self._number += 1
+            # On a lagging server, the watcher's position may still be ahead of the log.
+            if is_watched(change.key, key, prefix) and change.position > self._position:
+                pushes += change.pushes.get(encoding.version) or _push(change, encoding)
+            if len(pushes) >= BYTES_TOGETHER:
+                self._write(bytes(pushes))
+                pushes.clear()
+                # Each write may fill the output, and each may end the watch.
+                if not self._may_write():
+                    return
+        if pushes:
+            self._write(bytes(pushes))
 
     def _may_write(self) -> bool:
         return not (self._is_paused or self._is_over)
@@ -150,8 +151,11 @@ class WatchFeed:
 
 
 def _push(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
-    is_short = isinstance(change.value, str) and len(change.value) < BYTES_TOGETHER
-    return (_kept if is_short else _encode)(change, encoding)
+    """Encode *change*, and keep a short result: thousands of clients may watch one key."""
+    push = _encode(change, encoding)
+    if len(push) < BYTES_TOGETHER:
+        change.pushes[encoding.version] = push
+    return push
 
 
 def _encode(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
@@ -166,6 +170,3 @@ def _encode(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
             resp.bulk(value),
         ]
     )
-
-
-_kept = lru_cache(maxsize=PUSHES_KEPT)(_encode)
