@@ -8,8 +8,8 @@ import traceback
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, cast
-from zlib import crc32
 
+from immutables import Map
 from rich.text import Text
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogBeginner
 
@@ -20,6 +20,7 @@ from multipaxos.runtime.chains_word import differences
 from multipaxos.runtime.client_port.port import CONNECTIONS_MAX
 from multipaxos.runtime.clock import make_count
 from multipaxos.runtime.cluster_key import names_of
+from multipaxos.runtime.collector import Collector
 from multipaxos.runtime.config import ConfigError
 from multipaxos.runtime.exposure import why_exposed
 from multipaxos.runtime.json_log import (
@@ -74,22 +75,6 @@ def run_server(options: ServerOptions) -> int:
         server.stop()
         process.end_undisturbed()
     return process.exit_code
-
-
-def _tune_collector(uid: str) -> None:
-    """
-    Make the garbage collector run less often.
-
-    A server creates almost no reference cycles, so scanning its state, sessions and code is wasted
-    work. At the default threshold of 700 objects, a busy server spends an eighth of its time
-    collecting, in pauses of up to 100 ms.
-
-    A full collection runs only after tens of millions of allocations. With a million keys it takes
-    half a second, so each server uses a different threshold.
-    """
-    gc.freeze()
-    gc.enable()
-    gc.set_threshold(50_000, 4, 250 + crc32(uid.encode()) % 125)
 
 
 class _Process:
@@ -161,8 +146,12 @@ class _Process:
     def run(self) -> None:
         if not self._is_ended:
             self.reactor.callWhenRunning(self.console.print, Text("ready", style="bold"))
-            _tune_collector(self.options.uid)
+            Collector(self.reactor, self._count_keys).start()
             self.reactor.run(installSignalHandlers=False)
+
+    def _count_keys(self) -> int:
+        state = None if self._server is None else self._server.replica.snapshot.value
+        return len(state) if isinstance(state, Map) else 0
 
     def stop(self) -> None:
         if not self._is_ended and self.reactor.running:

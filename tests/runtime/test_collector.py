@@ -1,0 +1,73 @@
+"""Garbage collection never scans a large state at once, unless garbage piles up."""
+
+import gc
+
+import pytest
+from twisted.internet.task import Clock
+
+from multipaxos.runtime.collector import (
+    LARGE_KEYS,
+    REVIEW_SECONDS,
+    THRESHOLDS,
+    THRESHOLDS_WHILE_LARGE,
+    YOUNG_SECONDS,
+    Collector,
+)
+
+YOUNG, ALL = 1, 2
+
+
+class Process:
+    """A process with a collector. It notes the collections, and leaves the real collector alone."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.keys, self.blocks = LARGE_KEYS, 3 * LARGE_KEYS
+        self.collected: list[int] = []
+        self.thresholds: list[tuple[int, ...]] = []
+        monkeypatch.setattr(gc, "freeze", lambda: None)
+        monkeypatch.setattr(gc, "collect", self.collected.append)
+        monkeypatch.setattr(gc, "set_threshold", lambda *each: self.thresholds.append(each))
+        self._clock = Clock()
+        Collector(self._clock, lambda: self.keys, blocks=lambda: self.blocks).start()
+
+    def run(self) -> list[int]:
+        """Run for two reviews; return the generations that were collected."""
+        self.collected.clear()
+        self._clock.pump([YOUNG_SECONDS] * round(2 * REVIEW_SECONDS / YOUNG_SECONDS))
+        return self.collected
+
+
+@pytest.fixture
+def process(monkeypatch: pytest.MonkeyPatch) -> Process:
+    """Return a process whose state is large."""
+    return Process(monkeypatch)
+
+
+def test_a_growing_state_is_scanned_in_small_pieces(process: Process) -> None:
+    """More memory for more keys is no sign of garbage."""
+    process.keys, process.blocks = 20 * process.keys, 20 * process.blocks
+
+    assert process.run() == [YOUNG] * 100
+    assert process.thresholds[-1] == THRESHOLDS_WHILE_LARGE
+
+
+def test_old_garbage_is_collected_before_it_outgrows_the_state(process: Process) -> None:
+    """Once only: if the memory turns out to be in use, that becomes the new measure."""
+    process.blocks = 5 * process.keys
+    assert ALL not in process.run()
+
+    process.blocks = 7 * process.keys
+
+    assert process.run().count(ALL) == 1
+    assert ALL not in process.run()
+
+
+def test_a_small_state_is_left_to_python(process: Process) -> None:
+    """That includes its full collections, until the state grows again."""
+    process.keys = 0
+    assert process.run() == []
+    assert process.thresholds[-1] == THRESHOLDS
+
+    process.keys = LARGE_KEYS
+
+    assert YOUNG in process.run()
