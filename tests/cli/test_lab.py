@@ -170,6 +170,8 @@ def test_a_page_that_cannot_be_written_gets_a_sentence(tmp_path: Path) -> None:
     assert "none/run.html cannot be written: No such file or directory." in result.output
 
 
+# Twisted 24.10 leaves the socket open when it cannot bind it.
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_port_that_is_taken_gets_a_sentence(taken_port: int) -> None:
     """Which says what to do."""
     result = lab("--no-browser", "--port", taken_port)
