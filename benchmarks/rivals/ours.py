@@ -1,4 +1,4 @@
-"""Our own servers: with masters, SQLite and the dictionary."""
+"""Our own servers: with masters and the dictionary."""
 
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,6 +1,7 @@
 """States that an older version wrote are opened whole; see tests/live/states/make.sh."""
 
 import tarfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 
 STATES = Path(__file__).parent.parent / "live" / "states"
 
@@ -66,6 +67,26 @@ def test_their_values_and_votes_are_there(directory: Path) -> None:
         "key-3": "value 3",
         "last": "after",
     }
+
+
+def test_they_are_converted_to_a_log_whole(directory: Path) -> None:
+    """With votes and history."""
+    for uid in "ABC":
+        with closing(storage_of(directory, uid)) as old:
+            expected = old.load(), old.history(100)
+        assert expected[1]
+
+        for _ in ("converts", "opens"):
+            log = LogStorage(
+                directory,
+                cluster="old",
+                uid=uid,
+                machine=old.machine,
+                sessions_max=1024,
+                history_max=100,
+            )
+            with closing(log):
+                assert (log.load(), log.history(100)) == expected
 
 
 def test_such_a_cluster_goes_on_and_learns_its_members(directory: Path) -> None:

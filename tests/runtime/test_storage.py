@@ -1,4 +1,4 @@
-"""The promises of both storages: nothing saved is lost, nothing doubtful is used."""
+"""The promises of all storages: nothing saved is lost, nothing doubtful is used."""
 
 import errno
 import fcntl
@@ -40,11 +40,11 @@ from multipaxos.chain.links import (
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage, default_directory
-from multipaxos.runtime.storage.base import FileStorage
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, default_directory
+from multipaxos.runtime.storage.base import SUFFIXES, FileStorage
 from multipaxos.runtime.storage.file_system import RealFileSystem
 
-KINDS: list[type[FileStorage]] = [SqliteStorage, JsonStorage]
+KINDS: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 MASTER = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
 HELLO = Updates(updates=(Update(request_id=RequestID("c1", 7), command=("SET", "hello"), since=3),))
 STATE = DurableState(
@@ -76,7 +76,7 @@ class Disk:
     @property
     def path(self) -> Path:
         """The file that holds the state."""
-        return self.directory / ("A.sqlite3" if self.kind is SqliteStorage else "A.json")
+        return self.directory / f"A{SUFFIXES[self.kind.kind]}"
 
     def open(self, kind: type[FileStorage] | None = None, **changes: Any) -> FileStorage:
         """Return a storage that has opened nothing yet."""
@@ -638,7 +638,7 @@ def test_another_format_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) 
 
 def test_a_state_of_the_other_kind_is_refused(disk: Disk) -> None:
     """Beside the state that is there, a new one would forget what was promised."""
-    (other,) = (kind for kind in KINDS if kind is not disk.kind)
+    other = JsonStorage if disk.kind is SqliteStorage else SqliteStorage
     disk.fill()
 
     with pytest.raises(StorageError, match=f"start it with --storage-format {disk.kind.kind}"):
@@ -739,6 +739,8 @@ def test_every_step_of_the_first_save_may_fail(
     storage.load()
     with monkeypatch.context() as patch:
         patch.setattr(os if failing == "fsync" else Path, failing, fail)
+        if failing == "fsync":
+            patch.setattr(os, "fdatasync", fail)
         with pytest.raises(StorageError, match=r"cannot save to .*: Input/output error"):
             storage.save(Save(state=STATE))
 
@@ -817,6 +819,8 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
     storage.load()
     with monkeypatch.context() as patch:
         patch.setattr(os, "fsync", witness.around(os.fsync))
+        patch.setattr(os, "fdatasync", witness.around(os.fdatasync))
+        patch.setattr(os, "pwritev", witness.around(os.pwritev))
         patch.setattr(os, "open", witness.around(os.open))
         patch.setattr(Path, "replace", witness.around(Path.replace))
         patch.setattr(sqlite3, "connect", connect_and_watch)
@@ -848,6 +852,7 @@ def test_what_is_found_is_synced_before_it_is_trusted(
         fsync(descriptor)
 
     monkeypatch.setattr(os, "fsync", note_and_sync)
+    monkeypatch.setattr(os, "fdatasync", note_and_sync)
 
     disk.open().load()
 

@@ -1,4 +1,4 @@
-"""The JSON storage of real servers, on files that lose what was not synced."""
+"""The storages of real servers, on files that lose what was not synced."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -22,7 +22,7 @@ from multipaxos.runtime.storage import JsonStorage
 
 FIRST = DurableState(birth="b", instance=1)
 SECOND = DurableState(birth="b", instance=2)
-AMOUNTS = [step / STEPS_OF_A_SAVE for step in range(STEPS_OF_A_SAVE)]
+AMOUNTS = [(step - 1) / len(STEPS_OF_A_SAVE) for step in STEPS_OF_A_SAVE]
 """One for each step of a save."""
 
 
@@ -236,17 +236,26 @@ def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> No
         disk.open().load()
 
 
-@pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
-@pytest.mark.parametrize("state", ["register", "dictionary"])
-def test_no_fault_breaks_an_invariant_on_real_storage(master: bool, state: str) -> None:
-    """Whole runs on the JSON storage, with every fault of its files."""
+@pytest.mark.parametrize(
+    "storage, master, state",
+    [
+        ("json", False, "register"),
+        ("json", True, "dictionary"),
+        ("log", True, "register"),
+        ("log", False, "dictionary"),
+    ],
+)
+def test_no_fault_breaks_an_invariant_on_real_storage(
+    storage: str, master: bool, state: str
+) -> None:
+    """Whole runs on a real storage, with every fault of its files."""
     lost = 0
     for seed in range(3):
         plan = RunPlan(
             seed=seed,
             faults="cruel",
             master=master,
-            storage="json",
+            storage=storage,
             state=state,
             sessions=None if seed % 2 else 2,
             seconds=30,
@@ -265,10 +274,10 @@ def test_no_fault_breaks_an_invariant_on_real_storage(master: bool, state: str) 
 def test_the_storage_does_not_change_what_happens() -> None:
     """Without faults, the model and the real storage give the same trace."""
     traces = []
-    for storage in ("simulated", "json"):
+    for storage in ("simulated", "json", "log"):
         plan = RunPlan(seed=1, faults="calm", storage=storage, traced=True, seconds=20)
         run = RandomRun(plan, disks=disks_of(plan))
         run.play()
         traces.append(run.cluster.trace.events[1:])
 
-    assert traces[0] == traces[1]
+    assert traces[0] == traces[1] == traces[2]

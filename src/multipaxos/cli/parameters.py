@@ -208,10 +208,9 @@ def storage_option(command: F) -> F:
         "--storage",
         "storage",
         cls=RenamedOption,
-        type=click.Choice(["sqlite", "json"]),
-        default="sqlite",
-        show_default=True,
-        help="The format of the state on disk.",
+        type=click.Choice(["log", "sqlite", "json"]),
+        help="The format of the state on disk. Default: the one that it has, and log for a new "
+        "server. Naming log converts the others.",
     )(command)
 
 

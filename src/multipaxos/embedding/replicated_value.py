@@ -77,7 +77,7 @@ class ReplicatedValue(AsyncMethods):
         config: Config | Path | str | None = None,
         *,
         state: str = "register",
-        storage: str = "sqlite",
+        storage: str | None = None,
         master: bool = False,
         extra: Sequence[str] = (),
         without: Sequence[str] = (),
@@ -95,7 +95,7 @@ class ReplicatedValue(AsyncMethods):
         """
         config = _read(config)
         config.server(uid)
-        if storage not in STORAGES:
+        if storage is not None and storage not in STORAGES:
             raise ConfigError(f"storage must be one of {', '.join(STORAGES)}, not {storage!r}")
         if not 0 < timeout_seconds <= SECONDS_MAX:
             raise ConfigError(
@@ -106,7 +106,7 @@ class ReplicatedValue(AsyncMethods):
             config=config,
             uid=uid,
             directory=Path(directory or default_directory(config.cluster)),
-            storage=storage,
+            storage=storage or "",
             state=state,
             is_master=master,
             extra=tuple(extra),

@@ -17,13 +17,17 @@ from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.server import Server
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 from multipaxos.trace import Sink, TraceObserver
 
 if TYPE_CHECKING:
     from multipaxos.runtime.tls.certificate import ServerCertificate
 
-STORAGES = {"sqlite": SqliteStorage, "json": JsonStorage}
+STORAGES: dict[str, Callable[..., Storage]] = {
+    "log": LogStorage,
+    "sqlite": SqliteStorage,
+    "json": JsonStorage,
+}
 
 
 def build_server(

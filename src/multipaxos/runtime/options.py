@@ -7,7 +7,7 @@ from multipaxos.composition import strategy_names
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.register import Register
 from multipaxos.runtime.config import Address, Config
-from multipaxos.runtime.storage.base import SUFFIXES
+from multipaxos.runtime.storage.base import SUFFIXES, kind_in
 
 KEEPS_UP = ("sync",)
 """Strategies that stay on: without them, a server whose vote is needed could lag forever."""
@@ -33,7 +33,7 @@ class ServerOptions:
     config: Config
     uid: str
     directory: Path
-    storage: str = "sqlite"
+    storage: str = ""
     state: str = Register.kind
     transport: str = "auto"
     is_master: bool = False
@@ -50,6 +50,10 @@ class ServerOptions:
     is_managed: bool = False
     owns_process: bool = False
     fronts: int = 0
+
+    def __post_init__(self) -> None:
+        """Without a *storage*, take the kind that holds the server's state, or the usual one."""
+        object.__setattr__(self, "storage", self.storage or kind_in(self.directory, self.uid))
 
     @property
     def takes_shortcuts(self) -> bool:

@@ -60,7 +60,7 @@ FAILOVER_SERVERS_MIN = 3
     "--servers",
     metavar="LIST",
     type=WholeNumbers(1, SERVERS_MAX),
-    help="The numbers of servers to start, with a master and SQLite. Default: 3.",
+    help="The numbers of servers to start, with a master. Default: 3.",
 )
 @click.option(
     "--value-bytes",

@@ -82,7 +82,7 @@ def cluster(  # noqa: PLR0917 - click passes them by name
     master: bool,
     config_path: Path | None,
     directory: Path | None,
-    storage: str,
+    storage: str | None,
     state: str,
     transport: str,
     extra: tuple[str, ...],
@@ -106,7 +106,8 @@ def cluster(  # noqa: PLR0917 - click passes them by name
     strategies = check_strategies(master=master, without=without, extra=extra)
     config, options = _prepare(servers, config_path, directory)
     # All servers have the same strategies, so they are printed once, here.
-    options += ["--storage-format", storage, "--state-machine", state, "--transport", transport]
+    options += [] if storage is None else ["--storage-format", storage]
+    options += ["--state-machine", state, "--transport", transport]
     options += ["--brief"] + ["--elect-master"] * master + ["--quiet"] * quiet
     options += written(without=without, extra=extra)
     # A reader that blocks this program's output must not block its servers.

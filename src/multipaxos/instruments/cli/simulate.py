@@ -127,7 +127,7 @@ class Numbers(click.ParamType[tuple[int, ...]]):
     type=click.Choice(STORAGES),
     default="simulated",
     show_default=True,
-    help="The storage: simulated, or the real JSON storage on simulated disks.",
+    help="The storage: simulated, or a real one on simulated disks.",
 )
 @click.option("--founded", is_flag=True, help="Start with an existing chain.")
 @click.option("--inherited", is_flag=True, help="Start with a chain from an older version.")

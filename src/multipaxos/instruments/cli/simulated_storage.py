@@ -12,26 +12,44 @@ from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.ports import Storage
-from multipaxos.runtime.storage import JsonStorage
+from multipaxos.runtime.storage import JsonStorage, LogStorage
+from multipaxos.runtime.storage.base import FileStorage
 
 HISTORY_MAX = 20
 """Each save writes the whole history, and no simulated client asks for more."""
+STEPS_OF_A_LOG = (1, 2, 2, 2, 2, 2, 3, 3, 4, 4, 5, 6, 7, 8)
+"""Most saves end with their second step, the sync. The later steps belong to a checkpoint."""
+
+
+class HastyLog(LogStorage):
+    """A log that is writing a checkpoint about half of the time, one record with each save."""
+
+    replay_words = 60
+    step_bytes = 1
+    step_factor = 2
+    unsynced_bytes = 1000
 
 
 def disks_of(plan: RunPlan) -> Callable[[PeerID], Disk]:
     """Return a function that makes the servers' disks for the storage in *plan*."""
-    if plan.storage != "json":
+    if plan.storage == "simulated":
         return lambda _uid: SimulatedDisk()
-    sessions_max = plan.sized_settings.sessions_max
-    make_storage = partial(json_storage, machine=plan.machine, sessions_max=sessions_max)
-    return partial(FileDisk, make_storage=make_storage)
+    settings = {"machine": plan.machine, "sessions_max": plan.sized_settings.sessions_max}
+    if plan.storage == "json":
+        return partial(FileDisk, make_storage=partial(json_storage, **settings))
+    return partial(FileDisk, make_storage=partial(log_storage, **settings), steps=STEPS_OF_A_LOG)
 
 
-def json_storage(
-    files: SimulatedFileSystem, uid: PeerID, *, machine: StateMachine, sessions_max: int
+def _storage(
+    kind: type[FileStorage],
+    files: SimulatedFileSystem,
+    uid: PeerID,
+    *,
+    machine: StateMachine,
+    sessions_max: int,
 ) -> Storage:
-    """Return the storage that a real server uses, on simulated *files*."""
-    return JsonStorage(
+    """Return a *kind* of storage that real servers use, on simulated *files*."""
+    return kind(
         Path("/state"),
         cluster=CLUSTER,
         uid=uid,
@@ -40,3 +58,7 @@ def json_storage(
         history_max=HISTORY_MAX,
         files=files,
     )
+
+
+json_storage = partial(_storage, JsonStorage)
+log_storage = partial(_storage, HastyLog)

@@ -2,7 +2,7 @@
 
 import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from typing_extensions import override
@@ -17,8 +17,8 @@ from multipaxos.runtime.ports import Storage
 StorageFactory: TypeAlias = Callable[[SimulatedFileSystem, PeerID], Storage]
 """Creates a real server's storage on a given file system."""
 
-STEPS_OF_A_SAVE = 8
-"""Slightly more than a save takes; a fault that is due after the last step does not happen."""
+STEPS_OF_A_SAVE = range(1, 9)
+"""The steps that a fault may hit; one that is due after a save's last step does not happen."""
 
 
 class FileDisk(Disk):
@@ -28,11 +28,14 @@ class FileDisk(Disk):
     State beyond the base class's: the *files*, and the storage of the process that holds them.
     """
 
-    def __init__(self, uid: PeerID, make_storage: StorageFactory) -> None:
-        """Keep the state of *uid*."""
+    def __init__(
+        self, uid: PeerID, make_storage: StorageFactory, steps: Sequence[int] = STEPS_OF_A_SAVE
+    ) -> None:
+        """Keep the state of *uid*; a fault hits one of the *steps* of a save."""
         super().__init__()
         self.files = SimulatedFileSystem()
         self._uid = uid
+        self._steps = steps
         self._make_storage = make_storage
         self._storage: Storage | None = None
 
@@ -69,7 +72,7 @@ class FileDisk(Disk):
 
     def _plan(self, *, dies: bool, fails: bool) -> Callable[[], None]:
         """Return a hook that runs before each step of a save, and crashes or fails at one."""
-        due = self.files.steps + 1 + int(self.amount * STEPS_OF_A_SAVE)
+        due = self.files.steps + self._steps[int(self.amount * len(self._steps))]
 
         def before_step() -> None:
             if self.full:

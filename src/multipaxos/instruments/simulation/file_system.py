@@ -9,9 +9,16 @@ success without writing the lost data.
 
 import errno
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from io import BytesIO
 from pathlib import Path
+from random import Random
+
+from typing_extensions import override
+
+SECTOR_BYTES = 32
+"""Far smaller than a disk's, so that even a short record has several."""
 
 
 class _Content:
@@ -44,6 +51,29 @@ class _Content:
         kept = int(amount * (len(self.text) + 1))
         self.text = self.durable = self.text[:kept]
         return "torn write" if kept else "lost writes"
+
+
+class _LogContent(_Content):
+    """A file that is written in place. Its sectors reach the platter in any order."""
+
+    @override
+    def tear(self, amount: float) -> str:
+        """Keep each unsynced sector, and some of the new length, as *amount* seeds it."""
+        self.is_given_up = False
+        if self.text == self.durable:
+            return ""
+        rng = Random(amount)
+        size = rng.choice([len(self.text), rng.randint(len(self.durable), len(self.text))])
+        old, share = self.durable.ljust(size, b"\0"), rng.choice([0.0, 0.5, 0.9, 1.0])
+        sectors = (
+            (self.text if rng.random() < share else old)[at : at + SECTOR_BYTES]
+            for at in range(0, size, SECTOR_BYTES)
+        )
+        whole, self.text = self.text, b"".join(sectors)[:size]
+        self.durable = self.text
+        if self.text == old:
+            return "lost writes"
+        return "" if self.text == whole else "torn write"
 
 
 class SimulatedFileSystem:
@@ -84,6 +114,10 @@ class SimulatedFileSystem:
         """Return the content of the file at *path*."""
         return self._find(path).text
 
+    def open_to_read(self, path: Path) -> BytesIO:
+        """Open the file at *path*."""
+        return BytesIO(self.read(path))
+
     def remove(self, path: Path) -> None:
         """Remove the file at *path*."""
         self._find(path)
@@ -93,12 +127,11 @@ class SimulatedFileSystem:
     @contextmanager
     def create(self, path: Path) -> Iterator["SimulatedNewFile"]:
         """Create a file at *path*, which must not exist."""
-        if path in self._names:
-            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
-        self._step()
-        content = _Content()
-        self._change(path, content)
-        yield SimulatedNewFile(content, self._step)
+        yield SimulatedNewFile(self._create(path, _Content()), self._step)
+
+    def create_log(self, path: Path) -> "SimulatedLogFile":
+        """Create a file at *path*, which must not exist, and keep it open."""
+        return SimulatedLogFile(self._create(path, _LogContent()), self._step)
 
     def rename(self, old: Path, new: Path) -> None:
         """Rename *old* to *new* atomically."""
@@ -153,6 +186,13 @@ class SimulatedFileSystem:
         self._durable_names.clear()
         self._changes.clear()
 
+    def _create(self, path: Path, content: _Content) -> _Content:
+        if path in self._names:
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
+        self._step()
+        self._change(path, content)
+        return content
+
     def _find(self, path: Path) -> _Content:
         content = self._names.get(path)
         if content is None:
@@ -187,6 +227,28 @@ class SimulatedNewFile:
     def sync(self) -> None:
         """Make what was written durable."""
         self._content.sync(self._step)
+
+
+class SimulatedLogFile:
+    """A file that stays open, and is written in place."""
+
+    def __init__(self, content: _Content, step: Callable[[], None]) -> None:
+        """Write to *content*."""
+        self._content = content
+        self._step = step
+
+    def write(self, offset: int, parts: Sequence[bytes]) -> None:
+        """Write *parts* from *offset* on; they are not durable yet."""
+        self._step()
+        text, new = self._content.text, b"".join(parts)
+        self._content.text = text[:offset] + new + text[offset + len(new) :]
+
+    def sync(self) -> None:
+        """Make what was written durable."""
+        self._content.sync(self._step)
+
+    def close(self) -> None:
+        """Do nothing: what is not synced stays in the cache."""
 
 
 class SimulatedLockFile:

@@ -25,7 +25,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import printable
 
-STORAGES = ("simulated", "json")
+STORAGES = ("simulated", "json", "log")
 CLIENTS = 3
 CLIENTS_MAX = 100
 SESSIONS_MAX = 10_000

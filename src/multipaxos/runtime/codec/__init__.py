@@ -24,7 +24,7 @@ character sets and ranges. A proposal is ``[number, uid]``, or ``null`` for none
 text without lone surrogates, which UTF-8 cannot encode.
 
 Encoding and decoding round-trip exactly. Decoding raises :class:`MalformedDatagramError` for any
-invalid input, and encoding raises it for anything that decoding would refuse. Both storage formats
+invalid input, and encoding raises it for anything that decoding would refuse. All storage formats
 use the same encoding for durable state.
 """
 
@@ -48,6 +48,7 @@ __all__ = [
     "VALUE_BYTES_DEFAULT",
     "VALUE_BYTES_MAX",
     "MalformedDatagramError",
+    "decode",
     "decode_envelope",
     "decode_link",
     "decode_snapshot",

@@ -1,10 +1,10 @@
 """
 Storage on disk: what a server must not forget, and the history of decided links.
 
-Two formats give the same guarantees: SQLite (:class:`SqliteStorage`) and one human-readable JSON
-file (:class:`JsonStorage`). A save returns only once it would survive a power cut. A state that is
-damaged, in use or another server's is refused, with advice on what to do; only an absent state
-counts as missing.
+Three formats give the same guarantees: a log (:class:`LogStorage`), SQLite (:class:`SqliteStorage`)
+and one JSON object (:class:`JsonStorage`). A save returns only once it would survive a power cut. A
+state that is damaged, in use or another server's is refused, with advice on what to do; only an
+absent state counts as missing.
 
 An old copy, such as a restored backup or a database whose ``-wal`` file was removed or truncated,
 is also refused, because the lock file records the number of saves. This check has limits. The count
@@ -14,7 +14,8 @@ a majority before it votes.
 """
 
 from multipaxos.runtime.storage.json_storage import JsonStorage
+from multipaxos.runtime.storage.log_storage import LogStorage
 from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
 from multipaxos.runtime.user_state import default_directory
 
-__all__ = ["JsonStorage", "SqliteStorage", "default_directory"]
+__all__ = ["JsonStorage", "LogStorage", "SqliteStorage", "default_directory"]

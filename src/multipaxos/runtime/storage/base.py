@@ -1,12 +1,16 @@
-"""What both storage formats share: opening, identity checks and error reporting."""
+"""What all storage formats share: opening, identity checks, conversion and error reporting."""
 
 import hashlib
 import os
 import sqlite3
 from abc import ABC, abstractmethod
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from pathlib import Path
 from typing import ClassVar
+
+import msgspec
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot, Updates
@@ -17,7 +21,7 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, Place
 
 FORMAT = 4
-"""The version of both file formats. A newer one is refused, never guessed at."""
+"""The version of all file formats. A newer one is refused, never guessed at."""
 FORMAT_WITHOUT_CHARTER = 3
 """
 The previous version, which is still read. It does not record the members.
@@ -25,11 +29,21 @@ The previous version, which is still read. It does not record the members.
 Such a file keeps its format until the chain has a charter. Until then the server can be downgraded;
 afterwards, the older program would vote by outdated rules.
 """
-SUFFIXES = {"sqlite": ".sqlite3", "json": ".json"}
+SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
+"""The kinds of storage; a new server takes the first."""
+
+life_of = attrgetter("birth", "founders", "founding", "votes_from")
+"""Returns the fields of a state that rarely change."""
 
 
 class DamagedError(Exception):
     """A state file exists but is corrupt; the message says how."""
+
+
+class Version(msgspec.Struct):
+    """The one field that a file has in every format."""
+
+    format: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +64,20 @@ class Contents:
     identity: Identity
     saves: int
     state: DurableState
+
+
+def kind_in(directory: Path, uid: str) -> str:
+    """Return the kind of storage that holds *uid*'s state in *directory*, or the usual one."""
+    # Unlike Path.exists, this raises no error: the storage will explain it.
+    found = (kind for kind, end in SUFFIXES.items() if os.path.lexists(directory / f"{uid}{end}"))
+    return next(found, next(iter(SUFFIXES)))
+
+
+def only_links_lead_to(save: Save, before: DurableState) -> bool:
+    """Return whether the links of *save* lead to its state from *before*; a catch-up skips some."""
+    return len(save.decided) == save.state.instance - before.instance and (
+        bool(save.decided) or save.state.snapshot is before.snapshot
+    )
 
 
 def checksum(text: bytes) -> str:
@@ -77,6 +105,9 @@ class FileStorage(ABC):
     """
 
     kind: ClassVar[str]
+    why_old: ClassVar = "it was restored, or its end was lost"
+    converts: ClassVar[tuple[type["FileStorage"], ...]] = ()
+    """The kinds of storage whose state it takes over. It refuses to start beside any other."""
 
     def __init__(
         self,
@@ -123,10 +154,7 @@ class FileStorage(ABC):
         try:
             self._write(save, self._state, self._saves + 1)
         except (OSError, sqlite3.Error, MalformedDatagramError) as error:
-            raise StorageError(
-                f"cannot save to {self.path}: {reason(error)}. The server must stop, so that it "
-                "sends nothing that it may forget: fix the cause and restart it"
-            ) from error
+            raise self._cannot_save(error) from error
         self._has_failed = False
         self._state = save.state
         self._saves += 1
@@ -166,25 +194,94 @@ class FileStorage(ABC):
     def _close_file(self) -> None:
         """Release the file."""
 
+    def _adopt(  # noqa: B027 - only a log needs it
+        self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
+    ) -> None:
+        """Continue from a *state* that has passed all checks; a converted one has a *history*."""
+
     def _open(self) -> Place:
         self._place = place = Place(self.path.parent, self.identity.uid, self.files)
         try:
-            self._refuse_other_kinds()
-            self._take(self._read_or_refuse(), place)
+            old = self._other_kind()
+            if old is None:
+                self._take(self._read_or_refuse(), place)
+            else:
+                self._convert(old, place)
         except BaseException:
             self.close()
             raise
         return place
 
-    def _refuse_other_kinds(self) -> None:
+    def _other_kind(self) -> "FileStorage | None":
+        """Return the storage whose state is to be converted, if any; refuse any other state."""
+        uid = self.identity.uid
         for kind, suffix in SUFFIXES.items():
             other = self.path.with_suffix(suffix)
-            if kind != self.kind and self.files.exists(other):
-                uid = self.identity.uid
-                raise StorageError(
-                    f"the state of {uid} is in {other}: start it with --storage-format {kind}. "
-                    f"A new state would forget what {uid} promised"
-                )
+            if kind == self.kind or not self.files.exists(other):
+                continue
+            for storage in self.converts:
+                if storage.kind == kind:
+                    return storage(
+                        self.path.parent,
+                        cluster=self.identity.cluster,
+                        uid=uid,
+                        machine=self.machine,
+                        sessions_max=self.sessions_max,
+                        history_max=self.history_max,
+                        files=self.files,
+                    )
+            raise StorageError(
+                f"the state of {uid} is in {other}: start it with --storage-format {kind}. "
+                f"A new state would forget what {uid} promised"
+            )
+        return None
+
+    # ruff: disable[SLF001] - the other storage works under this one's lock
+    def _convert(self, old: "FileStorage", place: Place) -> None:
+        """Write the state of *old* to our file, and only then give its file another name."""
+        try:
+            contents = old._read_or_refuse()
+            assert contents is not None, "its file exists, and we hold the lock"
+            self._refuse_unless_copy_of(contents, old.path)
+            old._place = place
+            old._take(contents, place)
+            history = old.history(self.history_max)
+        finally:
+            old._close_file()
+        self.identity = replace(old.identity, format=FORMAT)
+        assert old._state is not None
+        self._go_on_from(old._state, old._saves, history)
+        try:
+            self.files.rename(old.path, old.path.with_name(old.path.name + ".old"))
+            self.files.sync_directory(self.path.parent)
+        except OSError as error:
+            raise self._cannot_save(error) from error
+
+    # ruff: enable[SLF001]
+
+    def _refuse_unless_copy_of(self, contents: Contents, path: Path) -> None:
+        """Refuse to replace our file, unless it is what an interrupted conversion left."""
+        ours = self._read_or_refuse()
+        if ours and (ours.identity.file != contents.identity.file or ours.saves > contents.saves):
+            raise StorageError(
+                f"{self.identity.uid} has two states, {self.path} and {path}. Move away the one "
+                "that it did not use last"
+            )
+
+    def _go_on_from(
+        self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
+    ) -> None:
+        try:
+            self._adopt(state, saves, history)
+        except (OSError, MalformedDatagramError) as error:
+            raise self._cannot_save(error) from error
+        self._state, self._saves = state, saves
+
+    def _cannot_save(self, error: Exception) -> StorageError:
+        return StorageError(
+            f"cannot save to {self.path}: {reason(error)}. The server must stop, so that it "
+            "sends nothing that it may forget: fix the cause and restart it"
+        )
 
     def _read_or_refuse(self) -> Contents | None:
         try:
@@ -214,12 +311,11 @@ class FileStorage(ABC):
             uid = self.identity.uid
             raise StorageError(
                 f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
-                f"state of {uid} {noted} times (with SQLite, the file ending in -wal is part of "
-                f"it). Put the newest state back. {_move_away(uid)}"
+                f"state of {uid} {noted} times ({self.why_old}). Put the newest state back. "
+                f"{_move_away(uid)}"
             )
         self.identity = contents.identity
-        self._state = contents.state
-        self._saves = contents.saves
+        self._go_on_from(contents.state, contents.saves, None)
 
     def _is_of_another_start(self, found: Identity) -> bool:
         kept = replace(self.identity, format=found.format, file=found.file)

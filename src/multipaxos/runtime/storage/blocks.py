@@ -1,11 +1,11 @@
 """
-The entries of a keyed state, as a log of blocks in the SQLite storage.
+The entries of a keyed state in blocks, and the log of such blocks in the SQLite storage.
 
-A checkpoint appends the changed entries as new blocks, and never modifies a block. A table with one
-row per key would touch a page for each changed key, and write about thirty times as many bytes.
-Superseded values are garbage. When garbage may fill half the log, it is compacted: all entries are
-appended again, some with each checkpoint, and the older blocks are deleted (Rosenblum and
-Ousterhout, The Design and Implementation of a Log-Structured File System, 1992; copying garbage
+There, a checkpoint appends the changed entries as new blocks, and never modifies a block. A table
+with one row per key would touch a page for each changed key, and write about thirty times as many
+bytes. Superseded values are garbage. When garbage may fill half the log, it is compacted: all
+entries are appended again, some with each checkpoint, and the older blocks are deleted (Rosenblum
+and Ousterhout, The Design and Implementation of a Log-Structured File System, 1992; copying garbage
 collectors work the same way).
 """
 
@@ -22,7 +22,7 @@ from immutables import Map
 from multipaxos.chain.links import Link, Updates
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import freeze, is_same, thaw
-from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.codec import MalformedDatagramError, decode
 from multipaxos.runtime.storage.base import DamagedError
 from multipaxos.runtime.storage.link_rows import seal, unseal
 
@@ -79,13 +79,10 @@ class Blocks:
         self._oldest = since if oldest is None else oldest
         entries: Any = Map[str, State]().mutate()
         count = 0
-        with _no_garbage_collection():
-            for block, size in _read(database, since, until):
-                self._bytes += size
-                count += len(block.set) + len(block.gone)
-                entries.update(_frozen(block.set))
-                for key in block.gone:
-                    entries.pop(key, None)
+        with no_garbage_collection():
+            for text in _read(database, since, until):
+                self._bytes += len(text)
+                count += read_block(text, entries)
             self.entries = entries.finish()
         self._bytes_alive = self._bytes * len(self.entries) // max(1, count)
 
@@ -150,6 +147,22 @@ def entries_of(machine: StateMachine, state: State) -> Map[str, State] | None:
     return state if machine.is_keyed and isinstance(state, Map) else None
 
 
+def blocks_of(entries: Map[str, State]) -> Iterator[bytes]:
+    """Yield the texts of blocks that hold all *entries*."""
+    items = iter(entries.items())
+    while (block := _compose(items)).set:
+        yield _encode(block)
+
+
+def read_block(text: bytes, entries: Any) -> int:
+    """Apply the block in *text* to the mutable *entries*; return how many keys it names."""
+    block = decode(text, _decoder)
+    entries.update(_frozen(block.set))
+    for key in block.gone:
+        entries.pop(key, None)
+    return len(block.set) + len(block.gone)
+
+
 def keys_named(
     links: Sequence[Link], machine: StateMachine, *, at_most: int
 ) -> tuple[str, ...] | None:
@@ -212,18 +225,14 @@ def _all_differing(then: Map[str, State], now: Map[str, State]) -> Iterator[_Ite
         yield from ((key, ABSENT) for key in then if key not in now)
 
 
-def _read(database: sqlite3.Connection, since: int, until: int) -> Iterator[tuple[_Block, int]]:
+def _read(database: sqlite3.Connection, since: int, until: int) -> Iterator[bytes]:
     expected = since
     for number, found, checksum in database.execute(
         "SELECT number, CAST(text AS BLOB), checksum FROM blocks "
         "WHERE number >= ? AND number < ? ORDER BY number",
         (since, until),
     ):
-        text = unseal(("block", expected), found, checksum)
-        try:
-            yield _decoder.decode(text), len(text)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise DamagedError(str(error)) from error
+        yield unseal(("block", expected), found, checksum)
         expected = number + 1
     if expected != until:
         raise DamagedError("entries of the state are missing")
@@ -243,7 +252,7 @@ def _frozen(entries: dict[str, Any]) -> dict[str, State]:
 
 
 @contextmanager
-def _no_garbage_collection() -> Iterator[None]:
+def no_garbage_collection() -> Iterator[None]:
     """Suspend garbage collection, which is wasted while objects are only being created."""
     was_enabled = gc.isenabled()
     gc.disable()

@@ -8,7 +8,7 @@ import fcntl
 import os
 import re
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Protocol
@@ -34,6 +34,19 @@ class NewFile(Protocol):
 
     def sync(self) -> None:
         """Make what was written durable: the content, not the name."""
+
+
+class LogFile(Protocol):
+    """A file that stays open, and is written in place."""
+
+    def write(self, offset: int, parts: Sequence[bytes]) -> None:
+        """Write *parts* one after the other, from *offset* on; they are not durable yet."""
+
+    def sync(self) -> None:
+        """Make what was written durable: the content, not the name."""
+
+    def close(self) -> None:
+        """Release the file, without a sync. Never raises."""
 
 
 class LockFile(Protocol):
@@ -67,8 +80,14 @@ class FileSystem(Protocol):
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
 
+    def open_to_read(self, path: Path) -> BinaryIO:
+        """Open the file at *path*, which may be too large to read at once."""
+
     def remove(self, path: Path) -> None:
         """Remove the file at *path*."""
+
+    def create_log(self, path: Path) -> LogFile:
+        """Create a file at *path*, which must not exist, and keep it open."""
 
     def create(self, path: Path) -> AbstractContextManager[NewFile]:
         """Create a file at *path*, which must not exist; close it on exit."""
@@ -127,9 +146,17 @@ class RealFileSystem:
         """Return the contents of *path*."""
         return path.read_bytes()
 
+    def open_to_read(self, path: Path) -> BinaryIO:
+        """Open *path* for reading."""
+        return path.open("rb")
+
     def remove(self, path: Path) -> None:
         """Unlink *path*."""
         path.unlink()
+
+    def create_log(self, path: Path) -> LogFile:
+        """Make a file that only its owner may read."""
+        return _RealLogFile(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
 
     @contextmanager
     def create(self, path: Path) -> Iterator[NewFile]:
@@ -197,6 +224,30 @@ class _RealNewFile:
     def sync(self) -> None:
         self._file.flush()
         sync_file(self._file.fileno())
+
+
+class _RealLogFile:
+    """An open file."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+
+    def write(self, offset: int, parts: Sequence[bytes]) -> None:
+        written = os.pwritev(self._descriptor, parts, offset)
+        if written < sum(map(len, parts)):
+            # The disk is full, usually. Trying the rest tells.
+            self.write(offset + written, [b"".join(parts)[written:]])
+
+    def sync(self) -> None:
+        if _FULL_SYNC is None:
+            # Unlike fsync, it does not wait for the time of the last change to be on disk.
+            os.fdatasync(self._descriptor)
+        else:
+            sync_file(self._descriptor)
+
+    def close(self) -> None:
+        with suppress(OSError):  # What was synced is safe.
+            os.close(self._descriptor)
 
 
 class _RealLockFile:

@@ -8,18 +8,19 @@ import msgspec
 from typing_extensions import override
 
 from multipaxos.chain.effects import Save
-from multipaxos.chain.history import join_all, listed_max
 from multipaxos.chain.links import DecidedLink, DurableState
-from multipaxos.runtime.codec import decode_link, decode_state, encode_link, encode_state
+from multipaxos.runtime.codec import decode_state, encode_link, encode_state
 from multipaxos.runtime.storage.base import (
     Contents,
     DamagedError,
     FileStorage,
     Identity,
+    Version,
     check,
     checksum,
     refuse_other_format,
 )
+from multipaxos.runtime.storage.kept_links import KeptLinks
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
@@ -27,12 +28,6 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
     checksum: str
     content: msgspec.Raw
-
-
-class _Format(msgspec.Struct):
-    """The one field that every version of the content has."""
-
-    format: int
 
 
 class _Content(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
@@ -52,16 +47,14 @@ class JsonStorage(FileStorage):
     """
     Each save writes ``<uid>.json.new``, syncs it, renames it to ``<uid>.json`` and syncs the name.
 
-    ``<uid>.json`` always holds a complete state, old or new. Additional state: the history as
-    encoded links, oldest first, and how far its lease renewals have been merged.
+    ``<uid>.json`` always holds a complete state, old or new. Additional state: the history.
     """
 
     kind = "json"
 
     def __init__(self, directory: Path, **arguments: Any) -> None:
         super().__init__(directory, **arguments)
-        self._history: dict[int, bytes] = {}
-        self._joined_to = 0
+        self._history = KeptLinks(self.history_max)
 
     @override
     def _read(self) -> Contents | None:
@@ -74,7 +67,9 @@ class JsonStorage(FileStorage):
         # must be durable before we act on it, and after a failed sync that takes a new write: see
         # RealFileSystem.rewrite.
         self._replace_file(text)
-        self._history = {number: bytes(link) for number, link in content.history}
+        self._history = KeptLinks(self.history_max)
+        for number, link in content.history:
+            self._history.add(number, bytes(link))
         return Contents(
             identity=Identity(
                 format=content.format,
@@ -91,38 +86,18 @@ class JsonStorage(FileStorage):
         try:
             file = msgspec.json.decode(text, type=_File)
             content = check(bytes(file.content), file.checksum)
-            refuse_other_format(msgspec.json.decode(content, type=_Format).format, self.path)
+            refuse_other_format(msgspec.json.decode(content, type=Version).format, self.path)
             return msgspec.json.decode(content, type=_Content)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise DamagedError(str(error) if text else "it is empty") from error
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
-        history = self._history | {
-            decided.number: encode_link(decided.link) for decided in save.decided
-        }
-        self._join_renewals(history)
-        kept = _newest(history, self.history_max)
-        history = {number: history[number] for number in kept}
-        self._replace_file(self._compose(save.state, history, saves))
-        self._history = history
+        for decided in save.decided:
+            self._history.add(decided.number, encode_link(decided.link))
+        self._replace_file(self._compose(save.state, saves))
 
-    def _join_renewals(self, history: dict[int, bytes]) -> None:
-        """Merge the lease renewals in *history* that are now too old to be listed singly."""
-        until = max(history, default=0) - listed_max(self.history_max) + 1
-        if until <= self._joined_to:
-            return
-        # Include the last link examined: the next one may renew it.
-        numbers = sorted(n for n in history if self._joined_to - 1 <= n < until)
-        self._joined_to = until
-        links = [DecidedLink(number=n, link=decode_link(history[n])) for n in numbers]
-        joined = join_all(links)
-        if len(joined) < len(links):
-            for number in numbers:
-                del history[number]
-            history |= {each.number: encode_link(each.link) for each in joined}
-
-    def _compose(self, state: DurableState, history: dict[int, bytes], saves: int) -> bytes:
+    def _compose(self, state: DurableState, saves: int) -> bytes:
         content = msgspec.json.encode(
             _Content(
                 format=self.identity.format,
@@ -132,7 +107,7 @@ class JsonStorage(FileStorage):
                 file=self.identity.file,
                 saves=saves,
                 state=msgspec.Raw(encode_state(state)),
-                history=[(number, msgspec.Raw(link)) for number, link in history.items()],
+                history=[(number, msgspec.Raw(link)) for number, link in self._history],
             )
         )
         return msgspec.json.encode(_File(checksum=checksum(content), content=msgspec.Raw(content)))
@@ -149,16 +124,8 @@ class JsonStorage(FileStorage):
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:
-        return [
-            DecidedLink(number=number, link=decode_link(self._history[number]))
-            for number in _newest(self._history, count)
-        ]
+        return self._history.newest(count)
 
     @override
     def _close_file(self) -> None:
         """Nothing stays open between saves."""
-
-
-def _newest(history: dict[int, bytes], count: int) -> list[int]:
-    """Return the newest *count* numbers in *history*, oldest first."""
-    return sorted(history)[-count:] if count > 0 else []

@@ -6,7 +6,6 @@ from binascii import crc32
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +26,8 @@ from multipaxos.runtime.storage.base import (
     DamagedError,
     FileStorage,
     Identity,
+    life_of,
+    only_links_lead_to,
     refuse_other_format,
 )
 from multipaxos.runtime.storage.blocks import Blocks, entries_of, keys_named
@@ -64,9 +65,6 @@ LOG_PAGES = 1000
 LOG_BYTES_MAX = 16 * 1024 * 1024
 """A longer write-ahead log is truncated once its pages have been moved."""
 
-_life_of = attrgetter("birth", "founders", "founding", "votes_from")
-"""Returns the fields of a state that rarely change."""
-
 
 class SqliteStorage(FileStorage):
     """
@@ -89,6 +87,7 @@ class SqliteStorage(FileStorage):
     """
 
     kind = "sqlite"
+    why_old = "with SQLite, the file ending in -wal is part of it"
 
     def __init__(self, directory: Path, **arguments: Any) -> None:
         super().__init__(directory, **arguments)
@@ -177,7 +176,7 @@ class SqliteStorage(FileStorage):
                 promised_id=promised_id, accepted_id=accepted_id, accepted_value=value
             ),
         )
-        self._life = _life_of(state)
+        self._life = life_of(state)
         return Contents(identity=identity, saves=saves, state=state)
 
     def _read_snapshot(self, database: sqlite3.Connection, until: int) -> Snapshot:
@@ -250,19 +249,14 @@ class SqliteStorage(FileStorage):
         with database:  # It commits, or rolls back.
             for link, size in self._links.put(database, save):
                 self._checkpoint.follow(link, size)
-            # A catch-up skips links.
-            are_links_known = (
-                before is not None
-                and len(save.decided) == state.instance - before.instance
-                and (bool(save.decided) or state.snapshot is before.snapshot)
-            )
+            are_links_known = before is not None and only_links_lead_to(save, before)
             if not are_links_known or self._checkpoint.is_due():
                 self._put_checkpoint(database, state, are_links_known=are_links_known)
             self._links.sweep(database, needed_from=self._checkpoint.instance)
             if self._format != self.identity.format:
                 self._format = self.identity.format
                 database.execute("UPDATE identity SET format = ?", (self._format,))
-            if self._life != _life_of(state):
+            if self._life != life_of(state):
                 self._put_life(database, state)
             votes = (saves, state.instance, *acceptor.promised_id, *acceptor.accepted_id)
             database.execute(
@@ -271,7 +265,7 @@ class SqliteStorage(FileStorage):
             )
 
     def _put_life(self, database: sqlite3.Connection, state: DurableState) -> None:
-        self._life = _life_of(state)
+        self._life = life_of(state)
         text = encode_votes(replace(state, instance=0, acceptor=AcceptorState()))
         self._life_checksum = seal(("life",), text)
         database.execute(

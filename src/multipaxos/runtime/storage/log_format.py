@@ -1,0 +1,222 @@
+"""
+What the records of a log mean.
+
+A checkpoint comes first: one ``header``, any ``history`` and ``entries``, one ``snapshot``, and a
+``save`` with all votes. Each later ``save`` tells what is new since the one before it.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from immutables import Map
+from msgspec import Raw
+
+from composable_paxos import LOWEST, AcceptorState, ProposalID
+from multipaxos.chain.history import replay
+from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
+from multipaxos.machines.state_machine import State, StateMachine
+from multipaxos.runtime.codec import (
+    decode,
+    decode_link,
+    decode_snapshot,
+    decode_votes,
+    encode_link,
+    encode_snapshot,
+    encode_votes,
+)
+from multipaxos.runtime.storage.base import (
+    Contents,
+    DamagedError,
+    Identity,
+    Version,
+    life_of,
+    refuse_other_format,
+)
+from multipaxos.runtime.storage.blocks import (
+    BLOCK_BYTES,
+    blocks_of,
+    entries_of,
+    no_garbage_collection,
+    read_block,
+)
+from multipaxos.runtime.storage.kept_links import KeptLink, KeptLinks
+from multipaxos.runtime.storage.records import Record
+
+HEADER, HISTORY, ENTRIES, SNAPSHOT, SAVE = b"header", b"history", b"entries", b"snapshot", b"save"
+
+_AS_ACCEPTED = Raw(b"null")
+"""Stands for the value that the save before accepted, which is not written again."""
+_NONE = Raw()
+
+
+class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """Whose state this is; the *saves* and links so far; and how to read and replay the rest."""
+
+    format: int
+    cluster: str
+    uid: str
+    machine: str
+    file: str
+    saves: int
+    link: int
+    sessions_max: int
+    has_entries: bool
+
+
+class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """
+    ``{"promised":[1,"A"],"accepted":[1,"A"],"decided":[null],"value":{…}}``.
+
+    The votes are on the link after the *decided* ones. *life* is there only if it has changed.
+    """
+
+    promised: tuple[int, str]
+    accepted: tuple[int, str]
+    decided: list[Raw]
+    value: Raw = _NONE
+    life: Raw = _NONE
+
+
+_encode = msgspec.json.Encoder().encode
+_versions = msgspec.json.Decoder(Version)
+_headers = msgspec.json.Decoder(Header)
+_histories = msgspec.json.Decoder(list[tuple[int, Raw]])
+_saves = msgspec.json.Decoder(_Save)
+
+# ------------------------------------------------------------------------------------------ writing
+
+
+def save_text(state: DurableState, before: DurableState | None, decided: Sequence[bytes]) -> bytes:
+    """Return the record that leads from *before* to *state*, by the *decided* links."""
+    acceptor, known = state.acceptor, None
+    if before is not None and before.acceptor.accepted_id != LOWEST:
+        known = encode_link(before.acceptor.accepted_value)
+    links = [_AS_ACCEPTED if text == known else Raw(text) for text in decided]
+    record = _Save(acceptor.promised_id, acceptor.accepted_id, links)
+    if acceptor.accepted_id != LOWEST:
+        text = encode_link(acceptor.accepted_value)
+        record.value = _AS_ACCEPTED if text == known else Raw(text)
+    if before is None or life_of(before) != life_of(state):
+        record.life = Raw(encode_votes(replace(state, instance=0, acceptor=AcceptorState())))
+    return _encode(record)
+
+
+def checkpoint_records(
+    contents: Contents, history: Sequence[KeptLink], machine: StateMachine, sessions_max: int
+) -> Iterator[Record]:
+    """Yield the records that begin a file. Each is encoded only when it is asked for."""
+    identity, state, snapshot = contents.identity, contents.state, contents.state.snapshot
+    entries = entries_of(machine, snapshot.value)
+    header = Header(
+        format=identity.format,
+        cluster=identity.cluster,
+        uid=identity.uid,
+        machine=identity.machine_kind,
+        file=identity.file,
+        saves=contents.saves - 1,
+        link=state.instance,
+        sessions_max=sessions_max,
+        has_entries=entries is not None,
+    )
+    yield HEADER, _encode(header)
+    for links in _in_blocks(history):
+        yield HISTORY, _encode(links)
+    if entries is not None:
+        for block in blocks_of(entries):
+            yield ENTRIES, block
+        snapshot = replace(snapshot, value=None)
+    yield SNAPSHOT, encode_snapshot(snapshot)
+    yield SAVE, save_text(state, None, ())
+
+
+def _in_blocks(history: Sequence[KeptLink]) -> Iterator[list[tuple[int, Raw]]]:
+    block, size = [], 0
+    for number, text in history:
+        block.append((number, Raw(text)))
+        size += len(text)
+        if size >= BLOCK_BYTES:
+            yield block
+            block, size = [], 0
+    if block:
+        yield block
+
+
+# ------------------------------------------------------------------------------------------ reading
+
+
+def read_header(records: Iterator[Record], path: Path) -> Header:
+    """Read the first record. Raises DamagedError, or StorageError for an unsupported format."""
+    kind, text = next(records, (b"", b""))
+    if kind != HEADER:
+        raise DamagedError("it does not say which server's state it is")
+    refuse_other_format(decode(text, _versions).format, path)
+    return decode(text, _headers)
+
+
+def read_log(
+    records: Iterator[Record], path: Path, machine: StateMachine, history: KeptLinks
+) -> Contents:
+    """Return the state after the last of *records*, and add its links to *history*."""
+    header = read_header(records, path)
+    with no_garbage_collection():
+        snapshot = _read_checkpoint(records, header, history)
+    link, saves, last = header.link, header.saves, None
+    life = known = b""
+    for kind, text in records:
+        if kind != SAVE:
+            raise DamagedError("a part of the checkpoint lies among the saves")
+        last = decode(text, _saves)
+        for raw in last.decided:
+            written = known if raw == _AS_ACCEPTED else bytes(raw)
+            history.add(link, written)
+            # Another machine's links would mean nothing to ours. The caller refuses that state.
+            if header.machine == machine.kind:
+                decided = [DecidedLink(number=link, link=decode_link(written))]
+                snapshot = replay(
+                    snapshot, decided, machine=machine, sessions_max=header.sessions_max
+                )
+            link += 1
+        known = known if last.value == _AS_ACCEPTED else bytes(last.value)
+        life = bytes(last.life) or life
+        saves += 1
+    if last is None:
+        raise DamagedError("its votes are missing")
+    identity = Identity(
+        format=header.format,
+        cluster=header.cluster,
+        uid=header.uid,
+        machine_kind=header.machine,
+        file=header.file,
+    )
+    state = replace(decode_votes(life, snapshot), instance=link, acceptor=_votes_in(last, known))
+    return Contents(identity=identity, saves=saves, state=state)
+
+
+def _read_checkpoint(records: Iterator[Record], header: Header, history: KeptLinks) -> Snapshot:
+    entries: Any = Map[str, State]().mutate()
+    for kind, text in records:
+        if kind == HISTORY:
+            for number, link in decode(text, _histories):
+                history.add(number, bytes(link))
+        elif kind == ENTRIES:
+            read_block(text, entries)
+        elif kind == SNAPSHOT:
+            snapshot = decode_snapshot(text)
+            return replace(snapshot, value=entries.finish()) if header.has_entries else snapshot
+        else:
+            break
+    raise DamagedError("a part of the state is missing")
+
+
+def _votes_in(save: _Save, value: bytes) -> AcceptorState:
+    promised_id, accepted_id = ProposalID(*save.promised), ProposalID(*save.accepted)
+    if accepted_id > promised_id:
+        raise DamagedError("it accepted a higher proposal than it promised")
+    return AcceptorState(
+        promised_id=promised_id,
+        accepted_id=accepted_id,
+        accepted_value=None if accepted_id == LOWEST else decode_link(value),
+    )

@@ -1,0 +1,195 @@
+"""The state in a log: a checkpoint, and one appended record for each save since."""
+
+from binascii import crc32
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, ClassVar
+
+from typing_extensions import override
+
+from multipaxos.chain.effects import Save
+from multipaxos.chain.links import DecidedLink, DurableState, Updates
+from multipaxos.runtime.codec import encode_link
+from multipaxos.runtime.storage.base import Contents, FileStorage, only_links_lead_to
+from multipaxos.runtime.storage.json_storage import JsonStorage
+from multipaxos.runtime.storage.kept_links import KeptLinks
+from multipaxos.runtime.storage.log_format import SAVE, checkpoint_records, read_log, save_text
+from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
+from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
+
+HISTORY_BYTES_MAX = 4 * 2**20
+"""The size limit of the history, which is in memory and in every checkpoint."""
+WORDS_OF_A_SAVE = 10
+"""Replaying a save without commands takes as long as commands with this many words."""
+
+
+@dataclass(slots=True)
+class _NextFile:
+    """A file that lacks the rest of its *checkpoint*, and the *saves* since that was begun."""
+
+    writer: RecordWriter
+    checkpoint: Iterator[Record]
+    saves: deque[bytes] = field(default_factory=deque)
+    checkpoint_size: int = 0
+    synced_size: int = 0
+
+    def fill(self, size: float) -> bool:
+        """Write until the file has *size* bytes; return whether it is complete."""
+        writer = self.writer
+        for kind, text in self.checkpoint:
+            writer.append(kind, text)
+            self.checkpoint_size = writer.size
+            if writer.size >= size:
+                return False
+        while self.saves and writer.size < size:
+            writer.append(SAVE, self.saves.popleft())
+        return not self.saves
+
+
+class LogStorage(FileStorage):
+    """
+    One file, ``<uid>.state``, to which a save appends one record with one write and one sync.
+
+    A link is written once, when it is accepted or decided; loading replays the links from the
+    checkpoint at the start of the file. When that would take too long, a new checkpoint is written
+    to ``<uid>.state.new``, a step with each save, followed by the saves that came meanwhile. Then
+    that file is synced and renamed. So ``<uid>.state`` always holds the whole state.
+
+    Additional state: the history; the open file and the size of its checkpoint; the words that
+    loading would replay; and the next file, while it is being written.
+    """
+
+    kind = "log"
+    converts = (SqliteStorage, JsonStorage)
+
+    replay_words: ClassVar = 200_000
+    """Commands with this many words take a few tenths of a second to replay at start-up ..."""
+    replay_bytes: ClassVar = 64 * 2**20
+    """... and so do this many bytes of large values. Less is not worth a new checkpoint."""
+    step_bytes: ClassVar = 128 * 1024
+    """Each save writes this much of the next checkpoint ..."""
+    step_factor: ClassVar = 4
+    """... plus this multiple of its own size, so that the next file catches up with this one."""
+    unsynced_bytes: ClassVar = 2**20
+    """The next file is synced in steps of this size, so that no save waits for all of it."""
+
+    def __init__(self, directory: Path, **arguments: Any) -> None:
+        super().__init__(directory, **arguments)
+        self._new_path = self.path.with_name(self.path.name + ".new")
+        # All servers apply the same links. They should not write their checkpoints together.
+        self._spread = 1 + crc32(self.identity.uid.encode()) % 1000 / 2000
+        self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
+        self._writer: RecordWriter | None = None
+        self._next: _NextFile | None = None
+        self._checkpoint_size = 0
+        self._words = 0
+
+    @override
+    def _read(self) -> Contents | None:
+        self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
+        try:
+            with self.files.open_to_read(self.path) as file:
+                return read_log(read_records(file), self.path, self.machine, self._history)
+        except FileNotFoundError:
+            return None
+
+    @override
+    def _adopt(
+        self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
+    ) -> None:
+        # What was read may not be durable, neither the last record nor the file's name: see
+        # RealFileSystem.rewrite. A new file mends both, and leaves a torn record behind.
+        if history is not None:
+            self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
+            for decided in history:
+                self._history.add(decided.number, encode_link(decided.link))
+        self._write_whole(state, saves)
+
+    @override
+    def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
+        decided = [encode_link(each.link) for each in save.decided]
+        for each, text in zip(save.decided, decided, strict=True):
+            self._history.add(each.number, text)
+            if isinstance(each.link, Updates):
+                for update in each.link.updates:
+                    self._words += len(update.command)
+        writer = self._writer
+        if writer is None or before is None or not _is_replayable(save, before):
+            self._write_whole(save.state, saves)
+            return
+        text = save_text(save.state, before, decided)
+        writer.append(SAVE, text, reserves=True)
+        writer.file.sync()
+        self._words += WORDS_OF_A_SAVE
+        if self._next is not None:
+            self._next.saves.append(text)
+            self._write_step(self._next, self.step_bytes + self.step_factor * len(text))
+        elif self._is_checkpoint_due(writer.size - self._checkpoint_size):
+            self._begin_next(save.state, saves)
+
+    @override
+    def _newest_links(self, count: int) -> list[DecidedLink]:
+        return self._history.newest(count)
+
+    @override
+    def _close_file(self) -> None:
+        self._drop_next()
+        writer, self._writer = self._writer, None
+        if writer is not None:
+            writer.file.close()
+
+    def _is_checkpoint_due(self, saves_size: int) -> bool:
+        """Return whether replaying takes long, and a checkpoint costs little beside the saves."""
+        spread = self._spread
+        is_long = (
+            self._words > self.replay_words * spread or saves_size > self.replay_bytes * spread
+        )
+        return is_long and 2 * saves_size > self._checkpoint_size * spread
+
+    def _write_whole(self, state: DurableState, saves: int) -> None:
+        self._write_step(self._begin_next(state, saves), float("inf"))
+
+    def _begin_next(self, state: DurableState, saves: int) -> _NextFile:
+        self._drop_next()
+        with suppress(FileNotFoundError):
+            self.files.remove(self._new_path)
+        checkpoint = checkpoint_records(
+            Contents(identity=self.identity, saves=saves, state=state),
+            list(self._history),
+            self.machine,
+            self.sessions_max,
+        )
+        self._next = _NextFile(RecordWriter(self.files.create_log(self._new_path)), checkpoint)
+        self._words = 0
+        return self._next
+
+    def _write_step(self, new: _NextFile, size: float) -> None:
+        """Write about *size* more bytes to the *new* file; switch to it if it is complete."""
+        is_complete = new.fill(new.writer.size + size)
+        if is_complete or new.writer.size - new.synced_size >= self.unsynced_bytes:
+            new.writer.file.sync()
+            new.synced_size = new.writer.size
+        if is_complete:
+            self.files.rename(self._new_path, self.path)
+            self.files.sync_directory(self.path.parent)
+            self._next = None
+            self._close_file()
+            self._writer, self._checkpoint_size = new.writer, new.checkpoint_size
+
+    def _drop_next(self) -> None:
+        new, self._next = self._next, None
+        if new is not None:
+            new.writer.file.close()
+            with suppress(OSError):  # The next checkpoint tries again.
+                self.files.remove(self._new_path)
+
+
+def _is_replayable(save: Save, before: DurableState) -> bool:
+    """Return whether a later process can derive the state of *save* from its links."""
+    old, new = before.snapshot.charter, save.state.snapshot.charter
+    # Once the rules have changed, that process may lack the state machine's earlier version.
+    has_same_rules = old is new or (old is not None and new is not None and old.rules == new.rules)
+    return has_same_rules and only_links_lead_to(save, before)

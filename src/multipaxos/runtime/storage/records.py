@@ -1,0 +1,95 @@
+"""
+A file of records that is only appended to, and what a power cut may leave of it.
+
+A record is one line: the ASCII record separator, a checksum, the length of the text, the kind of
+record, and the text, which is JSON and so contains neither that separator nor a zero byte::
+
+    <RS>5d1c09e2 0000003b save     {"link":5,"promised":[1,"A"],...}
+
+The checksum is a CRC-32 that continues the one before it, so a record is valid only in its place.
+"""
+
+import os
+import re
+from binascii import crc32
+from collections.abc import Iterator
+from typing import BinaryIO, TypeAlias
+
+from multipaxos.runtime.storage.base import DamagedError
+from multipaxos.runtime.storage.file_system import LogFile
+
+Record: TypeAlias = tuple[bytes, bytes]
+"""A kind of up to eight letters, and a text."""
+
+SEPARATOR = b"\x1e"
+HEAD_BYTES = 28
+RESERVE_BYTES = 2**20
+"""
+A file grows ahead of its records by up to this many zeros.
+
+Syncing bytes that overwrite others takes half as long, because no metadata changes.
+"""
+LARGE_BYTES = 64 * 1024
+"""A longer record is not worth the zeros."""
+
+_HEAD = re.compile(rb"\x1e([0-9a-f]{8}) ([0-9a-f]{8}) ([a-z][a-z ]{7}) ")
+
+
+class RecordWriter:
+    """
+    Appends records to a new *file*.
+
+    State: the *size* of the records so far, the last checksum, and where the zeros end.
+    """
+
+    def __init__(self, file: LogFile) -> None:
+        """Begin at the start of *file*."""
+        self.file = file
+        self.size = 0
+        self._checksum = 0
+        self._reserved = 0
+
+    def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
+        """Write a record, which is not durable yet. If it *reserves*, zeros may follow it."""
+        self._checksum = crc32(text, crc32(kind, self._checksum))
+        parts = [b"\x1e%08x %08x %-8b " % (self._checksum, len(text), kind), text, b"\n"]
+        offset = self.size
+        self.size += HEAD_BYTES + len(text) + 1
+        if reserves and self.size > self._reserved and len(text) < LARGE_BYTES:
+            parts.append(bytes(min(self.size, RESERVE_BYTES)))
+            self._reserved = self.size + len(parts[-1])
+        self.file.write(offset, parts)
+
+
+def read_records(file: BinaryIO) -> Iterator[Record]:
+    """Yield the records of *file*, except a last one that is torn. Raises DamagedError."""
+    size = file.seek(0, os.SEEK_END)
+    offset = checksum = file.seek(0)
+    while head := _HEAD.fullmatch(file.read(HEAD_BYTES)):
+        kind, length = head[3].rstrip(), int(head[2], 16)
+        text = file.read(min(length, size))
+        checksum = crc32(text, crc32(kind, checksum))
+        if checksum != int(head[1], 16) or len(text) != length or file.read(1) != b"\n":
+            break
+        yield kind, text
+        offset = file.tell()
+    file.seek(offset)
+    if not _is_torn(file.read().rstrip(b"\0")):
+        raise DamagedError(f"the record at byte {offset} is not as it was written")
+
+
+def _is_torn(rest: bytes) -> bool:
+    """
+    Return whether an interrupted write can have left the *rest* of a file behind its last record.
+
+    Each record is synced before the next is begun, so only the last can be torn. Its missing
+    sectors lie beyond the end of the file, or read as zeros. Anything else is damage to a record
+    that was complete, and that others may rely on.
+    """
+    if SEPARATOR in rest[1:]:
+        return False
+    if b"\0" in rest:
+        return True
+    head = _HEAD.match(rest)
+    is_short = len(rest) <= HEAD_BYTES + int(head[2], 16) if head else len(rest) < HEAD_BYTES
+    return is_short and not rest.endswith(b"\n")

@@ -1,0 +1,459 @@
+"""The log: torn, shortened and changed at every byte, and interrupted at every step."""
+
+import errno
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from io import BytesIO
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from immutables import Map
+from tests.runtime.saves import MACHINE, SESSIONS_MAX, accepting, after, first, put
+from tests.runtime.test_checkpoints import steps
+
+from multipaxos.chain.effects import Save
+from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot
+from multipaxos.instruments.cli.simulated_storage import HastyLog
+from multipaxos.instruments.simulation.disk import PowerCut
+from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
+from multipaxos.machines.charter import Charter, Member, Rules
+from multipaxos.machines.register import Register
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
+from multipaxos.runtime.storage.base import FileStorage, kind_in
+from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
+
+STATE = Path("/state")
+PATH = STATE / "A.state"
+
+
+def opened(
+    where: SimulatedFileSystem | Path, kind: type[FileStorage] = LogStorage, **changes: Any
+) -> closing[FileStorage]:
+    """Return the storage of a dictionary, on simulated files or in a real directory."""
+    arguments: dict[str, Any] = {
+        "cluster": "main",
+        "uid": "A",
+        "machine": MACHINE,
+        "sessions_max": SESSIONS_MAX,
+        "history_max": 1000,
+    } | changes
+    if isinstance(where, Path):
+        return closing(kind(where, **arguments))
+    return closing(kind(STATE, files=where, **arguments))
+
+
+def loaded(where: SimulatedFileSystem | Path, **changes: Any) -> DurableState | None:
+    """Return what the next process finds."""
+    with opened(where, **changes) as storage:
+        return storage.load()
+
+
+def holding(text: bytes, *, lock: bytes = b"") -> SimulatedFileSystem:
+    """Return files with *text* as the log."""
+    files = SimulatedFileSystem()
+    files.create_log(PATH).write(0, [text])
+    files.create_log(STATE / "A.lock").write(0, [lock])
+    return files
+
+
+def usual_saves(number: int, value: str = "value") -> Iterator[Save]:
+    """Yield a first save, and saves that each decide the accepted link and accept the next."""
+    save = Save(state=replace(first(), snapshot=Snapshot(value=Map({"old": "one"}))))
+    yield save
+    for sequence in range(1, number):
+        accepted = save.state.acceptor.accepted_value
+        save = after(save.state, *[accepted] * (accepted is not None))
+        save = accepting(save, put(f"key-{sequence % 7}", value, sequence=sequence))
+        yield save
+
+
+def kinds_in(text: bytes) -> list[bytes]:
+    """Return the kinds of the records in a log."""
+    return [kind for kind, _ in read_records(BytesIO(text))]
+
+
+class Written:
+    """A log of four saves: its *text* without the zeros, each save's state, and where each ends."""
+
+    def __init__(self) -> None:
+        files = SimulatedFileSystem()
+        self.states: list[DurableState] = []
+        self.ends: list[int] = []
+        with opened(files) as storage:
+            for save in usual_saves(4):
+                storage.save(save)
+                self.states.append(save.state)
+                self.ends.append(len(files.read(PATH).rstrip(b"\0")))
+        self.text = files.read(PATH).rstrip(b"\0")
+        self.lock = files.read(STATE / "A.lock")
+
+
+# ---------------------------------------------------------------------------------- at every byte
+
+
+@pytest.mark.parametrize("zeros", [0, 2000], ids=["at the end of the file", "before zeros"])
+def test_a_log_cut_at_any_byte_gives_its_whole_saves_or_is_refused(zeros: int) -> None:
+    """A cut checkpoint is damage. A cut save is a torn write, unless the lock file knows better."""
+    log = Written()
+
+    for size in range(len(log.text)):
+        text = log.text[:size] + bytes(zeros)
+        whole = [state for state, end in zip(log.states, log.ends, strict=True) if end <= size]
+
+        if whole:
+            assert loaded(holding(text)) == whole[-1]
+        else:
+            with pytest.raises(StorageError, match="is damaged"):
+                loaded(holding(text))
+        with pytest.raises(StorageError, match=r"is damaged|is an old copy"):
+            loaded(holding(text, lock=log.lock))
+
+
+def test_a_last_save_that_lacks_any_part_was_never_made() -> None:
+    """Sectors reach the disk in any order: the start, the middle or a single byte may be lost."""
+    log = Written()
+    start, end = log.ends[-2:]
+
+    for at in range(start, end):
+        for lost in (range(start, at + 1), range(at, at + 1), range(at, min(at + 32, end))):
+            text = log.text[: lost.start] + bytes(len(lost)) + log.text[lost.stop :]
+
+            assert loaded(holding(text + bytes(100))) == log.states[-2]
+
+
+@pytest.mark.parametrize("flipped", [0x01, 0x10, 0x80])
+def test_a_log_changed_at_any_byte_is_refused(flipped: int) -> None:
+    """Even in the last save, and without the lock file: a torn write leaves zeros, not errors."""
+    log = Written()
+
+    for at, byte in enumerate(log.text):
+        text = log.text[:at] + bytes([byte ^ flipped]) + log.text[at + 1 :] + bytes(100)
+        files = holding(text)
+
+        with pytest.raises(StorageError, match="is damaged"):
+            loaded(files)
+        assert files.read(PATH) == text
+
+
+def test_zeros_before_the_last_save_are_damage() -> None:
+    """The save after them shows that theirs was complete."""
+    log = Written()
+
+    for at in range(log.ends[-2]):
+        with pytest.raises(StorageError, match="is damaged"):
+            loaded(holding(log.text[:at] + b"\0" + log.text[at + 1 :]))
+
+
+def test_a_record_is_valid_only_in_its_place() -> None:
+    """None can be left out, repeated or swapped."""
+    lines = Written().text.splitlines(keepends=True)
+
+    for at in range(len(lines) - 1):
+        before, (one, other), rest = lines[:at], lines[at : at + 2], lines[at + 2 :]
+        for middle in ([other], [one, one, other], [other, one]):
+            with pytest.raises(StorageError, match="is damaged"):
+                loaded(holding(b"".join(before + middle + rest)))
+
+
+Edit = Callable[[list[Record]], list[Record]]
+SENSELESS: dict[str, Edit] = {
+    "which server's state": lambda records: records[1:],
+    "a part of the state is missing": lambda records: [r for r in records if r[0] != b"snapshot"],
+    "lies among the saves": lambda records: [*records, records[1]],
+    "its votes are missing": lambda records: [r for r in records if r[0] != b"save"],
+    "higher proposal than it promised": lambda records: [
+        *records,
+        (b"save", b'{"promised":[1,"A"],"accepted":[2,"A"],"decided":[],"value":null}'),
+    ],
+    "unknown field": lambda records: [*records, (b"save", b'{"more":1}')],
+}
+
+
+@pytest.mark.parametrize("sentence", SENSELESS)
+def test_records_with_right_checksums_are_still_checked(sentence: str) -> None:
+    """No content crashes the reader."""
+    files = SimulatedFileSystem()
+    writer = RecordWriter(files.create_log(PATH))
+    for kind, text in SENSELESS[sentence](list(read_records(BytesIO(Written().text)))):
+        writer.append(kind, text)
+
+    with pytest.raises(StorageError, match=f"is damaged: .*{sentence}"):
+        loaded(files)
+
+
+# ---------------------------------------------------------------------------------- at every step
+
+
+def interrupt(files: SimulatedFileSystem, step: int, error: BaseException) -> None:
+    """Let the *step*-th operation from now on raise *error*; a dead process does no later one."""
+    due = files.steps + step
+
+    def before_step() -> None:
+        if files.steps == due or (files.steps > due and isinstance(error, PowerCut)):
+            raise error
+
+    files.before_step = before_step
+
+
+@pytest.mark.parametrize("error", [PowerCut(), OSError(errno.EIO, "I/O")], ids=["cut", "fails"])
+@pytest.mark.parametrize("restarts_first", [False, True], ids=["power cut", "restart, power cut"])
+def test_an_end_at_any_step_leaves_the_old_state_or_the_new_one(
+    error: BaseException, restarts_first: bool
+) -> None:
+    """Through two checkpoints. What a restarted process has seen survives a later power cut."""
+    saves = list(usual_saves(24))
+    for step in count(1):
+        files, done = SimulatedFileSystem(), 0
+        interrupt(files, step, error)
+        with suppress(PowerCut, StorageError), opened(files, HastyLog) as storage:
+            for save in saves:
+                storage.save(save)
+                done += 1
+        if files.steps < step:
+            break
+        files.before_step = lambda: None
+        files.release()
+        possible = [None, *(save.state for save in saves)][done : done + 2]
+        if restarts_first:
+            possible = [seen] if (seen := loaded(files)) in possible else []
+
+        files.lose_power(step * 0.618 % 1)
+
+        assert loaded(files) in possible
+    assert step > 2 * len(saves) + 20, "checkpoints were written"
+
+
+def test_a_power_cut_at_any_step_of_a_start_loses_nothing() -> None:
+    """A start writes a new file, which replaces the old one only when it is complete."""
+    saves = list(usual_saves(4))
+    for step in range(1, 12):
+        files = SimulatedFileSystem()
+        with opened(files) as storage:
+            for save in saves:
+                storage.save(save)
+        interrupt(files, step, PowerCut())
+        with suppress(PowerCut):
+            loaded(files)
+        files.before_step = lambda: None
+        files.release()
+
+        files.lose_power(step * 0.618 % 1)
+
+        assert loaded(files) == saves[-1].state
+
+
+def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The system may take fewer bytes than it is given."""
+    monkeypatch.setattr(
+        os, "pwritev", lambda file, parts, at: os.pwrite(file, b"".join(parts)[:50], at)
+    )
+    *_, last = saves = list(usual_saves(3))
+
+    with opened(tmp_path) as storage:
+        for save in saves:
+            storage.save(save)
+
+    assert loaded(tmp_path) == last.state
+
+
+# ------------------------------------------------------------------------------------ checkpoints
+
+
+@settings(max_examples=50)
+@given(run=st.lists(steps, max_size=25))
+def test_whatever_happens_what_is_loaded_is_what_was_saved(
+    run: list[tuple[str, bool, list[Link], Link | None]],
+) -> None:
+    """After every save, whichever step the next checkpoint has reached."""
+    files, state, history = SimulatedFileSystem(), first(), list[DecidedLink]()
+    with opened(files, HastyLog) as storage:
+        storage.save(Save(state=state))
+        for event, is_resolved, decided, accepted in run:
+            value = state.acceptor.accepted_value
+            save = after(state, *[value] * (is_resolved and value is not None), *decided)
+            if event == "catches up" and not is_resolved:
+                save = Save(state=replace(save.state, instance=save.state.instance + 1))
+            if event == "starts again":
+                save = replace(save, state=replace(save.state, votes_from=len(history)))
+            if accepted is not None:
+                save = accepting(save, accepted)
+            storage.save(save)
+            state = save.state
+            history += save.decided
+
+            with opened(holding(files.read(PATH))) as copy:
+                assert copy.load() == state
+                assert copy.history(1000) == storage.history(1000) == history
+
+
+def test_a_value_that_is_accepted_and_then_decided_is_written_once() -> None:
+    """Also when it is accepted again, under a higher number."""
+    files, link = SimulatedFileSystem(), put("key", "precious")
+    with opened(files) as storage:
+        storage.save(start := Save(state=first()))
+
+        storage.save(accepting(start, link))
+        storage.save(accepting(start, link, number=2))
+        storage.save(after(start.state, link))
+
+    assert files.read(PATH).count(b"precious") == 1
+
+
+def test_the_file_does_not_grow_without_end() -> None:
+    """Checkpoints replace old saves."""
+    files, sizes = SimulatedFileSystem(), []
+    with opened(files, HastyLog, history_max=4) as storage:
+        for save in usual_saves(400):
+            storage.save(save)
+            sizes.append(len(files.read(PATH)))
+
+    assert max(sizes[200:]) < 1.1 * max(sizes[:100])
+
+
+def test_no_save_writes_much_of_a_large_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its checkpoint is spread over many saves, and begins only when they are half its size."""
+    monkeypatch.setattr("multipaxos.runtime.storage.blocks.BLOCK_BYTES", 200)
+    entries = Map({f"key-{number}": "value" for number in range(1000)})
+    files, state = SimulatedFileSystem(), replace(first(), snapshot=Snapshot(value=entries))
+    steps_taken, is_writing = [], []
+    with opened(files, HastyLog, history_max=4) as storage:
+        storage.save(Save(state=state))
+        for sequence in range(1, 200):
+            save, before = after(state, put("key", "value", sequence=sequence)), files.steps
+            storage.save(save)
+            state = save.state
+            steps_taken.append(files.steps - before)
+            is_writing.append(files.exists(STATE / "A.state.new"))
+
+    assert max(steps_taken) < 10
+    assert 40 < is_writing.index(True) < is_writing.index(False, is_writing.index(True)) - 40
+    assert loaded(files) == state
+
+
+def test_a_change_of_the_rules_leaves_no_links_to_replay() -> None:
+    """A later program may lack the version of the state machine that applied them."""
+    files = SimulatedFileSystem()
+    rules = Rules(sessions_max=3, machine_version=1)
+    charter = Charter(members=(Member(uid="A", birth="b"),), rules=rules, since=0)
+    state = replace(first(), snapshot=replace(first().snapshot, charter=charter))
+    with opened(files) as storage:
+        storage.save(Save(state=state))
+        storage.save(save := after(state, put("key", "value")))
+        assert kinds_in(files.read(PATH)).count(b"save") == 2
+
+        save = after(save.state, put("key", "value", sequence=2))
+        changed = replace(charter, rules=replace(rules, machine_version=2))
+        snapshot = replace(save.state.snapshot, charter=changed)
+        storage.save(replace(save, state=replace(save.state, snapshot=snapshot)))
+
+    assert kinds_in(files.read(PATH)).count(b"save") == 1
+
+
+def test_another_setting_changes_nothing_that_was_saved() -> None:
+    """Links are replayed with the number of sessions that applied them."""
+    files, state = SimulatedFileSystem(), first()
+    with opened(files) as storage:
+        storage.save(Save(state=state))
+        storage.save(save := after(state, *(put("k", "v", client=each) for each in "abcde")))
+
+    assert loaded(files, sessions_max=1) == loaded(files, sessions_max=9) == save.state
+
+
+def test_the_links_of_another_machine_are_not_replayed() -> None:
+    """The sentence names the machine, not what its links would break."""
+    with pytest.raises(StorageError, match="holds the state of a dictionary, not of a register"):
+        loaded(holding(Written().text), machine=Register())
+
+
+def test_a_history_of_large_links_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It keeps the newest link, however large."""
+    for bytes_max, kept in ((3500, [6, 7, 8]), (10, [8])):
+        monkeypatch.setattr("multipaxos.runtime.storage.log_storage.HISTORY_BYTES_MAX", bytes_max)
+        with opened(SimulatedFileSystem()) as storage:
+            for save in usual_saves(11, "x" * 1000):
+                storage.save(save)
+
+            assert [link.number for link in storage.history(100)] == kept
+
+
+# ------------------------------------------------------------------------------------- converting
+
+
+def fill(where: SimulatedFileSystem | Path, kind: type[FileStorage]) -> DurableState:
+    """Save five states in a storage of this *kind*; return the last."""
+    with opened(where, kind) as storage:
+        for save in usual_saves(5):
+            storage.save(save)
+    return save.state
+
+
+@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
+def test_another_kind_is_converted_with_its_history(
+    tmp_path: Path, kind: type[FileStorage]
+) -> None:
+    """Its file stays, under another name. Without an option, a server takes the kind it has."""
+    assert kind_in(tmp_path, "A") == "log"
+    state = fill(tmp_path, kind)
+    with opened(tmp_path, kind) as old:
+        history, name = old.history(100), old.path.name
+    assert kind_in(tmp_path, "A") == kind.kind
+
+    assert loaded(tmp_path) == state
+
+    with opened(tmp_path) as storage:
+        assert (storage.load(), storage.history(100)) == (state, history)
+    assert {path.name for path in tmp_path.iterdir()} == {"A.state", "A.lock", f"{name}.old"}
+    assert kind_in(tmp_path, "A") == "log"
+
+
+def test_a_power_cut_at_any_step_of_a_conversion_loses_nothing() -> None:
+    """The next start converts again."""
+    is_done = False
+    for step in range(1, 22):
+        files = SimulatedFileSystem()
+        state = fill(files, JsonStorage)
+        interrupt(files, step, PowerCut())
+        with suppress(PowerCut):
+            loaded(files)
+        is_done, files.before_step = files.exists(STATE / "A.json.old"), lambda: None
+        files.release()
+
+        files.lose_power(step * 0.618 % 1)
+
+        with opened(files) as storage:
+            assert (storage.load(), len(storage.history(100))) == (state, 3)
+    assert is_done
+
+
+def test_the_file_from_before_a_conversion_does_not_replace_the_log(tmp_path: Path) -> None:
+    """Neither beside it, nor in its place."""
+    state = fill(tmp_path, SqliteStorage)
+    with opened(tmp_path) as storage:
+        storage.save(Save(state=replace(state, votes_from=1)))
+    shutil.copy(tmp_path / "A.sqlite3.old", tmp_path / "A.sqlite3")
+
+    with pytest.raises(StorageError, match="A has two states"):
+        loaded(tmp_path)
+    (tmp_path / "A.state").unlink()
+    for kind in (LogStorage, SqliteStorage):
+        with pytest.raises(StorageError, match="is an old copy"):
+            loaded(tmp_path, kind=kind)
+
+
+def test_a_state_that_is_refused_is_not_converted(tmp_path: Path) -> None:
+    """It stays as it is."""
+    state = fill(tmp_path, SqliteStorage)
+
+    with pytest.raises(StorageError, match="of cluster main, not of A of other"):
+        loaded(tmp_path, cluster="other")
+
+    assert not (tmp_path / "A.state").exists()
+    assert loaded(tmp_path, kind=SqliteStorage) == state
