@@ -30,6 +30,7 @@ class FakeHandle:
         self.waiting: deque[tuple[bytes, tuple[str, int]]] = deque()
         self.options: list[tuple[int, ...]] = []
         self.error: OSError | None = None
+        self.sendto: Callable[[bytes, tuple[str, int]], None] | None = None
 
     def setsockopt(self, *option: int) -> None:
         """Take an option."""
@@ -148,6 +149,7 @@ class FakeReactor(Clock):
         self.error: Exception | None = None
         self.tcp_error: Exception | None = None
         self.handle = FakeHandle()
+        self.handle.sendto = self.write
         self.is_open = False
         self.ports: list[FakePort] = []
         self.attempts: list[Attempt] = []

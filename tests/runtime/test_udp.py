@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.runtime.sockets import B_ADDRESS, FakeReactor, Server, from_a, to_a
-from twisted.internet.error import CannotListenError, MessageLengthError
+from twisted.internet.error import CannotListenError
 
 from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Nothing
@@ -187,8 +187,8 @@ def test_a_message_is_one_datagram_to_the_configured_address() -> None:
     [
         (OSError(errno.ENETUNREACH, os.strerror(errno.ENETUNREACH)), "Network is unreachable"),
         (OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)), "temporarily unavailable"),
-        (MessageLengthError("message too long"), "message too long"),
-        (ValueError("IPv4 port write() called with IPv6 address"), "IPv6"),
+        (OSError(errno.EMSGSIZE, os.strerror(errno.EMSGSIZE)), "Message too long"),
+        (socket.gaierror(-9, "Address family for hostname not supported"), "Address family"),
     ],
 )
 def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(

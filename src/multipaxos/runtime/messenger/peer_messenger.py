@@ -11,7 +11,7 @@ from contextlib import suppress
 from random import Random, SystemRandom
 from typing import Any
 
-from twisted.internet.error import CannotListenError, MessageLengthError
+from twisted.internet.error import CannotListenError
 from twisted.internet.protocol import DatagramProtocol
 from typing_extensions import override
 
@@ -244,33 +244,33 @@ class Datagrams(DatagramProtocol):
     def __init__(self, arrivals: Arrivals) -> None:
         self._arrivals = arrivals
         self._port: Any = None
+        self._socket: socket.socket | None = None
 
     def listen(self, reactor: Reactor, own: SocketAddress) -> None:
         """Start listening on *own*, or raise OSError or CannotListenError."""
         host, port = own
         self._port = reactor.listenUDP(port, self, interface=host, maxPacketSize=PACKET_BYTES_MAX)
         self._port.maxThroughput = 1  # We drain the socket ourselves, then yield.
-        handle: socket.socket = self._port.getHandle()
+        handle = self._socket = self._port.getHandle()
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
             with suppress(OSError):
                 handle.setsockopt(socket.SOL_SOCKET, option, BUFFER_BYTES)
 
     def close(self) -> None:
         """Stop receiving and sending."""
-        port, self._port = self._port, None
+        port, self._port, self._socket = self._port, None, None
         if port is not None:
             port.stopListening()
 
     def send(self, datagram: bytes, receiver: str, address: SocketAddress) -> None:
         """Send *datagram* to *receiver* at *address*, or count it as refused."""
-        transport: Any = self.transport  # zope's interface, which the type checker cannot follow
         reason = "the socket is closed"
-        if transport is not None and self._port is not None:
+        if self._socket is not None:
             try:
-                transport.write(datagram, address)
-            except (OSError, MessageLengthError, ValueError) as error:
-                # ValueError: the reactor finds that an IPv6 address does not fit an IPv4 socket.
-                reason = (error.strerror if isinstance(error, OSError) else None) or str(error)
+                # Twisted's transport would parse the address four times first.
+                self._socket.sendto(datagram, address)
+            except OSError as error:
+                reason = error.strerror or str(error)
             else:
                 return
         sentence = f"cannot reach {receiver}: {reason}"
@@ -286,8 +286,8 @@ class Datagrams(DatagramProtocol):
         """
         arrived = [(datagram, addr)]
         try:
-            while self._port is not None and len(arrived) < AT_ONCE_MAX:
-                text, source = self._port.getHandle().recvfrom(PACKET_BYTES_MAX)
+            while self._socket is not None and len(arrived) < AT_ONCE_MAX:
+                text, source = self._socket.recvfrom(PACKET_BYTES_MAX)
                 arrived.append((text, source[:2]))
         except OSError:
             pass  # Nothing more waits.
