@@ -127,7 +127,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     "What a server keeps": [
         (
             "History: <runtime.config_keys.HISTORY_MAX> links by default, and "
-            "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes with SQLite."
+            "<runtime.storage.log_storage.HISTORY_BYTES_MAX> bytes; with SQLite "
+            "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes."
         ),
         (
             "Recent changes for watchers: <runtime.change_log.CHANGES_MAX>, with "

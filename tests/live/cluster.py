@@ -40,7 +40,7 @@ class LiveCluster:
         directory: Path,
         *,
         master: bool,
-        storage: str = "sqlite",
+        storage: str = "log",
         settings: Mapping[str, float] = SETTINGS,
     ) -> None:
         """Choose ports; nothing runs yet."""
@@ -134,7 +134,7 @@ def running_cluster(
     directory: Path,
     *,
     master: bool,
-    storage: str = "sqlite",
+    storage: str = "log",
     settings: Mapping[str, float] = SETTINGS,
     options: Sequence[str] = (),
 ) -> Iterator[LiveCluster]:

@@ -96,7 +96,7 @@ def test_an_operator_copies_and_checks(cluster: LiveCluster, tmp_path: Path) -> 
 
 def test_a_server_s_own_state_is_told_from_a_backup(cluster: LiveCluster) -> None:
     """People copy these files by habit; they hear what to do instead."""
-    found = CliRunner().invoke(main, ["inspect", str(cluster.state_directory / "A.sqlite3")])
+    found = CliRunner().invoke(main, ["inspect", str(cluster.state_directory / "A.state")])
 
     assert found.exit_code == 1
     assert "the state of server A of cluster live" in found.output

@@ -243,7 +243,7 @@ def test_who_interrupts_leaves_nothing_behind(tmp_path: Path) -> None:
     )
 
     def states() -> int:
-        return len(list(data.glob("*/state/*.sqlite3")))
+        return len(list(data.glob("*/state/*.state")))
 
     assert wait_until(lambda: states() == 3, seconds=WAIT_SECONDS_MAX)
     running.send_signal(signal.SIGINT)

@@ -22,8 +22,12 @@ def test_every_server_sets_and_gets(tmp_path: Path, *, master: bool) -> None:
             assert {cluster.get(reader) for reader in UIDS} == {f"from {uid}"}
 
 
-@pytest.mark.parametrize("storage", ["sqlite", "json"])
-@plain_and_master
+each_storage = pytest.mark.parametrize(
+    "storage, master", [("log", True), ("log", False), ("sqlite", True), ("json", False)]
+)
+
+
+@each_storage
 def test_killed_server_returns_and_catches_up(
     tmp_path: Path, *, master: bool, storage: str
 ) -> None:
@@ -41,8 +45,7 @@ def test_killed_server_returns_and_catches_up(
         assert not any("no memory" in line for line in cluster.processes["A"].lines)
 
 
-@pytest.mark.parametrize("storage", ["sqlite", "json"])
-@plain_and_master
+@each_storage
 def test_value_survives_the_death_of_all(tmp_path: Path, *, master: bool, storage: str) -> None:
     """All servers are killed at once; started again, they have the value and take the next."""
     with running_cluster(tmp_path, master=master, storage=storage) as cluster:

@@ -69,7 +69,7 @@ def test_port_in_use_is_refused(tmp_path: Path) -> None:
         assert not any("listens:" in line for line in second.lines)
 
 
-@pytest.mark.parametrize("storage", ["sqlite", "json"])
+@pytest.mark.parametrize("storage", ["log", "sqlite"])
 def test_server_without_its_state_rejoins(tmp_path: Path, storage: str) -> None:
     """A server whose state is gone learns it from the others, who then name it anew."""
     with running_cluster(tmp_path, master=False, storage=storage) as cluster:
@@ -110,12 +110,12 @@ def test_damaged_state_stops_the_start(tmp_path: Path) -> None:
 FULL_DISK = """
 from multipaxos.cli import main
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import SqliteStorage
+from multipaxos.runtime.storage import LogStorage
 
 def save(self, save):
     raise StorageError("the disk is full")
 
-SqliteStorage.save = save
+LogStorage.save = save
 main()
 """
 FAULT = """
@@ -178,9 +178,9 @@ def test_server_halts_with_one_sentence_that_names_its_state(
         assert wait_until(lambda: halting.exit_code is not None, seconds=WAIT_SECONDS_MAX)
         halting.kill()
 
-        path = cluster.state_directory / "A.sqlite3"
+        path = cluster.state_directory / "A.state"
         (line,) = [line for line in halting.lines if "It is over." in line]
-        assert line == f"Server A stops: It is over. (Its state: {path}, as sqlite.)"
+        assert line == f"Server A stops: It is over. (Its state: {path}, as log.)"
         assert halting.exit_code == exit_code
     finally:
         halting.kill()

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from multipaxos.machines.register import Register
-from multipaxos.runtime.storage import JsonStorage, SqliteStorage
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 from multipaxos.runtime.storage.base import FileStorage
 
 pytestmark = pytest.mark.live
 
-KINDS: list[type[FileStorage]] = [SqliteStorage, JsonStorage]
+KINDS: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 
 SAVE_FOR_EVER = """
 import os, sys

@@ -12,20 +12,32 @@ from multipaxos.chain.links import DurableState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines import find_machine
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 
 STATES = Path(__file__).parent.parent / "live" / "states"
 
 
-@pytest.fixture(params=["sqlite-master", "json-plain"])
-def directory(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+def unpack(name: str, directory: Path) -> None:
     """Unpack the states of three servers."""
-    with tarfile.open(STATES / f"d8cd3fa-{request.param}.tar.xz") as states:
+    with tarfile.open(STATES / f"{name}.tar.xz") as states:
         # Python has the filter since 3.11.4; Debian 12 ships 3.11.2.
         states.extraction_filter = getattr(tarfile, "data_filter", None)
-        states.extractall(tmp_path)  # noqa: S202 - our own archive
+        states.extractall(directory)  # noqa: S202 - our own archive
+
+
+@pytest.fixture(params=["sqlite-master", "json-plain"])
+def directory(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """Return a directory with states of the first release."""
+    unpack(f"d8cd3fa-{request.param}", tmp_path)
     return tmp_path
+
+
+def log_of(directory: Path, uid: str, machine: StateMachine) -> LogStorage:
+    """Return the log of the server *uid*."""
+    return LogStorage(
+        directory, cluster="old", uid=uid, machine=machine, sessions_max=1024, history_max=100
+    )
 
 
 def storage_of(directory: Path, uid: str) -> SqliteStorage | JsonStorage:
@@ -77,16 +89,24 @@ def test_they_are_converted_to_a_log_whole(directory: Path) -> None:
         assert expected[1]
 
         for _ in ("converts", "opens"):
-            log = LogStorage(
-                directory,
-                cluster="old",
-                uid=uid,
-                machine=old.machine,
-                sessions_max=1024,
-                history_max=100,
-            )
-            with closing(log):
+            with closing(log_of(directory, uid, old.machine)) as log:
                 assert (log.load(), log.history(100)) == expected
+
+
+def test_the_first_logs_open(tmp_path: Path) -> None:
+    """With their checkpoint, the saves after it, and their history."""
+    unpack("8e4dbd4-log-master", tmp_path)
+
+    for uid in "AB":
+        with closing(log_of(tmp_path, uid, find_machine("dictionary"))) as log:
+            state = log.load()
+
+            assert state is not None
+            assert state.snapshot.charter is not None
+            assert {"first": "before", "key-3": "value 3"}.items() <= set(
+                state.snapshot.value.items()
+            )
+            assert log.history(100)[-1].number == state.instance - 1
 
 
 def test_such_a_cluster_goes_on_and_learns_its_members(directory: Path) -> None:

@@ -15,7 +15,11 @@ from multipaxos.cli.failures import errors_told
 from multipaxos.cli.parameters import FilePath, json_option
 from multipaxos.machines import MACHINES
 from multipaxos.runtime.backup_file import BackupError, BackupReader, open_backup
-from multipaxos.runtime.storage.base import reason
+from multipaxos.runtime.codec import MalformedDatagramError
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage.base import DamagedError, reason
+from multipaxos.runtime.storage.log_format import read_header
+from multipaxos.runtime.storage.records import SEPARATOR, read_records
 
 SQLITE = b"SQLite format 3\0"
 JSON_STATE = b'{"checksum":'
@@ -81,6 +85,8 @@ def _refuse_state_file(path: Path, name: object) -> None:
     whose: tuple[str, str] | None = None
     if beginning == SQLITE:
         whose = _owner_of_database(path)
+    elif beginning.startswith(SEPARATOR):
+        whose = _owner_of_log(path)
     elif beginning.startswith(JSON_STATE):
         with suppress(ValueError, KeyError, TypeError):
             content = json.loads(path.read_bytes())["content"]
@@ -93,6 +99,13 @@ def _refuse_state_file(path: Path, name: object) -> None:
             f"lost, start {uid} without: it learns from the others. To copy the data of the "
             "cluster, use 'multipaxos backup'."
         )
+
+
+def _owner_of_log(path: Path) -> tuple[str, str] | None:
+    with suppress(DamagedError, MalformedDatagramError, StorageError), path.open("rb") as file:
+        header = read_header(read_records(file), path)
+        return header.uid, header.cluster
+    return None
 
 
 def _owner_of_database(path: Path) -> tuple[str, str] | None:

@@ -137,7 +137,7 @@ def room_for(state_path: Path) -> Room | None:
     """Return the disk space at *state_path*; None if it is unknown."""
     try:
         disk = os.statvfs(state_path.parent)
-        # SQLite keeps the latest changes in companion files.
+        # Companion files hold SQLite's latest changes, or the log's next checkpoint.
         state_bytes = sum(
             each.stat().st_size for each in state_path.parent.glob(f"{state_path.name}*")
         )

@@ -33,5 +33,9 @@ make_state() {
     rm -rf "$folder"
 }
 
-make_state sqlite dictionary --master sqlite-master
-make_state json register "" json-plain
+if "$multipaxos" server --help | grep -q 'log|sqlite'; then
+    make_state log dictionary --master log-master
+else
+    make_state sqlite dictionary --master sqlite-master
+    make_state json register "" json-plain
+fi

@@ -340,8 +340,10 @@ class Place:
 
     def note(self, file: str, saves: int) -> None:
         """Note that *file* was saved *saves* times."""
-        with suppress(OSError):  # A stale record only weakens the check.
+        try:
             self._lock.write(b"%10d %s %20d\n" % (os.getpid(), file.encode(), saves))
+        except OSError:
+            return  # A stale record only weakens the check.
 
     def close(self) -> None:
         """Release the lock."""
