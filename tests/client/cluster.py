@@ -51,8 +51,8 @@ from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import RefusedError, Rules
 from multipaxos.runtime.client_port.commands import documentation
+from multipaxos.runtime.client_port.own_commands import shared_pipeline, within_bounds
 from multipaxos.runtime.client_port.request_reader import RequestReader
-from multipaxos.runtime.client_port.shared import shared_pipeline, within_bounds
 
 T = TypeVar("T")
 

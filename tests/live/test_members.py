@@ -13,8 +13,8 @@ from multipaxos.chain.settings import Settings
 from multipaxos.client import Client, CommandError, RefusedError
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
-from multipaxos.runtime.client_port.service import STILL_ASKING
 from multipaxos.runtime.config import Config
+from multipaxos.runtime.majority import STILL_ASKING
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

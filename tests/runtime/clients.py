@@ -13,9 +13,11 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.address import Address
 from multipaxos.runtime.change_log import ChangeLog
+from multipaxos.runtime.client_port.actions import Role
 from multipaxos.runtime.client_port.connection import ClientConnection
 from multipaxos.runtime.client_port.port import ClientPort
-from multipaxos.runtime.client_port.service import CannotGoOnError, Info, Role
+from multipaxos.runtime.client_port.replies import Info
+from multipaxos.runtime.majority import CannotGoOnError
 from multipaxos.runtime.ports import StorageError
 
 OnOutcome: TypeAlias = Callable[[Outcome], None]

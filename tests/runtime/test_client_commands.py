@@ -33,6 +33,7 @@ from multipaxos.runtime.client_port.actions import (
     Quit,
     ReadStale,
     RefusedError,
+    Role,
     Rules,
     Say,
     Session,
@@ -42,8 +43,7 @@ from multipaxos.runtime.client_port.actions import (
 )
 from multipaxos.runtime.client_port.command_table import NOT_THERE, values
 from multipaxos.runtime.client_port.commands import interpret
-from multipaxos.runtime.client_port.replies import info_text, role_reply, welcome
-from multipaxos.runtime.client_port.service import Info, Role
+from multipaxos.runtime.client_port.replies import Info, info_text, role_reply, welcome
 
 RULES = Rules(machine=Register(), value_bytes_max=100)
 PROTECTED = replace(RULES, password="sésame")

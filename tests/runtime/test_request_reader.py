@@ -8,7 +8,6 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.runtime.clients import request
 
-from multipaxos.runtime.client_port.request_lines import split_quoted
 from multipaxos.runtime.client_port.request_reader import (
     ARGUMENT_BYTES_MAX,
     ARGUMENTS_MAX,
@@ -20,6 +19,7 @@ from multipaxos.runtime.client_port.request_reader import (
     RequestReader,
     TooLargeError,
     limits_for,
+    split_quoted,
 )
 
 # What a parser could take for the beginning of something, in the midst of a value, too.

@@ -11,11 +11,10 @@ from twisted.internet.task import Clock
 
 from multipaxos.machines import lock_scripts
 from multipaxos.runtime.address import Address
-from multipaxos.runtime.client_port import scripts
-from multipaxos.runtime.client_port.actions import Follow, Propose, Say, Session, TellSentinel
+from multipaxos.runtime.client_port import redis_commands
+from multipaxos.runtime.client_port.actions import Follow, Propose, Role, Say, Session, TellSentinel
 from multipaxos.runtime.client_port.resp import Encoding
 from multipaxos.runtime.client_port.sentinel import SwitchFeed, sentinel_reply
-from multipaxos.runtime.client_port.service import Role
 
 A, B, C = (Address(host=f"10.0.0.{number}", port=7001) for number in (1, 2, 3))
 CLIENT = Session(own="10.0.0.1:7001")
@@ -120,7 +119,7 @@ def test_a_script_is_known_by_its_text(monkeypatch: pytest.MonkeyPatch) -> None:
     """Those of redis-py's lock; no other is run."""
     digest = sha1(b"mine", usedforsecurity=False).hexdigest()
     known = {**lock_scripts.SCRIPTS, digest: next(iter(lock_scripts.SCRIPTS.values()))}
-    monkeypatch.setattr(scripts, "SCRIPTS", known)
+    monkeypatch.setattr(redis_commands, "SCRIPTS", known)
     monkeypatch.setattr(lock_scripts, "SCRIPTS", known)
 
     assert ask("SCRIPT", "LOAD", "mine") == Say(reply=b"$40\r\n%b\r\n" % digest.encode())
@@ -130,4 +129,4 @@ def test_a_script_is_known_by_its_text(monkeypatch: pytest.MonkeyPatch) -> None:
     assert isinstance(asked, Propose)
     assert asked.command == ("EVALSHA", digest, "1", "k", "token")
     refused = ask("EVAL", "return 1", "0", rules=DICTIONARY)
-    assert refused == Say(reply=f"-{scripts.NO_SCRIPTS}\r\n".encode())
+    assert refused == Say(reply=f"-{redis_commands.NO_SCRIPTS}\r\n".encode())

@@ -5,7 +5,6 @@ from math import inf
 
 from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.runtime.client_port.service import STILL_ASKING, CannotGoOnError
 
 VAIN_LOOKS_MAX = 3
 """
@@ -19,6 +18,13 @@ ASKING_SECONDS = 3.0
 """How long a server probes the other members before it concludes that it is alone."""
 ASKED_LATELY_SECONDS = 10.0
 """A probe that started longer ago than this is stale."""
+
+STILL_ASKING = "it asks the other members first"
+"""The start of the refusal from a server that does not yet know whether it is alone."""
+
+
+class CannotGoOnError(Exception):
+    """The server refuses to continue alone; the message says why."""
 
 
 class Majority:

@@ -11,7 +11,7 @@ class Observers:
     Forwards the events of a driver and a client port to *observers*, in order.
 
     Each may implement any subset of the methods of :class:`~multipaxos.runtime.driver.Observer` and
-    :class:`~multipaxos.runtime.client_port.service.CallObserver`.
+    :class:`~multipaxos.runtime.client_port.port.CallObserver`.
     """
 
     def __init__(self, *observers: object) -> None:

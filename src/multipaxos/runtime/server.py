@@ -21,13 +21,9 @@ from multipaxos.runtime.address import address_or_none
 from multipaxos.runtime.alarms import alarms_of
 from multipaxos.runtime.change_log import ChangeLog
 from multipaxos.runtime.client_port import resp
+from multipaxos.runtime.client_port.actions import Role
 from multipaxos.runtime.client_port.port import CONNECTIONS_MAX, ClientPort
-from multipaxos.runtime.client_port.replies import info_of, role_of
-from multipaxos.runtime.client_port.service import (
-    CannotGoOnError,
-    Info,
-    Role,
-)
+from multipaxos.runtime.client_port.replies import Info, info_of, role_of
 from multipaxos.runtime.clock import BootTimeClock, clock_name
 from multipaxos.runtime.clock_rates import ASK_SECONDS
 from multipaxos.runtime.cluster_key import names_of
@@ -36,7 +32,7 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.file_limit import make_room_for
 from multipaxos.runtime.fronts.loans import Loans, why_no_fronts
 from multipaxos.runtime.key_watch import KeyWatch
-from multipaxos.runtime.majority import Majority
+from multipaxos.runtime.majority import CannotGoOnError, Majority
 from multipaxos.runtime.messenger.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.messenger.peer_messenger import (
     ListenError,

@@ -35,6 +35,7 @@ from multipaxos.runtime.client_port.own_commands import MULTIPAXOS, machine_comm
 from multipaxos.runtime.client_port.redis_commands import (
     OPEN_TO_STRANGERS,
     REDIS_COMMANDS,
+    SCRIPT_COMMANDS,
 )
 from multipaxos.runtime.client_port.request_reader import (
     LIMITS_OF_STRANGERS,
@@ -43,7 +44,6 @@ from multipaxos.runtime.client_port.request_reader import (
     TooLargeError,
     limits_for,
 )
-from multipaxos.runtime.client_port.scripts import SCRIPT_COMMANDS
 from multipaxos.runtime.client_port.sentinel import SENTINEL_COMMANDS
 from multipaxos.runtime.client_port.transactions import AT_ONCE, TRANSACTION_COMMANDS, queue
 

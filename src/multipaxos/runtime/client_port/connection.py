@@ -43,7 +43,14 @@ from multipaxos.runtime.client_port.backups import (
     OutgoingBackup,
 )
 from multipaxos.runtime.client_port.commands import Intake
-from multipaxos.runtime.client_port.replies import Question, replies_to, reply_at_once, welcome
+from multipaxos.runtime.client_port.own_commands import within_bounds
+from multipaxos.runtime.client_port.replies import (
+    Question,
+    not_done,
+    reply_at_once,
+    results_of,
+    welcome,
+)
 from multipaxos.runtime.client_port.sentinel import SwitchFeed, own_address
 from multipaxos.runtime.client_port.watch_feed import WatchFeed
 from multipaxos.runtime.reactor import DelayedCall, TcpTransport, is_drained, send
@@ -196,7 +203,7 @@ class ClientConnection(Protocol):
             ((_, _, encoding, _),) = asked.proposes
             self._compose(resp.list_in_steps(outcome.link, outcome.result, encoding))
         else:
-            self._reply(replies_to(asked.proposes, outcome))
+            self._reply(_replies_to(asked.proposes, outcome))
 
     def _compose(self, steps: Steps[resp.Reply]) -> None:
         """Reply with the result of *steps*; serve nothing else until then."""
@@ -386,7 +393,7 @@ class ClientConnection(Protocol):
 
         def reply(outcome: Outcome) -> resp.Reply:
             if not isinstance(outcome, Chosen):
-                return replies_to([propose], outcome)
+                return _replies_to([propose], outcome)
             self._hold(OutgoingBackup(self.port.service.replica, outcome.link))
             return resp.integer(outcome.link)
 
@@ -417,7 +424,7 @@ class ClientConnection(Protocol):
 
         def reply(outcome: Outcome) -> resp.Reply:
             if not isinstance(outcome, Chosen):
-                return replies_to([propose], outcome)
+                return _replies_to([propose], outcome)
             self.intake.become(transactions.noted(session, propose.command, outcome))
             return resp.OK
 
@@ -435,7 +442,7 @@ class ClientConnection(Protocol):
                 outcome = Chosen(link=outcome.link, result=result)
                 held = Chosen(link=outcome.link, result=texts)
             self.intake.become(transactions.noted(session, look, held))
-            return replies_to([propose], outcome)
+            return _replies_to([propose], outcome)
 
         self._submit(self._pack([propose.command, look]), [propose], reply)
 
@@ -461,7 +468,7 @@ class ClientConnection(Protocol):
             lambda outcome: (
                 reply_to(outcome.result)
                 if isinstance(outcome, Chosen)
-                else replies_to([propose], outcome)
+                else _replies_to([propose], outcome)
             ),
         )
 
@@ -589,6 +596,20 @@ class ClientConnection(Protocol):
         loan, self._loan = self._loan, None
         if loan is not None and loan.active():
             loan.cancel()
+
+
+def _replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply:
+    """Return the replies to requests that went through the chain together with *outcome*."""
+    if not isinstance(outcome, Chosen):
+        return not_done(outcome) * len(proposes)
+    results = results_of(outcome, len(proposes)) if len(proposes) > 1 else (outcome.result,)
+    replies = b""
+    for (_, command, encoding, _), result in zip(proposes, results, strict=True):
+        if encoding is None:
+            replies += resp.link_and_result(outcome.link, within_bounds(command, result))
+        else:
+            replies += encoding.result(result)
+    return replies
 
 
 def _is_long(result: Result) -> TypeGuard[tuple[Result, ...]]:

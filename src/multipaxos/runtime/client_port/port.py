@@ -1,5 +1,6 @@
 """The TCP port for clients."""
 
+import typing
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
@@ -8,13 +9,14 @@ from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory, Protocol
 from typing_extensions import override
 
-from multipaxos.machines.pipelines import Pipelining
-from multipaxos.machines.state_machine import StateMachine
+from multipaxos.chain.links import Outcome, RequestID
+from multipaxos.machines.pipelines import inner
+from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import Rules
 from multipaxos.runtime.client_port.connection import ClientConnection
-from multipaxos.runtime.client_port.service import CallObserver, Info
+from multipaxos.runtime.client_port.replies import Info
 from multipaxos.runtime.reactor import Scheduler, TcpTransport
 from multipaxos.runtime.slices import Slices
 
@@ -23,6 +25,16 @@ if TYPE_CHECKING:
     from multipaxos.runtime.server import Server
 
 CONNECTIONS_MAX = 10_000
+
+
+class CallObserver(typing.Protocol):
+    """Observes client requests and replies without changing anything, as a trace writer does."""
+
+    def called(self, request_id: RequestID, command: Command) -> None:
+        """Report that a client requested *command*."""
+
+    def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
+        """Report the *outcome* that a client received, or that it will never receive one."""
 
 
 class ClientPort(Factory):
@@ -48,7 +60,7 @@ class ClientPort(Factory):
         self.clock = clock
         self.observer = observer
         self.rules = Rules(
-            machine=_alone(service.machine),
+            machine=inner(service.machine),
             value_bytes_max=service.value_bytes_max,
             password=service.password,
             connections_max=connections_max,
@@ -140,11 +152,6 @@ class ClientPort(Factory):
             connection.abort()
         if self.loans is not None:
             self.loans.close()
-
-
-def _alone(machine: StateMachine) -> StateMachine:
-    """Return *machine* without its pipelining wrapper."""
-    return machine.machine if isinstance(machine, Pipelining) else machine
 
 
 class _OneTooMany(Protocol):

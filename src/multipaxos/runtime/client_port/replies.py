@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from immutables import Map
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime import report
@@ -23,8 +23,8 @@ from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     NO_MAJORITY,
     GoOnAlone,
-    Propose,
     ReadStale,
+    Role,
     Say,
     Session,
     TellClients,
@@ -37,13 +37,15 @@ from multipaxos.runtime.client_port.actions import (
 )
 from multipaxos.runtime.client_port.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.client_port.sentinel import sentinel_reply
-from multipaxos.runtime.client_port.service import CannotGoOnError, Info, Role
-from multipaxos.runtime.client_port.shared import within_bounds
+from multipaxos.runtime.majority import CannotGoOnError
 from multipaxos.runtime.ports import StorageError
 
 if TYPE_CHECKING:
     from multipaxos.runtime.client_port.port import ClientPort
     from multipaxos.runtime.server import Server
+
+Info: TypeAlias = Mapping[str, Mapping[str, object]]
+"""The content of an INFO reply: sections by title, each with its fields."""
 
 Question: TypeAlias = (
     Say
@@ -239,20 +241,6 @@ def _lease(replica: BaseReplicatedValue, role: Role) -> str:
     if replica.lease is not None:
         return "held"
     return "respected" if role.is_followed else "none"
-
-
-def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply:
-    """Return the replies to requests that went through the chain together with *outcome*."""
-    if not isinstance(outcome, Chosen):
-        return not_done(outcome) * len(proposes)
-    results = results_of(outcome, len(proposes)) if len(proposes) > 1 else (outcome.result,)
-    replies = b""
-    for (_, command, encoding, _), result in zip(proposes, results, strict=True):
-        if encoding is None:
-            replies += resp.link_and_result(outcome.link, within_bounds(command, result))
-        else:
-            replies += encoding.result(result)
-    return replies
 
 
 def results_of(outcome: Chosen, count: int) -> Sequence[Result]:

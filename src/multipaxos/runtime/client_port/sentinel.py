@@ -13,9 +13,8 @@ from typing import Protocol
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.runtime.address import Address
 from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import Action, Follow, Session, TellSentinel
+from multipaxos.runtime.client_port.actions import Action, Follow, Role, Session, TellSentinel
 from multipaxos.runtime.client_port.command_table import Container, Entry, Request, Table, shown
-from multipaxos.runtime.client_port.service import Role
 from multipaxos.runtime.reactor import DelayedCall, Scheduler
 
 SWITCH = "+switch-master"
