@@ -11,6 +11,7 @@ from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Snapshot, Update, Updates
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.change_log import ChangeLog
 from multipaxos.runtime.client_port.backups import LOOK
 from multipaxos.runtime.long_reads import LOOK_SECONDS, ORDER_SECONDS, LongReads
 from multipaxos.runtime.slices import Slices
@@ -27,7 +28,8 @@ class Reader:
         state = stored(snapshot=Snapshot(value=Map({"a": "1"}), charter=charter))
         self.clock = Clock()
         self.hand = Hand(machine=find_machine("dictionary"), state=state)
-        self.reads = LongReads(self.hand.value, self, Slices(self.clock), self.clock)
+        self.log = ChangeLog(1)
+        self.reads = LongReads(self.hand.value, self, Slices(self.clock), self.clock, self.log)
         self.asked: dict[RequestID, Callable[[Outcome], None]] = {}
         self.withdrawn: list[RequestID] = []
         self.told: list[Outcome] = []
@@ -62,7 +64,7 @@ class Reader:
         update = Update(request_id=request(self.hand.value.instance, "w"), command=command, since=1)
         outbox = self.hand.decide(Updates(updates=(update,)))
         for changes in outbox.changes:
-            self.reads.take(changes)
+            self.log.take(changes)
 
     def pass_turns(self, seconds: float = 0.0) -> None:
         """Let the reactor turn some times, after *seconds*."""
@@ -145,13 +147,14 @@ def test_a_scan_finds_what_links_add_in_between() -> None:
     reader.learn("FLUSHALL")
     reader.learn("SET", "d", "4")
     assert scan() == ("0", ("d",))
-    reader.reads.take(Changes(link=9, changes=None))
+    reader.log.take(Changes(link=9, changes=None))
     reader.hand.value.snapshot = replace(reader.hand.value.snapshot, value=Map({"e": "5"}))
     assert scan() == ("0", ("e",))
 
     reader.pass_turns(ORDER_SECONDS)
 
     assert reader.clock.getDelayedCalls() == []
+    assert reader.log.on_link is None
 
 
 def test_an_order_that_is_outgrown_is_made_anew() -> None:
@@ -163,7 +166,7 @@ def test_an_order_that_is_outgrown_is_made_anew() -> None:
     many = [("SET", f"key {number}", "") for number in range(2000)]
     machine = reader.hand.value.machine
 
-    reader.reads.take(Applied(link=1, commands=tuple(many), before=Map(), machine=machine))
+    reader.log.take(Applied(link=1, commands=tuple(many), before=Map(), machine=machine))
     reader.learn("SET", "b", "2")
     reader.ask("SCAN", "0")
     reader.confirm(Chosen(link=0, result=1))

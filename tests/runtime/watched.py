@@ -1,5 +1,7 @@
 """A server with its monitor, for tests: on a simulated disk, without a socket."""
 
+from collections import Counter
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -18,9 +20,9 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
-from multipaxos.runtime.observing import together
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.readiness import why_not_ready
+from multipaxos.runtime.server import Server
 from multipaxos.runtime.vitals import Vitals
 from multipaxos.trace import Silence
 
@@ -76,14 +78,15 @@ class Watched:
         self.monitor = Monitor(HTTP, seconds=clock.seconds, machine=self.replica.machine)
         self.watching = self.monitor.watching(Silence())
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
-        self.vitals = Vitals(self.replica, self.messenger.refused, clock.seconds)
+        self._saves: Counter[bool] = Counter()
+        self.vitals = Vitals(self.replica, self._saves, self.messenger.refused, clock.seconds)
         server: Any = self
         self.port = ClientPort(server, clock=self.reactor, observer=self.watching)
         self.driver = Driver(
             self.replica,
             storage=self.disk.open(),
             stopwatch=clock.seconds,
-            on_saved=together([self.vitals.count_save, self.monitor.note_save]),
+            on_saved=partial(Server.note_save, server),
             messenger=self.messenger,
             clock=clock,
             observer=self.watching,

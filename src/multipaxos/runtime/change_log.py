@@ -76,10 +76,14 @@ class ChangeLog:
         self._characters = 0
         self._wake: dict[str | None, dict[object, Callable[[int], None]]] = {}
         self._listeners: dict[object, Callable[[Changes], None]] = {}
+        self.on_link: Callable[[Changes | Applied], None] | None = None
+        """If set, it gets each link's news as it comes, before any changes are computed."""
         self.is_closed = False
 
     def take(self, news: Changes | Applied) -> None:
         """Record a link's changes; skipped links leave a gap."""
+        if self.on_link is not None:
+            self.on_link(news)
         if isinstance(news, Applied):
             characters = sum(map(len, chain.from_iterable(news.commands)))
             self._applied.append((news, characters))

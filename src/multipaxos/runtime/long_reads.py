@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from typing import Any, Protocol, TypeAlias
 
@@ -10,6 +11,7 @@ from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import ScanOrder, Steps, is_walk, scans, walk
+from multipaxos.runtime.change_log import ChangeLog
 from multipaxos.runtime.client_port.backups import LOOK
 from multipaxos.runtime.reactor import DelayedCall, Scheduler
 from multipaxos.runtime.slices import Slices
@@ -51,13 +53,19 @@ class LongReads:
     """
 
     def __init__(
-        self, replica: BaseReplicatedValue, asking: Asking, slices: Slices, clock: Scheduler
+        self,
+        replica: BaseReplicatedValue,
+        asking: Asking,
+        slices: Slices,
+        clock: Scheduler,
+        change_log: ChangeLog,
     ) -> None:
-        """Read from the state of *replica*."""
+        """Read from the state of *replica*; during a scan, *change_log* tells of new keys."""
         self._replica = replica
         self._asking = asking
         self._slices = slices
         self._clock = clock
+        self._change_log = change_log
         self._client = f"look-{secrets.token_hex(8)}"
         self._numbers = count(1)
         self._ends: dict[RequestID, Callable[[], None]] = {}
@@ -121,18 +129,6 @@ class LongReads:
         result = yield from walk(replica.machine, state, command, time=time, order=order)
         return Chosen(link=link, result=result)
 
-    def take(self, news: Changes | Applied) -> None:
-        """Track the keys that a link names, while their order is kept."""
-        if self._order is None:
-            return
-        keys = None
-        if isinstance(news, Applied):
-            keys = news.machine.keys_of_all(news.commands)
-        if keys is not None:
-            self._order.add(keys)
-        if keys is None or self._order.is_outgrown:
-            self._order = None
-
     def close(self) -> None:
         """Cancel all reads, and drop the order of the keys."""
         for request_id in tuple(self._ends):
@@ -145,9 +141,17 @@ class LongReads:
         self._letting_go = self._clock.callLater(ORDER_SECONDS, self._let_go)
         if self._order is None:
             self._order = ScanOrder(state)
+            self._change_log.on_link = partial(self._add_keys, self._order)
         return self._order
 
+    def _add_keys(self, order: ScanOrder, news: Changes | Applied) -> None:
+        keys = news.machine.keys_of_all(news.commands) if isinstance(news, Applied) else None
+        if keys is not None:
+            order.add(keys)
+        if keys is None or order.is_outgrown:
+            self._let_go()
+
     def _let_go(self) -> None:
-        self._order = None
+        self._order = self._change_log.on_link = None
         if self._letting_go is not None and self._letting_go.active():
             self._letting_go.cancel()

@@ -10,6 +10,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.pipelines import inner, without_bounds
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import MAY_WALK
+from multipaxos.runtime.change_log import ChangeLog
 from multipaxos.runtime.client_port.replies import results_of
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.joint_requests import JointRequests
@@ -41,18 +42,31 @@ class Requests:
     """Set by the server before the first request: the driver is made with :meth:`answer`."""
 
     def __init__(
-        self, replica: BaseReplicatedValue, clock: Scheduler, slices: Slices, *, joins: bool
+        self,
+        replica: BaseReplicatedValue,
+        clock: Scheduler,
+        slices: Slices,
+        change_log: ChangeLog,
+        *,
+        is_plain: bool,
+        is_traced: bool,
     ) -> None:
-        """Serve *replica*. Unless it *joins*, each request keeps its id, as a trace needs it."""
+        """
+        Serve *replica*.
+
+        A server that *is plain* proposes each request by itself. One that *is traced* lets requests
+        wait for room as joint ones do, but each keeps its id, which the trace needs.
+        """
         self._replica = replica
         self._clock = clock
-        self._joins = joins
+        self._joins = not is_traced
         self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
         self._gathered: list[tuple[RequestID, Command, int | None]] = []
-        self._sources: list[JointRequests[Any]] = []
-        self._joint = self.add_source(self._tell_each)
+        self._is_plain = is_plain
+        self._joint = JointRequests(inner(replica.newest_machine), self._tell_each)
+        self._sources: list[JointRequests[Any]] = [] if is_plain else [self._joint]
         self._is_planned = False
-        self.long_reads = LongReads(replica, self, slices, clock)
+        self.long_reads = LongReads(replica, self, slices, clock, change_log)
 
     def add_source(self, tell: Callable[[dict[K, Command], Outcome], None]) -> JointRequests[K]:
         """Return a new place where commands wait for :meth:`hand_over`; *tell* gets outcomes."""
@@ -82,7 +96,7 @@ class Requests:
         would_wait = self._replica.paxos.asked_to_accept or self.driver.is_saving
         if would_wait and self._read_at_once(request_id, command):
             return
-        if may_join:
+        if may_join and not self._is_plain:
             self._joint.waits[request_id] = command
         else:
             self._gathered.append((request_id, command, since))

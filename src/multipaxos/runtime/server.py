@@ -1,6 +1,7 @@
 """One server: the protocol object and its ports, from start to stop."""
 
 import os
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -9,10 +10,11 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.error import CannotListenError
 
 from composable_paxos import PeerID
-from multipaxos.chain.effects import Applied, Changes, Timer
+from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, DecidedLink
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import SHORTCUTS
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
 from multipaxos.machines.walks import Steps
@@ -46,7 +48,7 @@ from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.quick_driver import QuickDriver
 from multipaxos.runtime.readiness import Position, why_not_ready
 from multipaxos.runtime.requests import Requests
-from multipaxos.runtime.vitals import Vitals
+from multipaxos.runtime.vitals import SLOW_SAVE_SECONDS, Vitals
 from multipaxos.speed.express import Express
 from multipaxos.trace import TraceObserver
 from multipaxos.trace.quorums import told_quorums
@@ -106,6 +108,8 @@ class Server:
         self.last_heard: dict[str, float] = {}
         self.first_heard_at: dict[str, Position] = {}
         self.tell = tell
+        self._is_plain = SHORTCUTS in options.without
+        self._saves: Counter[bool] = Counter()
         self.replica = replica
         self.messenger = PeerMessenger(
             self.config,
@@ -116,7 +120,7 @@ class Server:
             uses_templates=isinstance(replica, Express),
             rng=replica.rng,
         )
-        self.vitals = Vitals(replica, self.messenger.refused, clock.seconds)
+        self.vitals = Vitals(replica, self._saves, self.messenger.refused, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.faulty = self._make_faulty() if options.takes_faults else None
         self.monitor = monitor
@@ -128,7 +132,14 @@ class Server:
         self.port = ClientPort(
             self, clock=reactor, observer=watching, connections_max=make_room_for(CONNECTIONS_MAX)
         )
-        self.requests = Requests(replica, reactor, self.port.slices, joins=not observer.sinks)
+        self.requests = Requests(
+            replica,
+            reactor,
+            self.port.slices,
+            self.change_log,
+            is_plain=self._is_plain,
+            is_traced=bool(observer.sinks),
+        )
         self.submit = self.requests.submit
         self.forget = self.requests.forget
         self.withdraw = self.requests.withdraw
@@ -140,9 +151,9 @@ class Server:
             observer=watching,
             on_answer=self.requests.answer,
             stopwatch=clock.seconds,
-            on_saved=self._note_save,
+            on_saved=self.note_save,
             on_halt=on_halt,
-            on_changes=self._take_changes,
+            on_changes=self.change_log.take,
             on_fault=self._stop_for_fault,
             on_charter=self._find_members,
             on_warning=tell,
@@ -250,6 +261,12 @@ class Server:
     def halt(self, reason: str) -> None:
         """Stop receiving and sending, for a *reason* outside the protocol."""
         self.driver.stop(reason)
+
+    def note_save(self, seconds: float) -> None:
+        """Count a save that took so many *seconds*."""
+        self._saves[seconds > SLOW_SAVE_SECONDS] += 1
+        if self.monitor.is_watching:
+            self.monitor.note_save(seconds)
 
     # -- what the client port and the monitor ask --------------------------------------------------
 
@@ -418,6 +435,8 @@ class Server:
         )
 
     def _start_fronts(self) -> None:
+        if self._is_plain and not self.options.fronts:
+            return
         obstacle = why_no_fronts(self.options)
         if obstacle is None:
             try:
@@ -426,10 +445,6 @@ class Server:
                 raise NotStartedError(f"cannot start a front: {error.strerror}") from error
         elif self.options.fronts:
             raise NotStartedError(f"--fronts {obstacle}")
-
-    def _note_save(self, seconds: float) -> None:
-        self.vitals.count_save(seconds)
-        self.monitor.note_save(seconds)
 
     def _make_faulty(self) -> FaultyMessenger:
         return FaultyMessenger(
@@ -493,7 +508,3 @@ class Server:
         # Include unsaved links: a client may know of one that is only saved with the next vote.
         links = [*self.storage.history(count), *self.replica.unsaved_links]
         return links[max(0, len(links) - min(count, self.config.history_max)) :]
-
-    def _take_changes(self, news: Changes | Applied) -> None:
-        self.change_log.take(news)
-        self.requests.long_reads.take(news)

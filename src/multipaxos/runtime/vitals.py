@@ -88,23 +88,23 @@ class Lately(Generic[T]):
 
 
 class Vitals:
-    """
-    One server's health: its *lag*, the rate of its *clock*, and recent events.
-
-    State: how many saves were slow (True), and how many were not.
-    """
+    """One server's health: its *lag*, the rate of its *clock*, and recent events."""
 
     def __init__(
         self,
         replica: BaseReplicatedValue,
+        saves: Counter[bool],
         refused: Counter[Refusal],
         seconds: Callable[[], float],
     ) -> None:
-        """Watch *replica*, and the messages that its server has *refused*, by *seconds*."""
-        self._are_slow: Counter[bool] = Counter()
+        """
+        Watch *replica* and two counts that its server keeps, by *seconds*.
+
+        They count the *saves* that were slow (True) or not, and the messages *refused*.
+        """
         self.lag = Lag(replica, seconds)
         self.clocks = ClockRates(seconds)
-        self.saves = Lately(self._are_slow, seconds)
+        self.saves = Lately(saves, seconds)
         self.refused = Lately(refused, seconds)
 
     def heard(self, envelope: Envelope, answer: IAmAt) -> None:
@@ -118,10 +118,6 @@ class Vitals:
         self.lag.look()
         self.saves.look()
         self.refused.look()
-
-    def count_save(self, seconds: float) -> None:
-        """Count a save that took so many *seconds*."""
-        self._are_slow[seconds > SLOW_SAVE_SECONDS] += 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -279,7 +279,8 @@ class ClientConnection(Protocol):
                     break
                 has_served = True
                 self.port.requests += 1
-                self._simple_in_a_row = self._simple_in_a_row + 1 if self._is_simple(action) else 0
+                if self.port.loans is not None:
+                    self._count_simple(action)
                 self._perform(action)
         finally:
             self._is_serving = False
@@ -576,14 +577,15 @@ class ClientConnection(Protocol):
         self.intake.feed(unread)
         self.port.clock.callLater(0, self._serve)
 
-    def _is_simple(self, action: Action) -> bool:
-        """Tell whether a front could have served *action*: one command, sent by itself."""
-        return (
+    def _count_simple(self, action: Action) -> None:
+        """Count *action* if a front could have served it: one command, sent by itself."""
+        is_simple = (
             isinstance(action, Propose)
             and action.encoding is not None
             and self.intake.came_alone
             and not self.intake.session.watched
         )
+        self._simple_in_a_row = self._simple_in_a_row + 1 if is_simple else 0
 
     def _lend(self) -> None:
         loans, self._simple_in_a_row = self.port.loans, 0
