@@ -12,7 +12,7 @@ from multipaxos.chain.links import Snapshot
 from multipaxos.chain.messages import Sync
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.strategies.comparison import Comparison
+from multipaxos.strategies.comparison import Comparison, differing_peers
 
 COMPARING = compose(("comparison",))
 KNOWN = Snapshot(charter=CHARTER)
@@ -69,7 +69,7 @@ def test_who_differs_from_one_server_tells_all() -> None:
     assert event.text == "the state after link 1 differs from that of B"
     assert [receiver for receiver, _ in sent(outbox)] == ["B", "C"]
     assert outbox.halt is None
-    assert hand.value.differing_peers() == ("B",)
+    assert differing_peers(hand.value) == ("B",)
     assert sent(tell(hand, "B", instance, 7)) == []
 
 

@@ -30,6 +30,7 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import (
+    RELEASE,
     Answered,
     CatchUp,
     ChainMessage,
@@ -113,7 +114,7 @@ class BaseReplicatedValue(Voting):
             return
         self.take_hint(envelope)
         if not isinstance(message, Message):
-            self._receive_of_chain(envelope, message)
+            self.receive_of_chain(envelope, message)
         elif envelope.instance < self.instance:
             self.receive_from_behind(envelope)
         elif envelope.instance > self.instance:
@@ -197,9 +198,6 @@ class BaseReplicatedValue(Voting):
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
         """Handle the question of a server that may know no chain."""
 
-    def receive_other(self, envelope: Envelope) -> None:
-        """Handle a message that is not in the textbook."""
-
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         """Record a peer's position, unless it answers an earlier life of this server."""
         if message.asked_in == self.birth:
@@ -225,18 +223,18 @@ class BaseReplicatedValue(Voting):
         """Tell *uid*, which is only at *instance*, what it missed."""
 
     def ask_around(self) -> None:
-        """Probe every other server."""
+        """Ask every other server where it is."""
+        for uid in self.peers:
+            self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE))
 
     def go_on_alone(self) -> None:
         """Begin another chain with this server's state, and with this server only."""
 
     def waits_for(self) -> tuple[PeerID, ...]:
-        """Return the servers that this one must hear from before it takes part."""
-        return ()
-
-    def differing_peers(self) -> tuple[PeerID, ...]:
-        """Return the servers whose state differs from this one's, though the links are the same."""
-        return ()
+        """Return the peers that have not replied while this server knows no chain."""
+        if self.founding is not None:
+            return ()
+        return tuple(uid for uid in self.peers if uid not in self.whereabouts)
 
     def newest_vote_of(self, uid: PeerID) -> tuple[int, ProposalID] | None:  # noqa: ARG002
         """Return the link and proposal of the newest vote seen from *uid*."""
@@ -443,7 +441,8 @@ class BaseReplicatedValue(Voting):
 
     # -- checking and routing messages -------------------------------------------------------------
 
-    def _receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
+    def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
+        """Handle a message that is not one of Paxos."""
         match message:
             case Sync():
                 self.receive_sync(envelope, message)
@@ -462,7 +461,7 @@ class BaseReplicatedValue(Voting):
             case IAmAt():
                 self.receive_i_am_at(envelope, message)
             case _:
-                self.receive_other(envelope)
+                pass  # The parts of a snapshot, which a plain server never fetches.
 
     def _refuse_instance(self, envelope: Envelope, reason: Reason, words: str) -> None:
         asked = envelope.instance

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from multipaxos.runtime.messenger.arrivals import Refusal
 from multipaxos.runtime.report import phase
 from multipaxos.runtime.vitals import SLOW_SAVE_SECONDS, Room, room_for
+from multipaxos.strategies.comparison import differing_peers
 
 if TYPE_CHECKING:
     from multipaxos.runtime.server import Server
@@ -64,7 +65,7 @@ def _alarms_of(server: "Server") -> Iterator[tuple[str, str]]:
             f"is behind: the others had a link {behind_seconds:.0f} s ago that it has not reached",
         )
     yield from _slow_saves(server.vitals.saves.growth())
-    others = ", ".join(server.replica.differing_peers())
+    others = ", ".join(differing_peers(server.replica))
     if others:
         yield (
             "MultipaxosStatesDiffer",

@@ -74,13 +74,11 @@ class QuickValue(BaseReplicatedValue):
     # -- a large state -----------------------------------------------------------------------------
 
     @override
-    def receive_other(self, envelope: Envelope) -> None:
-        super().receive_other(envelope)
-        message = envelope.message
+    def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
+        super().receive_of_chain(envelope, message)
         if isinstance(message, SnapshotPart):
             self.receive_part(envelope, message)
-        else:
-            assert isinstance(message, FetchPart), "the base class handles all other messages"
+        elif isinstance(message, FetchPart):
             self.receive_fetch_part(envelope, message)
 
     def receive_part(self, envelope: Envelope, message: SnapshotPart) -> None:

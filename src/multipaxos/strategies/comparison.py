@@ -65,10 +65,6 @@ class Comparison(BaseReplicatedValue):
         if message.digest is not None:
             self._compare(envelope.sender, *message.digest)
 
-    @override
-    def differing_peers(self) -> tuple[PeerID, ...]:
-        return (*super().differing_peers(), *self.differ)
-
     def _compare(self, uid: PeerID, instance: int, theirs: int) -> None:
         ours = self._digest_before(instance)
         if ours is None:
@@ -102,3 +98,8 @@ class Comparison(BaseReplicatedValue):
         self._told = instance
         for uid in self.peers:
             self.send(uid, Sync(votes_from=self.votes_from, digest=(instance, digest)))
+
+
+def differing_peers(server: BaseReplicatedValue) -> tuple[PeerID, ...]:
+    """Return the peers whose state differs from that of *server*; none unless it compares."""
+    return tuple(server.differ) if isinstance(server, Comparison) else ()

@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Founding, Link, RequestID, Snapshot, Update, Updates
+from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.state_machine import EXPIRED
@@ -91,22 +91,19 @@ class Expiring(BaseReplicatedValue):
         super().receive_accept(message)
 
     @override
-    def learn_link(self, link: Link) -> None:
-        if isinstance(link, Updates):
+    def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
+        # instance_began comes too late: new members may make this server propose before it.
+        if learned is None:
+            self._last_at = self.now
+        elif isinstance(learned, Updates):
             # Counting from a later instant is safe: it only loses time.
-            if link == self.paxos.wish:
+            if learned == self.paxos.wish:
                 self._last_at = self._proposed_at
-            elif link == self.paxos.state.accepted_value:
+            elif learned == self.paxos.state.accepted_value:
                 self._last_at = self._accepted_at
             else:
                 self._last_at = self.now
-        super().learn_link(link)
-
-    @override
-    def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
-        # instance_began comes too late: new members may make this server propose before it.
-        self._last_at = self.now
-        super().install(instance, founding, snapshot)
+        super().advance_instance(instance, snapshot, learned=learned)
 
     @override
     def time_to_read_at(self) -> int:

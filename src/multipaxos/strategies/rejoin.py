@@ -134,13 +134,7 @@ class Rejoining(BaseReplicatedValue):
             self._last_wait = text
             self.note(EventKind.WAITING, literally(text), waits_for=self.waits_for())
 
-    # -- asking where the others are ---------------------------------------------------------------
-
-    @override
-    def ask_around(self) -> None:
-        super().ask_around()
-        for uid in self.peers:
-            self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE))
+    # -- telling where the servers are -------------------------------------------------------------
 
     @override
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
@@ -170,13 +164,6 @@ class Rejoining(BaseReplicatedValue):
         super().receive_i_am_at(envelope, message)
         if message.asked_in == self.birth:
             self._consider_founding()
-
-    @override
-    def waits_for(self) -> tuple[PeerID, ...]:
-        """Return the peers that have not replied while this server knows no chain."""
-        if self.founding is not None:
-            return ()
-        return tuple(uid for uid in self.peers if uid not in self.whereabouts)
 
     # -- link 0 ------------------------------------------------------------------------------------
 

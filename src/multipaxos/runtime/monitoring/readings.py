@@ -14,6 +14,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.runtime.messenger.arrivals import Refusal
 from multipaxos.runtime.vitals import room_for
+from multipaxos.strategies.comparison import differing_peers
 
 if TYPE_CHECKING:
     from multipaxos.runtime.server import Server
@@ -69,7 +70,7 @@ class Readings(Collector):
         yield _gauge(
             "differing_peers",
             "Servers whose state differs from this one's, though they applied the same links.",
-            len(replica.differing_peers()),
+            len(differing_peers(replica)),
         )
         yield _labelled(
             "clock_difference",
