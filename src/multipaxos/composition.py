@@ -4,6 +4,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from difflib import get_close_matches
 from functools import lru_cache
 from random import Random
+from typing import cast
 
 from composable_paxos import PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -131,7 +132,7 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
             f"{name}.strategy must be a {Strategy.__module__}.Strategy whose 'inside' is empty "
             f"or names a built-in strategy, not {says!r}"
         )
-    fault = _fault_in_methods(found)
+    fault = _fault_in_methods(cast("type", found))
     if fault:
         raise UnknownStrategyError(f"the class {name} {fault}")
     return found

@@ -38,7 +38,8 @@ MUTABLE = (dict, set, list, deque, Random, Outbox)
 
 def twin_of(replica: BaseReplicatedValue) -> BaseReplicatedValue:
     """Return a server in the same state, without the express lane."""
-    twin = object.__new__(class_without_lane(type(replica)))
+    server: type = type(replica)
+    twin = object.__new__(class_without_lane(server))
     vars(twin).update(copied(replica))
     return twin
 

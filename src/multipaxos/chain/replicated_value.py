@@ -1,18 +1,33 @@
 """
-The passive replicated value: it answers messages and applies links, and starts nothing.
+The passive server: it answers messages and applies links, and starts nothing.
 
-Every behaviour that a strategy may change is a method here. A strategy is a mixin over this class:
-it overrides hooks, calls ``super()``, and knows no other mixin.
+:class:`ChainPosition` is its state and its effects. :class:`BaseReplicatedValue` is its behaviour,
+in the order in which a write meets it. A strategy is a mixin over that class: it overrides hooks,
+calls ``super()``, and knows no other mixin.
 """
 
-from collections.abc import Iterable
-from typing import Any, ClassVar
+from collections import deque
+from collections.abc import Iterable, Sequence
+from random import Random
+from typing import Any, ClassVar, assert_never
 
-from typing_extensions import override
-
-from composable_paxos import Accept, AcceptorState, Message, PeerID, Prepare, ProposalID, Resolution
-from multipaxos.chain.effects import Applied, Changes, LocalRead, Outbox, Timer
-from multipaxos.chain.events import EventKind, Reason, Refusal, literally
+from composable_paxos import (
+    LOWEST,
+    Accept,
+    Accepted,
+    AcceptorState,
+    Message,
+    Nack,
+    PaxosInstance,
+    PeerID,
+    Prepare,
+    Promise,
+    ProposalID,
+    Quorums,
+    Resolution,
+)
+from multipaxos.chain.effects import Answer, Applied, Changes, LocalRead, Outbox, Save, Timer
+from multipaxos.chain.events import Event, EventKind, Reason, Refusal, literally, name_of
 from multipaxos.chain.ledger import apply_link, outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
@@ -20,9 +35,11 @@ from multipaxos.chain.links import (
     Backup,
     Chosen,
     DecidedLink,
+    DurableState,
     Founders,
     Founding,
     Link,
+    Outcome,
     Refused,
     RequestID,
     Snapshot,
@@ -43,17 +60,259 @@ from multipaxos.chain.messages import (
     Sync,
     WhereAreYou,
 )
+from multipaxos.chain.settings import Membership, Settings
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.voting import LOWEST_ORDINARY_NUMBER, Voting
-from multipaxos.machines.charter import Rules, named_by
-from multipaxos.machines.state_machine import Command, UnknownVersionError
+from multipaxos.machines.charter import Rules, named_by, quorums_of, version_of_machine
+from multipaxos.machines.state_machine import Command, StateMachine, UnknownVersionError
+
+MASTERS_NUMBER = 1
+"""The proposal number that only the master named by the chain may use, in every instance."""
+
+LOWEST_ORDINARY_NUMBER = 2
 
 
-class BaseReplicatedValue(Voting):
+class ChainPosition:
     """
-    One server's part in keeping the chain: learns, applies, proposes its clients' updates.
+    One server's place in the chain, and what it asks its driver for.
 
-    State, beside that of the base classes: the *queue* of updates that are in no link yet; the
+    Durable state: *birth*, *founders*, *founding*, *instance*, *votes_from*, *snapshot*, and the
+    acceptor's state in *paxos*; :class:`DurableState` explains them. Every change to it is saved
+    automatically. A server is *memoryless* until it votes or learns the chain: it may have had a
+    state before, and lost it.
+
+    Derived from that: the *voters* and their *quorums*; whether this server *is a member* in its
+    present life (only members vote), or *is an outsider*, not even listed by uid; how many clients
+    the chain remembers, and so how many updates may wait here.
+
+    Of the event in progress: when it began, by this server's clock (*now*, which the driver sets);
+    the *outbox*, the messages to oneself, and the requests whose clients wait here. Trace events
+    are recorded only if the server *is watched*.
+    """
+
+    roles: type[PaxosInstance] = PaxosInstance
+    """The class that runs one instance: single-decree Paxos, or a variant."""
+
+    def __init__(
+        self,
+        *,
+        membership: Membership,
+        settings: Settings,
+        machine: StateMachine,
+        state: DurableState | None,
+        rng: Random,
+    ) -> None:
+        """Resume from *state*, or begin without memory (None). All randomness is from *rng*."""
+        self.membership = membership
+        self.settings = settings
+        self.newest_machine = self.machine = machine
+        self.rng = rng
+        self.uid = membership.uid
+        self.saved = state
+        self.now = 0.0
+        if state is None:
+            empty = Snapshot(value=machine.initial())
+            state = DurableState(birth=self.draw_name(), snapshot=empty)
+        self.memoryless = state.is_blank
+        self._durable = state
+        self.birth = state.birth
+        self.founders: Founders = state.founders
+        self.founding: Founding | None = state.founding
+        self.instance = state.instance
+        self.votes_from = state.votes_from
+        self.snapshot = state.snapshot
+        self._take_place()
+        self.paxos = self._new_paxos(state.acceptor)
+        self.is_watched = True
+        self.decided_by: ProposalID | None = None
+        self.unsaved_links: list[DecidedLink] = []
+        self.outbox = Outbox()
+        self._waiting: set[RequestID] = set()
+        self._to_self: deque[tuple[int, Message]] = deque()
+
+    @property
+    def durable(self) -> DurableState:
+        """What must survive a crash, as of now: the same object as long as nothing changes."""
+        state = DurableState(
+            birth=self.birth,
+            founders=self.founders,
+            founding=self.founding,
+            instance=self.instance,
+            votes_from=self.votes_from,
+            acceptor=self.paxos.state,
+            snapshot=self.snapshot,
+        )
+        if state != self._durable:
+            self._durable = state
+        return self._durable
+
+    @property
+    def chain_id(self) -> str:
+        """The chain's name; empty until link 0 is known."""
+        return "" if self.founding is None else self.founding.chain_id
+
+    @property
+    def master(self) -> PeerID | None:
+        """The master that the links before this instance name; None if they name none."""
+        return None if self.snapshot.master is None else self.snapshot.master.uid
+
+    @property
+    def peers(self) -> tuple[PeerID, ...]:
+        """The other voters."""
+        return tuple(uid for uid in self.voters if uid != self.uid)
+
+    @property
+    def was_member(self) -> bool:
+        """Whether the chain has ever named this server in its present life."""
+        return self.votes_from > 0 or (
+            self.founding is not None and (self.uid, self.birth) in self.founding.founders
+        )
+
+    @property
+    def is_untouched(self) -> bool:
+        """Whether this server has neither proposed nor promised anything in this instance."""
+        return self.paxos.proposal_id == LOWEST and self.paxos.state.promised_id == LOWEST
+
+    @property
+    def usual_quorums(self) -> Quorums:
+        """The voters' quorums on every link but the first."""
+        charter = self.snapshot.charter
+        return self.choose_quorums(self.voters, None if charter is None else charter.rules)
+
+    def choose_quorums(self, voters: Sequence[PeerID], rules: Rules | None) -> Quorums:
+        """Return the quorums of *voters*: majorities, unless the chain's *rules* say otherwise."""
+        return Quorums.majority(voters) if rules is None else quorums_of(voters, rules)
+
+    def draw_name(self) -> str:
+        """Draw a unique name: 64 random bits."""
+        return f"{self.rng.getrandbits(64):016x}"
+
+    def become_stranger(self) -> None:
+        """Take a new birth, because this server no longer knows how it voted."""
+        self.birth = self.draw_name()
+        self.votes_from = 0
+        self.founders = ()
+        self._take_place()
+        self.paxos = self._new_paxos(AcceptorState())
+
+    def _take_place(self) -> None:
+        """Derive the voters, quorums and limits from the durable state."""
+        charter = self.snapshot.charter
+        if self.founding is not None:
+            self.machine = self.newest_machine.of_version(version_of_machine(charter))
+        if charter is not None:
+            self.voters = charter.voters
+            self.is_member = charter.names(self.uid, self.birth)
+            self.is_outsider = charter.member(self.uid) is None
+            self.sessions_max = charter.rules.sessions_max
+        else:
+            self.voters = self.membership.servers
+            self.is_member = self.founding is None or self.was_member
+            self.is_outsider = False
+            self.sessions_max = self.settings.sessions_max
+        # A request must not be forgotten while it waits.
+        self.queue_max = min(self.settings.queue_max, max(1, self.sessions_max - 1))
+        self.quorums = self.usual_quorums
+        if self.instance == 0:
+            # Link 0 takes every server. A majority could lose one member's memory, and found a
+            # second chain with the others.
+            everybody = len(self.voters)
+            self.quorums = Quorums(
+                acceptors=frozenset(self.voters), promise_size=everybody, accept_size=everybody
+            )
+
+    def _new_paxos(self, acceptor: AcceptorState) -> PaxosInstance:
+        return self.roles(self.uid, self.quorums, acceptor, lowest_number=LOWEST_ORDINARY_NUMBER)
+
+    # -- effects -----------------------------------------------------------------------------------
+
+    def send(self, receiver: PeerID, message: Message | ChainMessage) -> None:
+        """Send *message* about the instance in progress; to oneself, at the end of this event."""
+        if receiver == self.uid:
+            assert isinstance(message, Message), "only Paxos messages go to oneself"
+            self._to_self.append((self.instance, message))
+            return
+        envelope = Envelope(
+            cluster=self.membership.cluster,
+            chain_id=self.chain_id,
+            instance=self.instance,
+            sender=self.uid,
+            receiver=receiver,
+            message=message,
+            decided_by=self.decided_by,
+        )
+        self.outbox.send += (envelope,)
+
+    def broadcast(self, message: Message) -> None:
+        """Send *message* to all voters, this server included."""
+        for uid in self.voters:
+            self.send(uid, message)
+
+    def set_timer(self, timer: Timer, seconds: float) -> None:
+        """Let *timer* fire in *seconds*, counted from this event; restart it if it runs."""
+        self.outbox.timers[timer] = seconds
+
+    def cancel_timer(self, timer: Timer) -> None:
+        """Stop *timer*, if it runs."""
+        self.outbox.timers[timer] = None
+
+    def answer(self, request_id: RequestID, outcome: Outcome) -> None:
+        """Tell the client of *request_id*, if it waits here."""
+        if request_id in self._waiting:
+            self._waiting.remove(request_id)
+            self.outbox.answers += (Answer(request_id=request_id, outcome=outcome),)
+
+    def read_locally(self, read: LocalRead) -> None:
+        """Have the driver answer *read* if the lease still runs."""
+        self.outbox.reads += (read,)
+
+    def tell_charter(self) -> None:
+        """Report the members and their addresses to the driver and the trace."""
+        charter = self.outbox.charter = self.snapshot.charter
+        if charter is not None:
+            self.note(EventKind.MEMBERS, literally(charter.in_words()), charter=charter)
+
+    def warn(self, sentence: str) -> None:
+        """Warn the operator with a *sentence* that says what to do."""
+        self.outbox.warning = sentence
+
+    def halt(self, reason: str) -> None:
+        """Stop this server for good. The *reason* says what to do."""
+        self.outbox.halt = reason
+
+    def note(self, kind: EventKind, template: str, **details: object) -> None:
+        """Record an :class:`Event` for the trace."""
+        if self.is_watched:
+            details = {"instance": self.instance, **details}
+            self.outbox.events += (Event(kind=kind, template=template, details=details),)
+
+    def note_refusal(
+        self, message: Message | ChainMessage, refusal: Refusal, *, sender: PeerID
+    ) -> None:
+        """Record that *message* from *sender* was refused, and why."""
+        self.note(
+            EventKind.REFUSED,
+            literally(f"refused {name_of(message)}: {refusal.words}"),
+            message=message,
+            sender=sender,
+            reason=refusal.reason,
+            **refusal.details,
+        )
+
+    def take_save(self) -> Save | None:
+        """Return the save of this event; there is one whenever the durable state changed."""
+        state = self.durable
+        if state is self.saved:
+            return None
+        self.saved = state
+        decided, self.unsaved_links = tuple(self.unsaved_links), []
+        return Save(state=state, decided=decided)
+
+
+class BaseReplicatedValue(ChainPosition):
+    """
+    One server's part in keeping the chain: proposes, votes, learns and applies.
+
+    State, beside that of the base class: the *queue* of updates that are in no link yet; the
     *lease*, the timer that runs while this server may answer reads alone; the *whereabouts* that
     peers have reported since its birth; and whether it *is replaying* a batch of missed links.
 
@@ -162,85 +421,7 @@ class BaseReplicatedValue(Voting):
         outbox, self.outbox = self.outbox, Outbox()
         return outbox
 
-    # -- messages ----------------------------------------------------------------------------------
-
-    def take_hint(self, envelope: Envelope) -> None:
-        """Handle the hints in any message's *envelope*."""
-
-    def receive_from_behind(self, envelope: Envelope) -> None:
-        """Refuse a request about a closed link, and help its sender; a reply may just be late."""
-        if isinstance(envelope.message, Prepare | Accept):
-            self._refuse_instance(envelope, Reason.BEHIND, "closed")
-            self.help_peer(envelope.sender, envelope.instance)
-
-    def receive_from_ahead(self, envelope: Envelope) -> None:
-        """Refuse a request about a link to come, and ask the sender of any message for help."""
-        if isinstance(envelope.message, Prepare | Accept):
-            self._refuse_instance(envelope, Reason.AHEAD, "to come")
-        self.ask_for_help(envelope.sender)
-
-    def receive_sync(self, envelope: Envelope, message: Sync) -> None:  # noqa: ARG002 - for strategies
-        """Help a server that is behind, and ask one that is ahead for help."""
-        if envelope.instance < self.instance:
-            self.help_peer(envelope.sender, envelope.instance)
-        elif envelope.instance > self.instance:
-            self.ask_for_help(envelope.sender)
-
-    def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
-        """Handle a snapshot of the state before the envelope's instance."""
-
-    def receive_decided(self, envelope: Envelope, message: Decided) -> None:
-        """Handle links that another server has learned."""
-
-    def receive_other_chain(self, envelope: Envelope) -> None:
-        """Handle the news that a server keeps another chain."""
-
-    def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
-        """Handle the question of a server that may know no chain."""
-
-    def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
-        """Record a peer's position, unless it answers an earlier life of this server."""
-        if message.asked_in == self.birth:
-            self.whereabouts[envelope.sender] = message
-
-    def receive_forward(self, envelope: Envelope, message: Forward) -> None:
-        """Take updates of another server's clients."""
-        for update in message.updates:
-            self.take_update(update, origin=envelope.sender)
-        self.propose_next()
-
-    def receive_answered(self, message: Answered) -> None:
-        """Take the result of a read that was forwarded."""
-        self.queue.pop(message.request_id, None)
-        self.answer(message.request_id, Chosen(link=message.link, result=message.result))
-
-    # -- what strategies offer each other ----------------------------------------------------------
-
-    def ask_for_help(self, uid: PeerID) -> None:
-        """Ask *uid*, which is at a later link, for what this server missed."""
-
-    def help_peer(self, uid: PeerID, instance: int) -> None:
-        """Tell *uid*, which is only at *instance*, what it missed."""
-
-    def ask_around(self) -> None:
-        """Ask every other server where it is."""
-        for uid in self.peers:
-            self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE))
-
-    def go_on_alone(self) -> None:
-        """Begin another chain with this server's state, and with this server only."""
-
-    def waits_for(self) -> tuple[PeerID, ...]:
-        """Return the peers that have not replied while this server knows no chain."""
-        if self.founding is not None:
-            return ()
-        return tuple(uid for uid in self.peers if uid not in self.whereabouts)
-
-    def newest_vote_of(self, uid: PeerID) -> tuple[int, ProposalID] | None:  # noqa: ARG002
-        """Return the link and proposal of the newest vote seen from *uid*."""
-        return None
-
-    # -- proposing ---------------------------------------------------------------------------------
+    # -- from a request to a proposal --------------------------------------------------------------
 
     def take_update(self, update: Update, *, origin: PeerID) -> None:  # noqa: ARG002 - for strategies
         """
@@ -281,19 +462,6 @@ class BaseReplicatedValue(Voting):
                 # It returns no Accept: a round begins only once there is a value.
                 self.paxos.propose_value(link)
 
-    def next_link(self) -> Link | None:
-        """Return the link to propose: the oldest update, None if none waits."""
-        for update in self.queue.values():
-            return Updates(updates=(update,))
-        return None
-
-    def first_rules(self) -> Rules:
-        """Return the initial rules of a new or upgraded chain."""
-        # Some servers of an old chain may lack the newest version of a custom machine.
-        machine = self.newest_machine
-        version = machine.version if self.founding is None or machine.is_built_in else 1
-        return Rules(sessions_max=self.settings.sessions_max, machine_version=version)
-
     def may_propose(self) -> bool:
         """Tell whether this server may begin rounds now: nobody else leads, and it votes itself."""
         if self.founding is None:
@@ -303,48 +471,146 @@ class BaseReplicatedValue(Voting):
         own = ProposalID(LOWEST_ORDINARY_NUMBER, self.uid)
         return is_turn and self.vote_refusal(own) is None
 
-    def newborn(self) -> Founders:
-        """Return the servers that answered, and this one, each with its present life."""
-        born = {uid: at.birth for uid, at in self.whereabouts.items()}
-        return tuple(sorted({**born, self.uid: self.birth}.items()))
-
-    def takes_part(self, uid: PeerID) -> bool:
-        """
-        Tell whether *uid* may vote and propose in this instance, as far as this server knows.
-
-        A server that lost its memory may not while its request to be readmitted is pending.
-        """
-        if uid == self.uid:
-            return not self.memoryless and self.is_member and self.instance >= self.votes_from
-        asks = (update.command for update in self.queue.values())
-        return uid in self.voters and not any(named_by(command) == uid for command in asks)
-
-    def time_to_read_at(self) -> int:
-        """Return the chain's time for a read made now: by default that of the newest link."""
-        return self.snapshot.time
-
-    def leader(self) -> PeerID | None:
-        """
-        Return the server that proposes for all clients: the master, or whose turn it is.
-
-        None: each server proposes for its own clients.
-        """
-        return self.master or (None if self.founding is None else self.whose_turn())
-
-    def whose_turn(self) -> PeerID | None:
-        """Return who proposes for all while there is no master; None: every server may."""
+    def next_link(self) -> Link | None:
+        """Return the link to propose: the oldest update, None if none waits."""
+        for update in self.queue.values():
+            return Updates(updates=(update,))
         return None
 
-    def ways_to(self, uid: PeerID) -> tuple[PeerID, ...]:
-        """Return the servers that relay forwarded updates to *uid*: itself, by default."""
-        return (uid,)
+    # -- a round, in the order of the paper --------------------------------------------------------
 
-    def leader_is_late(self, uid: PeerID) -> None:
-        """Note that the leader *uid* has not put forwarded updates into the chain in time."""
+    def start_round(self) -> None:
+        """Begin a round: ask for promises."""
+        self.broadcast(self.paxos.prepare())
+
+    def receive_in_instance(self, message: Message) -> None:
+        """Handle a Paxos message of the instance in progress."""
+        match message:
+            case Prepare():
+                self.receive_prepare(message)
+            case Promise():
+                self.receive_promise(message)
+            case Accept():
+                self.receive_accept(message)
+            case Accepted():
+                self.receive_accepted(message)
+            case Nack():
+                self.receive_nack(message)
+            case _:
+                assert_never(message)
+
+    def receive_prepare(self, message: Prepare) -> None:
+        """Promise or refuse, as acceptor."""
+        reply = self.vote(message)
+        if reply is not None:
+            self.send(message.proposal_id.uid, reply)
+
+    def receive_promise(self, message: Promise) -> None:
+        """Count a promise, as proposer."""
+        accept = self.paxos.receive_promise(message)
+        if accept is not None:
+            self.send_accept(accept)
+
+    def send_accept(self, accept: Accept) -> None:
+        """Ask all acceptors, for the first time in this round, to accept."""
+        self.broadcast(accept)
+
+    def receive_accept(self, message: Accept) -> None:
+        """Accept, and tell all learners; or refuse, as acceptor."""
+        reply = self.vote(message)
+        if isinstance(reply, Accepted):
+            self.tell_acceptance(reply)
+        elif reply is not None:
+            self.send(message.proposal_id.uid, reply)
+
+    def tell_acceptance(self, accepted: Accepted) -> None:
+        """Tell all learners of this server's acceptance."""
+        self.broadcast(accepted)
+
+    def receive_accepted(self, message: Accepted) -> None:
+        """Count an acceptance, as learner."""
+        resolution = self.paxos.receive_accepted(message)
+        if resolution is not None:
+            self.resolve(resolution)
+
+    def receive_nack(self, message: Nack) -> None:
+        """Count a refusal, as proposer."""
+        prepare = self.paxos.receive_nack(message)
+        if prepare is not None:
+            self.note(
+                EventKind.ROUND_LOST,
+                "too many refuse {proposal_id}",
+                proposal_id=message.proposal_id,
+                promised_id=message.promised_id,
+            )
+            self.round_lost(prepare)
+
+    def round_lost(self, prepare: Prepare) -> None:
+        """Go on after a round that can no longer succeed: send *prepare*, by default."""
+        self.broadcast(prepare)
+
+    # -- voting, or refusing to --------------------------------------------------------------------
+
+    def vote(self, message: Prepare | Accept) -> Promise | Accepted | Nack | None:
+        """Return the acceptor's answer to *message*; None if this server does not vote on it."""
+        refusal = self.vote_refusal(message.proposal_id)
+        if refusal is not None:
+            self.leave_unanswered(message, refusal)
+            return None
+        reply = (
+            self.paxos.receive_prepare(message)
+            if isinstance(message, Prepare)
+            else self.paxos.receive_accept(message)
+        )
+        if self.is_watched:
+            self._note_vote(message, reply)
+        return reply
+
+    def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
+        """
+        Return why this server does not vote on *proposal_id* at all; None if it votes.
+
+        Such a refusal is silent; the acceptor's own is a Nack.
+        """
+        if not self.is_member:
+            return Refusal(Reason.NO_MEMBER, "this server, as it is now, is not a member")
+        if self.instance < self.votes_from:
+            return Refusal(
+                Reason.VOTES_FROM,
+                f"no votes below link {self.votes_from}: some may have been forgotten",
+                {"votes_from": self.votes_from},
+            )
+        if proposal_id.number == MASTERS_NUMBER and proposal_id.uid != self.master:
+            return Refusal(
+                Reason.NUMBER_ONE,
+                f"number {MASTERS_NUMBER} belongs to the master, {self.master or 'nobody'}",
+                {"master": self.master},
+            )
+        return None
+
+    def leave_unanswered(self, message: Prepare | Accept, refusal: Refusal) -> None:
+        """Do not vote on *message*, because of *refusal*, and tell only the trace."""
+        self.note_refusal(message, refusal, sender=message.proposal_id.uid)
+
+    def _note_vote(self, message: Prepare | Accept, reply: Promise | Accepted | Nack) -> None:
+        number = reply.proposal_id
+        match reply:
+            case Promise(accepted_id=last):
+                text = "promised {proposal_id}"
+                self.note(EventKind.PROMISED, text, proposal_id=number, accepted_id=last)
+            case Accepted(value=value):
+                text = "accepted {proposal_id}"
+                self.note(EventKind.ACCEPTED, text, proposal_id=number, value=value)
+            case Nack(promised_id=promised):
+                refusal = Refusal(
+                    Reason.PROMISED, f"promised {promised}", {"promised_id": promised}
+                )
+                self.note_refusal(message, refusal, sender=number.uid)
+            case _:
+                assert_never(reply)
 
     # -- learning ----------------------------------------------------------------------------------
 
-    @override
     def resolve(self, resolution: Resolution) -> None:
         """Learn the link that this instance has chosen."""
         if self.is_watched:
@@ -425,48 +691,7 @@ class BaseReplicatedValue(Voting):
     def instance_began(self, *, learned: Link | None) -> None:
         """Handle the beginning of an instance. Does nothing by default."""
 
-    def begin_life(self) -> None:
-        """Stop being memoryless: this server votes, or knows the chain."""
-        if self.memoryless:
-            self.memoryless = False
-            self.joined()
-
-    def joined(self) -> None:
-        """Begin to work, now that this server has memory: propose what waits, by default."""
-        self.propose_next()
-
-    def foreign_lease_ended(self) -> None:
-        """Handle the end of another server's lease: propose what waits, by default."""
-        self.propose_next()
-
-    # -- checking and routing messages -------------------------------------------------------------
-
-    def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
-        """Handle a message that is not one of Paxos."""
-        match message:
-            case Sync():
-                self.receive_sync(envelope, message)
-            case CatchUp():
-                self.receive_catch_up(envelope, message)
-            case Decided():
-                self.receive_decided(envelope, message)
-            case Forward():
-                self.receive_forward(envelope, message)
-            case Answered():
-                self.receive_answered(message)
-            case OtherChain():
-                self.receive_other_chain(envelope)
-            case WhereAreYou():
-                self.receive_where_are_you(envelope, message)
-            case IAmAt():
-                self.receive_i_am_at(envelope, message)
-            case _:
-                pass  # The parts of a snapshot, which a plain server never fetches.
-
-    def _refuse_instance(self, envelope: Envelope, reason: Reason, words: str) -> None:
-        asked = envelope.instance
-        refusal = Refusal(reason, f"link {asked} is {words} here", {"asked": asked})
-        self.note_refusal(envelope.message, refusal, sender=envelope.sender)
+    # -- messages about other links, and about the chain -------------------------------------------
 
     def _envelope_refusal(self, envelope: Envelope) -> Refusal | None:
         message, theirs = envelope.message, envelope.chain_id
@@ -493,6 +718,171 @@ class BaseReplicatedValue(Voting):
         # A future member may be running already, and list itself as a founder.
         uids = {uid for uid, _ in link.founders}
         return "" if uids == {*self.voters} else "with other servers than are configured here"
+
+    def take_hint(self, envelope: Envelope) -> None:
+        """Handle the hints in any message's *envelope*."""
+
+    def receive_from_behind(self, envelope: Envelope) -> None:
+        """Refuse a request about a closed link, and help its sender; a reply may just be late."""
+        if isinstance(envelope.message, Prepare | Accept):
+            self._refuse_instance(envelope, Reason.BEHIND, "closed")
+            self.help_peer(envelope.sender, envelope.instance)
+
+    def receive_from_ahead(self, envelope: Envelope) -> None:
+        """Refuse a request about a link to come, and ask the sender of any message for help."""
+        if isinstance(envelope.message, Prepare | Accept):
+            self._refuse_instance(envelope, Reason.AHEAD, "to come")
+        self.ask_for_help(envelope.sender)
+
+    def _refuse_instance(self, envelope: Envelope, reason: Reason, words: str) -> None:
+        asked = envelope.instance
+        refusal = Refusal(reason, f"link {asked} is {words} here", {"asked": asked})
+        self.note_refusal(envelope.message, refusal, sender=envelope.sender)
+
+    def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
+        """Handle a message that is not one of Paxos."""
+        match message:
+            case Sync():
+                self.receive_sync(envelope, message)
+            case CatchUp():
+                self.receive_catch_up(envelope, message)
+            case Decided():
+                self.receive_decided(envelope, message)
+            case Forward():
+                self.receive_forward(envelope, message)
+            case Answered():
+                self.receive_answered(message)
+            case OtherChain():
+                self.receive_other_chain(envelope)
+            case WhereAreYou():
+                self.receive_where_are_you(envelope, message)
+            case IAmAt():
+                self.receive_i_am_at(envelope, message)
+            case _:
+                pass  # The parts of a snapshot, which a plain server never fetches.
+
+    def receive_sync(self, envelope: Envelope, message: Sync) -> None:  # noqa: ARG002 - for strategies
+        """Help a server that is behind, and ask one that is ahead for help."""
+        if envelope.instance < self.instance:
+            self.help_peer(envelope.sender, envelope.instance)
+        elif envelope.instance > self.instance:
+            self.ask_for_help(envelope.sender)
+
+    def ask_for_help(self, uid: PeerID) -> None:
+        """Ask *uid*, which is at a later link, for what this server missed."""
+
+    def help_peer(self, uid: PeerID, instance: int) -> None:
+        """Tell *uid*, which is only at *instance*, what it missed."""
+
+    def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
+        """Handle a snapshot of the state before the envelope's instance."""
+
+    def receive_decided(self, envelope: Envelope, message: Decided) -> None:
+        """Handle links that another server has learned."""
+
+    def receive_other_chain(self, envelope: Envelope) -> None:
+        """Handle the news that a server keeps another chain."""
+
+    # -- joining a chain ---------------------------------------------------------------------------
+
+    def ask_around(self) -> None:
+        """Ask every other server where it is."""
+        for uid in self.peers:
+            self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE))
+
+    def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
+        """Handle the question of a server that may know no chain."""
+
+    def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
+        """Record a peer's position, unless it answers an earlier life of this server."""
+        if message.asked_in == self.birth:
+            self.whereabouts[envelope.sender] = message
+
+    def waits_for(self) -> tuple[PeerID, ...]:
+        """Return the peers that have not replied while this server knows no chain."""
+        if self.founding is not None:
+            return ()
+        return tuple(uid for uid in self.peers if uid not in self.whereabouts)
+
+    def newborn(self) -> Founders:
+        """Return the servers that answered, and this one, each with its present life."""
+        born = {uid: at.birth for uid, at in self.whereabouts.items()}
+        return tuple(sorted({**born, self.uid: self.birth}.items()))
+
+    def newest_vote_of(self, uid: PeerID) -> tuple[int, ProposalID] | None:  # noqa: ARG002
+        """Return the link and proposal of the newest vote seen from *uid*."""
+        return None
+
+    def first_rules(self) -> Rules:
+        """Return the initial rules of a new or upgraded chain."""
+        # Some servers of an old chain may lack the newest version of a custom machine.
+        machine = self.newest_machine
+        version = machine.version if self.founding is None or machine.is_built_in else 1
+        return Rules(sessions_max=self.settings.sessions_max, machine_version=version)
+
+    def begin_life(self) -> None:
+        """Stop being memoryless: this server votes, or knows the chain."""
+        if self.memoryless:
+            self.memoryless = False
+            self.joined()
+
+    def joined(self) -> None:
+        """Begin to work, now that this server has memory: propose what waits, by default."""
+        self.propose_next()
+
+    def go_on_alone(self) -> None:
+        """Begin another chain with this server's state, and with this server only."""
+
+    # -- if one server leads -----------------------------------------------------------------------
+
+    def leader(self) -> PeerID | None:
+        """
+        Return the server that proposes for all clients: the master, or whose turn it is.
+
+        None: each server proposes for its own clients.
+        """
+        return self.master or (None if self.founding is None else self.whose_turn())
+
+    def whose_turn(self) -> PeerID | None:
+        """Return who proposes for all while there is no master; None: every server may."""
+        return None
+
+    def takes_part(self, uid: PeerID) -> bool:
+        """
+        Tell whether *uid* may vote and propose in this instance, as far as this server knows.
+
+        A server that lost its memory may not while its request to be readmitted is pending.
+        """
+        if uid == self.uid:
+            return not self.memoryless and self.is_member and self.instance >= self.votes_from
+        asks = (update.command for update in self.queue.values())
+        return uid in self.voters and not any(named_by(command) == uid for command in asks)
+
+    def receive_forward(self, envelope: Envelope, message: Forward) -> None:
+        """Take updates of another server's clients."""
+        for update in message.updates:
+            self.take_update(update, origin=envelope.sender)
+        self.propose_next()
+
+    def receive_answered(self, message: Answered) -> None:
+        """Take the result of a read that was forwarded."""
+        self.queue.pop(message.request_id, None)
+        self.answer(message.request_id, Chosen(link=message.link, result=message.result))
+
+    def ways_to(self, uid: PeerID) -> tuple[PeerID, ...]:
+        """Return the servers that relay forwarded updates to *uid*: itself, by default."""
+        return (uid,)
+
+    def leader_is_late(self, uid: PeerID) -> None:
+        """Note that the leader *uid* has not put forwarded updates into the chain in time."""
+
+    def foreign_lease_ended(self) -> None:
+        """Handle the end of another server's lease: propose what waits, by default."""
+        self.propose_next()
+
+    def time_to_read_at(self) -> int:
+        """Return the chain's time for a read made now: by default that of the newest link."""
+        return self.snapshot.time
 
 
 def _is_for_newcomers(envelope: Envelope) -> bool:

@@ -23,8 +23,8 @@ from multipaxos.chain.effects import Applied, Outbox, Save, Timer
 from multipaxos.chain.ledger import apply_link, outcome_so_far
 from multipaxos.chain.links import DecidedLink, DurableState, Link, RequestID, Update, Updates
 from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.voting import MASTERS_NUMBER
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, Result
@@ -100,7 +100,8 @@ class Express(
     def __init__(self, **arguments: Any) -> None:
         """Begin with nothing done."""
         super().__init__(**arguments)
-        self._stands_for_all = _is_all_there_is(type(self))
+        server: type = type(self)
+        self._stands_for_all = _is_all_there_is(server)
         self._has_begun = False
         self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
         self.save_decides = True

@@ -22,8 +22,8 @@ from composable_paxos import Accept, AcceptorState, Message, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import DurableState, Link, Snapshot
 from multipaxos.chain.messages import ChainMessage
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.voting import MASTERS_NUMBER
 from multipaxos.speed.quick import QuickValue
 
 DECIDED_LINKS_MAX = 16

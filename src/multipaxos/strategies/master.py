@@ -8,9 +8,8 @@ from composable_paxos import Accept, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Link, NewMaster, Updates
-from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.voting import MASTERS_NUMBER
 from multipaxos.machines.charter import MULTIPAXOS, amend
 
 HOURGLASSES = (Timer.HOURGLASS_LEFT, Timer.HOURGLASS_RIGHT)

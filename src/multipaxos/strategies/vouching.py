@@ -8,9 +8,8 @@ from composable_paxos import Accept, Accepted, PeerID, Prepare, Promise, Proposa
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind, Reason, Refusal
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
-from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.chain.voting import MASTERS_NUMBER
 
 UNSAVED_LINKS = 64
 """

@@ -5,8 +5,7 @@ from typing_extensions import override
 from composable_paxos import LOWEST, Accept, Message, Prepare, ProposalID, Resolution
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import ChainMessage, Envelope
-from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.chain.voting import MASTERS_NUMBER
+from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.speed.quick import QuickValue
 
 

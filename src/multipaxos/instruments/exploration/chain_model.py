@@ -15,8 +15,7 @@ from composable_paxos import LOWEST
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import DurableState, Founding, Link, NewMaster, Snapshot
-from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.chain.voting import MASTERS_NUMBER
+from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.composition import rules_in
 from multipaxos.instruments.exploration.chain_bounds import UNCOUNTED, ChainBounds
 from multipaxos.instruments.exploration.chain_clock import Clocks

@@ -11,8 +11,7 @@ from dataclasses import replace
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.effects import Outbox
 from multipaxos.chain.messages import Answered, CatchUp, Decided, Envelope, Forward, Sync
-from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.chain.voting import MASTERS_NUMBER
+from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.instruments.exploration.chain_bounds import UNCOUNTED, ChainBounds
 from multipaxos.instruments.exploration.chain_clock import Clocks, sand_of
 from multipaxos.instruments.exploration.chain_contents import Contents

@@ -19,7 +19,7 @@ from composable_paxos import (
 )
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import Envelope
-from multipaxos.chain.voting import MASTERS_NUMBER
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
 from multipaxos.instruments.invariants.shown import no_more_than
 from multipaxos.instruments.invariants.violation import InvariantViolation

@@ -63,7 +63,7 @@ RULES_OF_VOTES = (
         "may ask for acceptance at once. Anybody else's number 1 is refused.",
         invariant=ONE_VALUE_PER_NUMBER,
         paper="Paxos Made Simple, 2.2: different proposals have different numbers",
-        function="multipaxos.chain.voting:Voting.vote_refusal",
+        function=f"{_BASE}.vote_refusal",
         mark="MASTERS_NUMBER",
     ),
     Rule(
@@ -73,7 +73,7 @@ RULES_OF_VOTES = (
         "out every link it may have voted on, and votes again from the next one.",
         invariant=PROMISE_KEPT,
         paper="Paxos Made Live, 5.1",
-        function="multipaxos.chain.voting:Voting.vote_refusal",
+        function=f"{_BASE}.vote_refusal",
         mark="self.instance < self.votes_from",
     ),
     Rule(
@@ -149,7 +149,7 @@ RULES_OF_VOTES = (
         "stops.",
         invariant=SAVED_BEFORE_SENT,
         paper="Paxos Made Simple, 2.5: stable storage",
-        function="multipaxos.chain.voting:ChainPosition.take_save",
+        function="multipaxos.chain.replicated_value:ChainPosition.take_save",
         mark="self.saved",
     ),
     Rule(

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from multipaxos.chain.voting import MASTERS_NUMBER
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.lab.explain.ballots import rank
 from multipaxos.instruments.lab.explain.broken import BROKEN
 from multipaxos.instruments.lab.explain.moment import Moment, Why
