@@ -85,6 +85,9 @@ class Register(StateMachine):
     }
 
     _by_key = Dictionary()
+    # These depend neither on the time nor on whether a command has a key.
+    dated = _by_key.dated
+    bounded = _by_key.bounded
 
     @override
     def initial(self) -> State:
@@ -104,20 +107,10 @@ class Register(StateMachine):
         return self._by_key.ends(state, keys) if isinstance(state, Map) else ()
 
     @override
-    def dated(self, command: Command, wall_milliseconds: int) -> Command:
-        """Return *command* with absolute times converted to durations."""
-        return self._by_key.dated(command, wall_milliseconds)
-
-    @override
     def refusal(self, command: Command) -> str | None:
         """Return what is wrong with the form of *command*."""
         is_done_by_key = not is_bare(command) and command[0] in Dictionary.forms
         return self._by_key.refusal(command) if is_done_by_key else super().refusal(command)
-
-    @override
-    def bounded(self, command: Command, bytes_max: int) -> Command:
-        """Return *command*, with a size limit if it can grow a value."""
-        return self._by_key.bounded(command, bytes_max)
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
