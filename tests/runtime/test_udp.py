@@ -9,7 +9,7 @@ from threading import current_thread
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.runtime.sockets import B_ADDRESS, FakeReactor, Server, from_a, to_a
 from twisted.internet.error import CannotListenError, MessageLengthError
@@ -28,6 +28,7 @@ from multipaxos.runtime.messenger.peers import (
     look_up,
     run_in_thread,
 )
+from multipaxos.runtime.messenger.seals import MARK
 
 TWO_A, TWO_B = ProposalID(2, "A"), ProposalID(2, "B")
 
@@ -123,6 +124,7 @@ def test_what_does_not_belong_is_refused_counted_and_told(
 
 
 @given(st.binary(max_size=100))
+@example(MARK)
 def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
     """Whatever arrives: the server serves the next datagram."""
     server = Server()
@@ -130,8 +132,11 @@ def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
     server.messenger.udp.datagramReceived(datagram, B_ADDRESS)
     server.arrive(to_a())
 
-    assert server.messenger.refused == {Refusal.MALFORMED: 1}
-    assert server.refused[0][0].startswith("malformed datagram: ")
+    if datagram.startswith(MARK):
+        assert server.messenger.refused == {Refusal.UNKNOWN_KEY: 1}
+    else:
+        assert server.messenger.refused == {Refusal.MALFORMED: 1}
+        assert server.refused[0][0].startswith("malformed datagram: ")
     assert server.received == [to_a()]
 
 
