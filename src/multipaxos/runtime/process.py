@@ -38,7 +38,6 @@ from multipaxos.runtime.reach import why_unreachable
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.service_manager import ServiceManager
 from multipaxos.runtime.standard_input import FaultLines, StandardInput
-from multipaxos.runtime.thawing import thaw_protocol
 from multipaxos.trace import ConsoleSink, FileSink, Sink
 from multipaxos.trace.colours import WAITS_STYLE
 from multipaxos.trace.console import stack_lines
@@ -101,8 +100,6 @@ class _Process:
             [cast("ILogObserver", self._watch_log)], redirectStandardIO=False, discardBuffer=True
         )
         make_count(self.reactor)
-        if self.options.takes_shortcuts:
-            thaw_protocol()
         server = self._server = build_server(
             self.options,
             reactor=self.reactor,
