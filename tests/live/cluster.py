@@ -40,7 +40,7 @@ class LiveCluster:
         directory: Path,
         *,
         master: bool,
-        storage: str = "log",
+        storage: str | None = None,
         settings: Mapping[str, float] = SETTINGS,
     ) -> None:
         """Choose ports; nothing runs yet."""
@@ -49,7 +49,7 @@ class LiveCluster:
         self.config_path = directory / "cluster.toml"
         self.state_directory = directory / "state"
         self.options = ["--config", str(self.config_path), "--data", str(self.state_directory)]
-        self.options += ["--storage", storage, *(["--master"] * master)]
+        self.options += [*(["--storage", storage] if storage else []), *(["--master"] * master)]
         self.processes: dict[str, ServerProcess] = {}
         self.started: list[ServerProcess] = []
         write_config(self.config_path, self.config, settings)
@@ -134,7 +134,7 @@ def running_cluster(
     directory: Path,
     *,
     master: bool,
-    storage: str = "log",
+    storage: str | None = None,
     settings: Mapping[str, float] = SETTINGS,
     options: Sequence[str] = (),
 ) -> Iterator[LiveCluster]:

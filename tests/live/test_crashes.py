@@ -70,6 +70,23 @@ def test_master_leases_can_be_switched_on_and_off(tmp_path: Path) -> None:
         cluster.end()
 
 
+def test_servers_keep_their_storage_format_until_they_are_told_to_convert(tmp_path: Path) -> None:
+    """A killed server's newest saves are in SQLite's own log; they are converted, too."""
+    cluster = LiveCluster(tmp_path, master=False)
+    runs = [(["--storage", "sqlite"], "sqlite3"), ([], "sqlite3"), (["--storage", "log"], "state")]
+    try:
+        for number, (options, suffix) in enumerate(runs):
+            cluster.start(*UIDS, options=options)
+
+            assert cluster.get("A") == (f"run {number - 1}" if number else None)
+            cluster.propose("A", f"run {number}")
+            cluster.kill(*UIDS)
+            files = {path.name for path in cluster.state_directory.glob("A.*")}
+            assert files & {"A.sqlite3", "A.state"} == {f"A.{suffix}"}
+    finally:
+        cluster.end()
+
+
 def test_another_master_takes_over(tmp_path: Path) -> None:
     """When the master is killed, another is elected once its lease is over."""
     with running_cluster(tmp_path, master=True) as cluster:

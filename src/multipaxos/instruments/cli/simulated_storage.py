@@ -24,7 +24,7 @@ STEPS_OF_A_LOG = (1, 2, 2, 2, 2, 2, 3, 3, 4, 4, 5, 6, 7, 8)
 class HastyLog(LogStorage):
     """A log that is writing a checkpoint about half of the time, one record with each save."""
 
-    replay_words = 60
+    replay_words = 200
     step_bytes = 1
     step_factor = 2
     unsynced_bytes = 1000

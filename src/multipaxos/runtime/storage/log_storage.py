@@ -22,8 +22,8 @@ from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
 
 HISTORY_BYTES_MAX = 4 * 2**20
 """The size limit of the history, which is in memory and in every checkpoint."""
-WORDS_OF_A_SAVE = 10
-"""Replaying a save without commands takes as long as commands with this many words."""
+WORDS_OF_A_SAVE = 40
+"""What a save counts besides its commands: each link digests a state without keys whole."""
 
 
 @dataclass(slots=True)
