@@ -250,6 +250,19 @@ def test_a_power_cut_at_any_step_of_a_start_loses_nothing() -> None:
         assert loaded(files) == saves[-1].state
 
 
+def test_a_start_without_room_says_how_much_it_needs() -> None:
+    """It leaves nothing behind that would take more."""
+    log = Written()
+    files = holding(log.text)
+    interrupt(files, 3, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+
+    with pytest.raises(StorageError, match=r"No space left on device\. .*a second copy"):
+        loaded(files)
+
+    assert not files.exists(STATE / "A.state.new")
+    assert loaded(files) == log.states[-1]
+
+
 def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system may take fewer bytes than it is given."""
     monkeypatch.setattr(

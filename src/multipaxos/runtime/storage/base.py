@@ -274,7 +274,10 @@ class FileStorage(ABC):
         try:
             self._adopt(state, saves, history)
         except (OSError, MalformedDatagramError) as error:
-            raise self._cannot_save(error) from error
+            raise StorageError(
+                f"cannot write {self.path} anew: {reason(error)}. A start needs room for a second "
+                "copy of the state and its history. Nothing is lost: fix the cause and start again"
+            ) from error
         self._state, self._saves = state, saves
 
     def _cannot_save(self, error: Exception) -> StorageError:
