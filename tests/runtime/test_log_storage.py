@@ -386,6 +386,21 @@ def test_the_links_of_another_machine_are_not_replayed() -> None:
         loaded(holding(Written().text), machine=Register())
 
 
+def test_a_long_history_takes_several_records() -> None:
+    """So a step of a checkpoint can be short."""
+    files = SimulatedFileSystem()
+    with opened(files) as storage:
+        for save in usual_saves(8, "x" * 40_000):
+            storage.save(save)
+        history = storage.history(100)
+
+    loaded(files)
+
+    assert kinds_in(files.read(PATH)).count(b"history") == 3
+    with opened(files) as storage:
+        assert storage.history(100) == history
+
+
 def test_a_history_of_large_links_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """It keeps the newest link, however large."""
     for bytes_max, kept in ((3500, [6, 7, 8]), (10, [8])):
