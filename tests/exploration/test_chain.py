@@ -104,8 +104,8 @@ def test_the_right_chain_is_safe(bounds: Bounds, states: int, transitions: int, 
         pytest.param(
             ("brevity",),
             {"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
-            29_891,
-            130_192,
+            29_422,
+            129_030,
             18,
             id="a crash before the save of what others know",
         ),
@@ -400,7 +400,7 @@ def test_a_crash_comes_in_the_midst_of_an_event_that_something_leaves_early() ->
     assert found.complete
     assert found.violation is None, "others know a bid that its master had not saved"
     assert found.missing == ()
-    assert (found.states, found.transitions, found.depth) == (35_446, 144_824, 19)
+    assert (found.states, found.transitions, found.depth) == (35_458, 144_830, 19)
     crashes = list(crashes_in_mid_event(model))
     assert crashes
 

@@ -53,8 +53,8 @@ def master_is_removed(**bounds: int) -> ChainModel:
 @pytest.mark.parametrize(
     "bounds, counts",
     [
-        pytest.param({"reads": 1}, (2_146, 6_824, 15), id="while somebody reads"),
-        pytest.param({"crashes": 1}, (2_021, 6_981, 15), id="with a crash in any step"),
+        pytest.param({"reads": 1}, (1_620, 5_287, 15), id="while somebody reads"),
+        pytest.param({"crashes": 1}, (1_714, 5_889, 15), id="with a crash in any step"),
     ],
 )
 def test_a_master_that_is_removed_harms_nobody(
@@ -84,8 +84,8 @@ def test_the_search_ends_though_a_sole_master_needs_no_message_to_renew_its_leas
 @pytest.mark.parametrize(
     "bounds, states, transitions, depth",
     [
-        pytest.param({"reads": 1}, 8_567, 58_796, 13, id="while somebody reads"),
-        pytest.param({"crashes": 1}, 49_722, 412_332, 16, id="with a crash in any step"),
+        pytest.param({"reads": 1}, 7_839, 54_792, 13, id="while somebody reads"),
+        pytest.param({"crashes": 1}, 48_314, 403_374, 16, id="with a crash in any step"),
     ],
 )
 def test_three_servers_agree_on_the_removal_of_their_master(

@@ -417,6 +417,19 @@ def test_a_catch_up_that_names_this_server_makes_it_bid() -> None:
     assert hand.value.paxos.wish == hand.bid
 
 
+def test_clients_go_first_after_a_catch_up_that_names_this_server() -> None:
+    """A server that learns of its bids only by catch-ups would otherwise bid forever."""
+    hand = Masterful()
+    hand.timeout(Timer.ELECTION)
+    hand.promise()
+    hand.value.propose_update(request(1), ("SET", "x"))
+
+    hand.value.install(2, FOUNDING, Snapshot(master=hand.bid))
+
+    assert isinstance(hand.value.paxos.wish, Updates)
+    assert hand.master.wanted
+
+
 def test_an_election_that_is_won_ends_the_wait_for_one() -> None:
     """A bid that came out of turn leaves no timer that would make another."""
     hand = Masterful()

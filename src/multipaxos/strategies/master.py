@@ -111,12 +111,13 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
-        self._is_clients_turn = isinstance(learned, NewMaster) and learned.uid == self.uid
+        may_name_master = learned is None or isinstance(learned, NewMaster)
+        self._is_clients_turn = may_name_master and self.master == self.uid
         if learned is not None and learned == self.bid:
             self._elected()
         else:
             self._drop_bid()
-            if learned is None or isinstance(learned, NewMaster):
+            if may_name_master:
                 self._named()
         super().instance_began(learned=learned)
 

@@ -188,7 +188,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "cruel", "servers": 5},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=1_184),),
+        shortest=(Disaster(breaks=_READER, steps=12, states=1_028),),
     ),
     Bug(
         name="lease-from-asking",
@@ -199,7 +199,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "rough", "servers": 5},
         bounds={"servers": 3, "proposers": 2, "firings": 2, "elected": 1},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=8, states=14_468),),
+        shortest=(Disaster(breaks=_READER, steps=8, states=13_906),),
     ),
     Bug(
         name="lease-from-catch-up",
@@ -210,7 +210,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "cruel", "rate": 4.0},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=1_395),),
+        shortest=(Disaster(breaks=_READER, steps=12, states=1_239),),
     ),
     Bug(
         name="lease-not-waited-out",
@@ -221,7 +221,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "rough", "rate": 4.0},
         bounds={"writes": 0, "crashes": 1, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=4_092),),
+        shortest=(Disaster(breaks=_READER, steps=12, states=3_709),),
     ),
     Bug(
         name="lease-not-caught-up",
@@ -231,7 +231,7 @@ BUGS_OF_CHAINS = (
         master=True,
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=11, states=934),),
+        shortest=(Disaster(breaks=_READER, steps=11, states=927),),
     ),
     Bug(
         name="lease-respected-early",
@@ -242,7 +242,7 @@ BUGS_OF_CHAINS = (
         plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=1_675),),
+        shortest=(Disaster(breaks=_READER, steps=12, states=1_504),),
     ),
     Bug(
         name="no-second-look",
@@ -253,7 +253,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "cruel", "seconds": 300.0, "rate": 2.0},
         bounds={"servers": 3, "proposers": 1, "writes": 1, "reads": 1, "firings": 0, "elected": 1},
         unexplored=(*_QUICK, "forwarding"),
-        shortest=(Disaster(breaks=_LINEARIZABLE, steps=8, states=8_627),),
+        shortest=(Disaster(breaks=_LINEARIZABLE, steps=8, states=8_254),),
     ),
     Bug(
         name="read-past-a-link",
@@ -265,7 +265,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
         bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_LINEARIZABLE, steps=6, states=601),),
+        shortest=(Disaster(breaks=_LINEARIZABLE, steps=6, states=597),),
     ),
     Bug(
         name="read-from-anybody",
