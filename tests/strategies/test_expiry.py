@@ -1,8 +1,13 @@
 """Expiry: links tell how much time has passed, and keys whose time is over are removed."""
 
+from dataclasses import replace
+
 import pytest
+from tests.chain.support import CHARTER, FOUNDING, MASTER_B, Hand, request, stored
 from tests.strategies.support import MASTER, PLAIN, master_of, others, result_of
 
+from multipaxos.chain.links import Snapshot, Updates
+from multipaxos.composition import compose
 from multipaxos.instruments.simulation.calls import ClientCall
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines import find_machine
@@ -161,3 +166,22 @@ def test_a_server_that_comes_back_knows_all_ends() -> None:
     cluster.run_for(6.0)
 
     assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{}, {}]
+
+
+def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
+    """The successor proposes at once, and must count from the catch-up (NeverEarly, I13)."""
+    machine = find_machine("dictionary")
+    charter = replace(CHARTER, rules=replace(CHARTER.rules, machine_version=machine.version))
+    before = Snapshot(value=machine.initial(), charter=charter, master=MASTER_B)
+    hand = Hand(
+        compose(("expiry", "lease", "resolution")), machine=machine, state=stored(snapshot=before)
+    )
+    hand.start()
+    hand.submit(request(), ("SET", "a", "1"))
+    without_b = replace(charter, members=charter.members[::2], since=3)
+
+    hand.value.now = 5.0
+    hand.value.install(4, FOUNDING, replace(before, charter=without_b, master=None))
+
+    assert isinstance(hand.value.paxos.wish, Updates)
+    assert hand.value.paxos.wish.passed == 0
