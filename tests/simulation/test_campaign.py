@@ -49,7 +49,8 @@ def play_all(plan: CampaignPlan) -> list[RunReport]:
 
 def test_a_campaign_goes_through_all_levels_and_combinations() -> None:
     """One round of a campaign has each level of faults with each combination of strategies."""
-    plan = CampaignPlan(seed=1, runs=2 * len(LEVELS) * len(COMBINATIONS))
+    rounds = 2 * len(LEVELS) * len(COMBINATIONS)
+    plan = CampaignPlan(seed=1, runs=rounds, settled=frozenset({"focus"}))
 
     runs = list(plan.all_runs())
 

@@ -306,7 +306,7 @@ def test_moments_come_in_runs_with_masters() -> None:
 
 def test_most_runs_of_a_campaign_are_varied_unless_that_is_settled() -> None:
     """What an option says holds in each run."""
-    plan = CampaignPlan(seed=1, runs=100)
+    plan = CampaignPlan(seed=1, runs=100, settled=frozenset({"focus"}))
     varied = [run.plan for run in plan.all_runs() if run.plan.variety is not None]
 
     assert 60 < len(varied) < 90

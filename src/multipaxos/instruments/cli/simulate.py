@@ -22,6 +22,7 @@ from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.simulation.fault_plan import LEVELS, PARTS
 from multipaxos.instruments.simulation.faults import SERVERS_MAX
+from multipaxos.instruments.simulation.focus import FOCUSES
 from multipaxos.instruments.simulation.plan import (
     CLIENTS_MAX,
     SESSIONS_MAX,
@@ -158,6 +159,11 @@ class Numbers(click.ParamType[tuple[int, ...]]):
     metavar="V",
     type=WholeNumber(0, VARIETY_MAX),
     help="The seed of unusual limits, settings, and strategies of single servers.",
+)
+@click.option(
+    "--focus",
+    type=click.Choice(tuple(FOCUSES)),
+    help="Concentrate the limits, delays and faults on one part of the protocol.",
 )
 @click.option(
     "--keep-faults", metavar="LIST", type=Numbers(), help="Keep only these faults, as in 1-3,7."
@@ -300,6 +306,7 @@ def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
             "inherited",
             "clients",
             "variety",
+            "focus",
             "spares",
             "keep_faults",
             "keep_requests",

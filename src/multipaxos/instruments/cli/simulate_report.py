@@ -76,6 +76,7 @@ def tell_plan(page: Page, plan: RunPlan) -> None:
     words += [f"without {name}" for name in plan.without]
     words += [] if plan.state == Register.kind else [f"state: {plan.state}"]
     words += [f"bug {plan.bug}"] if plan.bug is not None else []
+    words += [f"focus on {plan.focus}"] if plan.focus is not None else []
     words.append(f"faults: {plan.faults}")
     page.say(f"seed {plan.seed}: {', '.join(words)}", style="bold")
     variety = plan.draw_variety()

@@ -29,7 +29,7 @@ from multipaxos.instruments.invariants.votes import Votes
 def check_saved(envelope: Envelope, state: DurableState | None, votes: Votes, uid: PeerID) -> None:
     """Check that what *envelope* reveals of *uid* is in the *state* on its disk."""
     message, link = envelope.message, envelope.instance
-    reveals_vote = isinstance(message, Prepare | Promise | Accepted) or (
+    reveals_vote = isinstance(message, (Prepare, Promise, Accepted)) or (
         isinstance(message, Accept) and message.proposal_id.number > MASTERS_NUMBER
     )
     if state is None or state.instance < link:

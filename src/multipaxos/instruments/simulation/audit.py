@@ -27,18 +27,25 @@ class Audit:
         """Take the truth from *invariants*."""
         self._invariants = invariants
         self._servers = servers
+        self._audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = {}
 
     def watch_learner(self, replica: BaseReplicatedValue) -> None:
         """I2: check each acceptance that *replica* counts, in this instance and all later ones."""
-        votes = self._invariants.votes
+        # One class for all servers: Python runs code faster that always meets the same class.
+        if replica.roles not in self._audited_roles:
+            self._audited_roles[replica.roles] = self._audited(replica.roles)
+        replica.roles = replica.paxos.__class__ = self._audited_roles[replica.roles]
+
+    def _audited(self, roles: type[PaxosInstance]) -> type[PaxosInstance]:
+        votes, servers = self._invariants.votes, self._servers
 
         class Checked(PaxosInstance):
             @override
             def receive_accepted(self, message: Accepted) -> Resolution | None:
-                votes.counted(replica.instance, message, self.uid)
+                votes.counted(servers[self.uid].replica.instance, message, self.uid)
                 return super().receive_accepted(message)
 
-        replica.roles = replica.paxos.__class__ = type("Audited", (Checked, replica.roles), {})
+        return type("Audited", (Checked, roles), {})
 
     def sent(self, envelope: Envelope) -> None:
         """I7, I9: check the links or the state that *envelope* carries."""

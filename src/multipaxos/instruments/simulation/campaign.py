@@ -18,8 +18,9 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.disk import Disk
 from multipaxos.instruments.simulation.fault_plan import HARD_LEVELS, LEVELS
+from multipaxos.instruments.simulation.focus import FOCUSES
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.instruments.simulation.random_run import RandomRun, collecting_seldom
 from multipaxos.instruments.simulation.search import Search, generation_of
 from multipaxos.instruments.simulation.situations import Situation, Witness
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
@@ -40,11 +41,16 @@ default rate; and one at which servers compete.
 VARIED = 0.75
 """The share of runs that have a variety."""
 
-PACES = ((60.0, 0.2), (40.0, 1.0), (20.0, 4.0), (8.0, 15.0), (3.0, 50.0))
+PACES = ((30.0, 0.3), (20.0, 1.0), (12.0, 4.0), (5.0, 15.0), (2.0, 50.0))
 """The length of a varied run in seconds, and its requests per second."""
 
 FAULTLESS_LENGTH = 0.25
 """A varied run without faults soon repeats itself, so it gets only this share of its time."""
+
+FOCUSED = 0.85
+"""The share of runs without faults that get a focus instead, and with it faults."""
+DECIDED_BY_FOCUS = ("focus", "variety", "seconds")
+"""A campaign adds no focus if the user has set one of these."""
 
 STATES = ("register", "dictionary", "dictionary", "dictionary")
 """The state machines of varied runs. Ordinary runs already cover the register."""
@@ -60,6 +66,8 @@ INHERITED = 0.1
 
 FREE = ("variety", "seconds", "sessions", "clients", "state", "storage", "spares", "inherited")
 """The fields of a plan that a varied run draws, unless the user has set them."""
+
+_USUAL = RunPlan(seed=0)
 
 DEMANDING_RUNS_MIN = 500
 """A shorter campaign may miss a required event by chance."""
@@ -135,7 +143,9 @@ class CampaignPlan:
             founded=self.pattern.founded or rest % 2 == 1,
             rate=dice.choice("rate", self.rates),
         )
-        if dice.happens("varied", VARIED):
+        if dice.happens("focused", FOCUSED):
+            plan = self._focus(plan, dice)
+        if plan.focus is not None or dice.happens("varied", VARIED):
             plan = self._vary(plan, dice)
         if search is not None:
             plan = search.lead(number, plan, dice.stream("search"))
@@ -151,6 +161,7 @@ class CampaignPlan:
         drawn: dict[str, Any] = {
             "variety": dice.choice("variety", range(VARIETY_MAX + 1)),
             "seconds": seconds if plan.faults in HARD_LEVELS else FAULTLESS_LENGTH * seconds,
+            "rate": rate,
             "sessions": sessions,
             "clients": clients,
             "state": dice.choice("state", STATES),
@@ -158,15 +169,24 @@ class CampaignPlan:
             "spares": dice.choice("spares", SPARES),
             "inherited": dice.happens("inherited", INHERITED),
         }
-        usual, pattern = RunPlan(seed=0), self.pattern
-        free = {
-            name: drawn[name]
-            for name in FREE
-            if name not in self.settled and getattr(pattern, name) == getattr(usual, name)
-        }
+        if plan.focus is not None:
+            drawn |= {"storage": "simulated", "spares": 0, **FOCUSES[plan.focus].plan}
+        free = {name: drawn[name] for name in FREE if self._is_free(name)}
         if "seconds" in free and self.rates == RATES:
-            free["rate"] = rate
+            free["rate"] = drawn["rate"]
         return replace(plan, **free)
+
+    def _focus(self, plan: RunPlan, dice: Dice) -> RunPlan:
+        """Return *plan* with a focus and faults, if it has none and the user's options allow."""
+        hard = [level for level in self.levels if level in HARD_LEVELS]
+        if not hard or plan.faults in hard or not all(map(self._is_free, DECIDED_BY_FOCUS)):
+            return plan
+        present = set(plan.strategies)
+        names = [name for name, focus in FOCUSES.items() if present.issuperset(focus.strategies)]
+        return replace(plan, faults=hard[0], focus=dice.choice("focus", names), founded=True)
+
+    def _is_free(self, name: str) -> bool:
+        return name not in self.settled and getattr(self.pattern, name) == getattr(_USUAL, name)
 
     def all_runs(self, first: int = 0) -> Iterator["CampaignRun"]:
         """Yield the runs from number *first* on, without steering by a search."""
@@ -241,14 +261,17 @@ class RunReport:
         return self.violation is not None or self.fault is not None
 
 
-def play(run: CampaignRun, *, disks_of: DisksOf) -> RunReport:
+@collecting_seldom()
+def play(run: CampaignRun, *, disks_of: DisksOf, audited: bool = True) -> RunReport:
     """
     Play *run* and report on it. Campaign workers call this.
 
     *disks_of* makes the servers' disks for the storage that a plan names.
     """
     counting, witness = Counting(), Witness()
-    random_run = RandomRun(run.plan, observers=(counting, witness), disks=disks_of(run.plan))
+    random_run = RandomRun(
+        run.plan, observers=(counting, witness), disks=disks_of(run.plan), audited=audited
+    )
     witness.cluster = random_run.cluster
     violation: InvariantViolation | None = None
     fault: str | None = None

@@ -12,6 +12,7 @@ from multipaxos.instruments.simulation.calls import ClientCall
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.workload import Request
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.runtime.driver import Driver
 
 
 class SimulatedClient:
@@ -22,8 +23,13 @@ class SimulatedClient:
     patience runs out it gives up, and the outcome is unknown. After a refusal it moves on. Each
     request names the first link that could hold it: the one after the highest the client had heard
     of. *echo_of* returns the delay after which a finished request is sent again, if at all; that
-    answer is ignored. *on_heard* is called for each request that is in the chain. State: the latest
-    call and its number, the remaining requests, and the highest link heard of.
+    answer is ignored. *on_heard* is called for each request that is in the chain.
+
+    A retry hides a server that has mislaid a request. So there is none while the process that took
+    the call lives, and the client *stays with* its server.
+
+    State: the latest call, its number and the process that took it; the remaining requests; the
+    highest link heard of.
     """
 
     def __init__(
@@ -34,6 +40,7 @@ class SimulatedClient:
         *,
         echo_of: Callable[[Request], float | None] = lambda _request: None,
         on_heard: Callable[[Request], None] = lambda _request: None,
+        stays_with: Callable[[PeerID], bool] = lambda _uid: False,
     ) -> None:
         """Be ready to call."""
         self.name = name
@@ -43,6 +50,8 @@ class SimulatedClient:
         self._requests = deque(requests)
         self._echo_of = echo_of
         self._on_heard = on_heard
+        self._stays_with = stays_with
+        self._taken_by: Driver | None = None
         self._asked = 0
         self._heard_of = -1
 
@@ -102,7 +111,16 @@ class SimulatedClient:
         cluster = self._cluster
         time = cluster.time
         time.call_at(time.now + request.retry_seconds, partial(self._try, call, request))
-        cluster.retry(call, self._next_server(call, request))
+        if not self._is_in_good_hands(call):
+            uid = self._next_server(call, request)
+            self._taken_by = cluster.servers[uid].driver
+            cluster.retry(call, uid)
+
+    def _is_in_good_hands(self, call: ClientCall) -> bool:
+        driver = self._taken_by
+        if not call.tried or driver is None or driver.halted:
+            return False
+        return self._stays_with(driver.replica.uid)
 
     def _echo(self, call: ClientCall, request: Request) -> None:
         if not self.stopped:

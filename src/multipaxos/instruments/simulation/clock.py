@@ -5,6 +5,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias
 
 Action: TypeAlias = Callable[[], None]
@@ -176,7 +177,7 @@ class SimulatedClock:
         call = self._next_call
         self._next_call += 1
         self._plan(call, self.peek() + delay_seconds, action)
-        return lambda: self._cancel(call)
+        return partial(self._cancel, call)
 
     @property
     def last_call(self) -> int:
@@ -196,7 +197,7 @@ class SimulatedClock:
 
     def _plan(self, call: int, deadline: float, action: Action) -> None:
         at = self._time.now + max(0.0, deadline - self.peek()) / self._rate
-        planned = self._time.call_at(at, lambda: self._gate.run_timer(lambda: self._due(call)))
+        planned = self._time.call_at(at, partial(self._gate.run_timer, partial(self._due, call)))
         self._calls[call] = (deadline, planned, action)
 
     def _due(self, call: int) -> None:

@@ -63,13 +63,13 @@ def commands_of(machine: StateMachine, rng: Random) -> Commands:
             return AnyCommands(machine, rng)
 
 
-def filling(machine: StateMachine, entries: int) -> Command | None:
-    """Return a command that adds *entries* keys among the usual ones; None if there is none."""
+def filling(machine: StateMachine, entries: int, value: str = "v0") -> Command | None:
+    """Return a command that sets *entries* keys among the usual ones; None if there is none."""
     machine = inner(machine)
     if not isinstance(machine, Dictionary) or machine.forms != Dictionary.forms:
         return None
     keys = (f"{key}{number}" for number in range(entries) for key in (*TEXT_KEYS, *COUNTER_KEYS))
-    return ("MSET", *(part for key in islice(keys, entries) for part in (key, "v0")))
+    return ("MSET", *(part for key in islice(keys, entries) for part in (key, value)))
 
 
 class RegisterCommands(Commands):

@@ -1,28 +1,49 @@
 """Stale disks: an old backup is restored, and the server must detect that."""
 
+from collections import deque
+
+from typing_extensions import override
+
 from composable_paxos import PeerID
+from multipaxos.chain.effects import Outbox
 from multipaxos.chain.links import DurableState
+from multipaxos.chain.messages import IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.server import SimulatedServer
 from multipaxos.strategies.vouching import Vouching
 
+RECENT_SAVES = 4
+"""How many of its last saves a disk may lose."""
 
-class Copies:
+
+class Copies(ClusterObserver):
     """
     Copies of the disks of a *cluster*, to be put back when a disk is lost.
 
     Servers keep their peers' votes only in memory, and no cluster is safe from a stale copy that it
     cannot detect. So a copy is restored only if enough peers know of later votes, and those peers
-    must stay up until the server has asked them.
+    must stay up until the server has asked them. Their replies do not say which start they answer,
+    so no reply to an earlier start may still be on its way.
 
-    State: a copy of each disk, and the server that has yet to check its restored copy.
+    State: a copy of each disk; the recent saves of each life, if it observes the cluster; and the
+    server that has yet to check its restored copy.
     """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         """Begin without any."""
         self._cluster = cluster
         self._copies: dict[PeerID, DurableState] = {}
+        self._recent: dict[str, deque[DurableState]] = {}
         self._doubts: PeerID | None = None
+
+    @override
+    def saved(self, outbox: Outbox) -> None:
+        """Keep the state that was saved."""
+        assert outbox.save is not None
+        state = outbox.save.state
+        if state.snapshot.charter is not None:
+            self._recent.setdefault(state.birth, deque(maxlen=RECENT_SAVES + 1)).append(state)
 
     def take(self, uid: PeerID) -> None:
         """Copy the disk of *uid*, unless an older copy is kept."""
@@ -33,10 +54,23 @@ class Copies:
     def put_back(self, uid: PeerID) -> bool:
         """Replace a lost disk with its copy, if the peers can detect that it is stale."""
         copy = self._copies.pop(uid, None)
-        if copy is None or not self._can_start_from_it(uid) or not self._can_be_told(uid, copy):
+        return copy is not None and self._restore(uid, copy)
+
+    def roll_back(self, uid: PeerID) -> bool:
+        """Undo as few of the last saves of *uid* as the peers can detect."""
+        state = self._cluster.servers[uid].disk.state
+        recent = () if state is None else self._recent.pop(state.birth, ())
+        return any(self._restore(uid, copy) for copy in reversed(recent))
+
+    def _restore(self, uid: PeerID, copy: DurableState) -> bool:
+        if not self._can_start_from_it(uid) or not self._can_be_told(uid, copy):
             return False
         self._cluster.put_back(uid, copy)
         self._doubts = uid
+        network = self._cluster.network
+        for envelope in network.under_way():
+            if envelope.receiver == uid and isinstance(envelope.message, IAmAt):
+                network.take(envelope)
         return True
 
     @property

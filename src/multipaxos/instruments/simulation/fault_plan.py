@@ -67,12 +67,10 @@ class FaultPlan:
     def without(self, *parts: str) -> "FaultPlan":
         """Return a copy with some of :data:`PARTS` switched off."""
         weather, calm = self.weather, CALM
-        if "loss" in parts:
-            weather = replace(weather, loss=0.0)
-        if "duplication" in parts:
-            weather = replace(weather, duplication=0.0)
-        if "detour" in parts:
-            weather = replace(weather, detour=0.0)
+        off = {name: 0.0 for name in ("loss", "duplication", "detour") if name in parts}
+        off_too = off | ({"jam": 0.0} if "delay" in parts else {})
+        hindrances = {kind: replace(own, **off_too) for kind, own in weather.hindrances.items()}
+        weather = replace(weather, hindrances=hindrances, **off)  # type: ignore[arg-type]
         if "delay" in parts:
             weather = replace(
                 weather,
@@ -102,6 +100,12 @@ class FaultPlan:
         ]
         if per_message:
             lines.append(f"messages: {', '.join(per_message)}")
+        lines += [
+            f"{kind.__name__}: {own.loss:.0%} lost, {own.duplication:.0%} doubled, "
+            f"{own.detour:.0%} up to {own.detour_seconds_max:g} s late, "
+            f"jammed {own.jam:.0%} of the time"
+            for kind, own in weather.hindrances.items()
+        ]
         if self.chances:
             each = ", ".join(f"{kind} {chance:.1%}" for kind, chance in self.chances.items())
             lines.append(f"faults, a second: {each}")

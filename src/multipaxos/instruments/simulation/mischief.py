@@ -1,6 +1,7 @@
 """Injects scheduled faults into a cluster, and repairs each when its time is up."""
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 
 from composable_paxos import PeerID
@@ -15,6 +16,9 @@ from multipaxos.machines.charter import Charter, quorums_of
 
 READINGS_MAX = 4
 """An event reads its clock a few times; a stall may come at any of them."""
+
+LOOK_SECONDS = 0.02
+"""The shortest interval at which to check whether a doomed process has died."""
 
 FATAL = frozenset(
     (
@@ -53,6 +57,8 @@ class Mischief:
         self._clock_error = clock_error
         self._cuts: dict[int, tuple[Pair, ...]] = {}
         self._copies = Copies(cluster)
+        if any(fault.aim and fault.kind is FaultKind.LOST_DISK for fault in self._faults):
+            cluster.observers += (self._copies,)
         self._strikes: dict[FaultKind, Callable[[Fault], bool]] = {
             FaultKind.CRASH: self._crash,
             FaultKind.CRASH_IN_SAVE: self._crash_in_save,
@@ -76,12 +82,19 @@ class Mischief:
                 self._cluster.time.call_at(fault.at, partial(self._strike, fault))
 
     def meet(self, uid: PeerID, aim: Aim) -> None:
-        """Schedule the faults that waited for this moment of *uid*, to strike after the event."""
+        """
+        Schedule the faults that waited for this moment of *uid*, to strike after the event.
+
+        A crash in a save that has no delay is armed at once: the event itself may have yet to save.
+        """
         time = self._cluster.time
         for fault in self._faults:
             if fault.aim is aim:
                 aimed = fault.aimed_at(uid, self._cluster.uids)
-                time.call_at(time.now + fault.at, partial(self._strike, aimed))
+                if fault.kind is FaultKind.CRASH_IN_SAVE and not fault.at:
+                    self._strike(aimed)
+                else:
+                    time.call_at(time.now + fault.at, partial(self._strike, aimed))
 
     def stop(self, gone: Gone = Gone.NOBODY) -> None:
         """Restart all servers and heal the network, except for a minority that stays *gone*."""
@@ -149,7 +162,14 @@ class Mischief:
             return False
         when, power = divmod(fault.draw // len(cluster.uids) % (2 * len(Cut)), 2)
         cluster.cut_at_save(uid, tuple(Cut)[when], amount=fault.amount, power=power == 1)
-        self._mend_after(fault, partial(cluster.start, uid))
+
+        def restart() -> None:
+            # An aimed fault may be so brief that the save has yet to come.
+            if fault.aim is not None and cluster.servers[uid].disk.cut is not None:
+                self._mend_after(replace(fault, seconds=max(fault.seconds, LOOK_SECONDS)), restart)
+            cluster.start(uid)
+
+        self._mend_after(fault, restart)
         return True
 
     def _fail_power(self, fault: Fault) -> bool:
@@ -169,14 +189,16 @@ class Mischief:
         """
         Crash a server and lose its disk, if those with memory can decide without it.
 
-        The disk may be replaced by an older copy, which is just as bad.
+        The disk may be replaced by an older copy, which is just as bad. For an aimed fault, that is
+        a copy from just before its moment.
         """
         cluster, uid = self._cluster, fault.server(self._cluster.uids)
         others = [other for other in cluster.uids if other != uid]
         if not self._can_decide(others) and not self._can_found(others):
             return False
         cluster.crash(uid)
-        if not self._copies.put_back(uid):
+        is_rolled_back = fault.aim is not None and self._copies.roll_back(uid)
+        if not is_rolled_back and not self._copies.put_back(uid):
             cluster.wipe(uid)
         self._mend_after(fault, partial(cluster.start, uid))
         return True

@@ -108,8 +108,8 @@ class SimulatedNetwork:
     Partitions are checked on departure and on arrival. Each wire, from one server to another, has
     its own random source derived from *seed*, so traffic on one does not affect another.
 
-    State: how many messages are *in_flight*, how many were *delivered*, and until when each wire
-    stands still.
+    State: how many messages are *in_flight*, how many were *delivered*; until when each wire
+    stands still; and until when each hindered kind of message is jammed, or free.
     """
 
     def __init__(
@@ -132,6 +132,8 @@ class SimulatedNetwork:
         self._postal = postal
         self._chances: dict[Wire, Chance] = {}
         self._stopped_until: dict[Wire, float] = {}
+        self._spells: dict[type, tuple[float, bool]] = {}
+        self._spell_chance = Random(f"{seed}/jams").random
 
     @property
     def weather(self) -> Weather:
@@ -146,6 +148,7 @@ class SimulatedNetwork:
         self._is_eventful = (
             weather.law is not DelayLaw.UNIFORM
             or max(weather.loss, weather.duplication, weather.detour) > 0
+            or bool(weather.hindrances)
         )
 
     def under_way(self) -> list[Envelope]:
@@ -170,7 +173,8 @@ class SimulatedNetwork:
             self._post(envelope, wire, self._chances.get(wire) or self._new_chances(wire))
             return
         self.in_flight += 1
-        self._time.call_at(self._time.now + delay_seconds, partial(self._arrive, envelope, wire))
+        arrives_at = self._time.now + delay_seconds + self._jam_seconds(type(envelope.message))
+        self._time.call_at(arrives_at, partial(self._arrive, envelope, wire))
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope* on its way, or lose it."""
@@ -197,7 +201,7 @@ class SimulatedNetwork:
         ]
 
     def _send_eventfully(self, envelope: Envelope, wire: Wire, chance: Chance) -> None:
-        weather = self._weather
+        weather = self._weather.hindrances.get(type(envelope.message), self._weather)
         if weather.loss and chance() < weather.loss:
             self._postal.dropped(envelope, LostBecause.LOSS)
             return
@@ -209,15 +213,30 @@ class SimulatedNetwork:
     def _post(self, envelope: Envelope, wire: Wire, chance: Chance) -> None:
         weather, time = self._weather, self._time
         arrives_at = time.now + self._draw_delay(chance)
-        if weather.detour:
+        own = weather.hindrances.get(type(envelope.message), weather)
+        if own.detour:
             luck = chance()
-            if luck < weather.detour:
+            if luck < own.detour:
                 # The draw is still uniform below the threshold, so reuse it for the length.
-                arrives_at += weather.detour_seconds_max * (luck / weather.detour)
+                arrives_at += own.detour_seconds_max * (luck / own.detour)
+        if own is not weather:
+            arrives_at += self._jam_seconds(type(envelope.message))
         if weather.law is DelayLaw.BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)
         self.in_flight += 1
         time.call_at(arrives_at, partial(self._arrive, envelope, wire))
+
+    def _jam_seconds(self, kind: type) -> float:
+        """Return for how much longer all messages of this *kind* are held up."""
+        own, now = self._weather.hindrances.get(kind), self._time.now
+        if own is None or not own.jam:
+            return 0.0
+        until, is_jammed = self._spells.get(kind, (0.0, False))
+        if now >= until:
+            until = now + own.detour_seconds_max * self._spell_chance()
+            is_jammed = self._spell_chance() < own.jam
+            self._spells[kind] = (until, is_jammed)
+        return until - now if is_jammed else 0.0
 
     def _draw_delay(self, chance: Chance) -> float:
         weather = self._weather

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from random import Random
 
 from composable_paxos import PeerID
@@ -10,6 +11,7 @@ from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.simulation.commands import NoCommandError, commands_of
+from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.fault_plan import (
     HARD_LEVELS,
     LEVELS,
@@ -18,9 +20,16 @@ from multipaxos.instruments.simulation.fault_plan import (
     draw_fault_plan,
 )
 from multipaxos.instruments.simulation.faults import SERVERS_MAX, Fault, draw_faults
+from multipaxos.instruments.simulation.focus import FOCUSES, focused
 from multipaxos.instruments.simulation.variety import Variety, draw_variety
-from multipaxos.instruments.simulation.workload import Request, draw_requests, filling_requests
-from multipaxos.machines import UnknownMachineError, find_machine
+from multipaxos.instruments.simulation.weather import CALM
+from multipaxos.instruments.simulation.workload import (
+    Request,
+    churning,
+    draw_requests,
+    filling_requests,
+)
+from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import printable
@@ -39,7 +48,7 @@ class PlanError(MultipaxosError, ValueError):
     """The plan is invalid; the message says why."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class RunPlan:
     """
     All that a run depends on. Equal plans give equal traces, on every machine.
@@ -50,7 +59,8 @@ class RunPlan:
     strategies and with *extra* ones. *state* names the state machine, and *sessions* overrides the
     session limit of *settings*. *variety* selects unusual conditions (None: none). *spares* adds
     servers that the founders do not know, and an operator who changes the members. An *inherited*
-    chain was founded by an older version and does not record its members yet.
+    chain was founded by an older version and does not record its members yet. A *focus* names the
+    part of the protocol on which the variety concentrates; by default, the seed selects a variety.
 
     Raises PlanError if the plan is invalid.
     """
@@ -79,6 +89,7 @@ class RunPlan:
     traced: bool = False
     variety: int | None = None
     spares: int = 0
+    focus: str | None = None
 
     def __post_init__(self) -> None:
         """Validate the plan."""
@@ -95,13 +106,15 @@ class RunPlan:
         _refuse_unless(0 <= self.reads <= 1, "a share of reads from 0 to 1", self.reads)
         _refuse_unless(self.faults in LEVELS, f"one of {', '.join(LEVELS)}", self.faults)
         _refuse_unless(self.storage in STORAGES, f"one of {', '.join(STORAGES)}", self.storage)
+        _refuse_unless(self.focus in (None, *FOCUSES), f"one of {', '.join(FOCUSES)}", self.focus)
         _refuse_unless(
             self.sessions is None or 1 <= self.sessions <= SESSIONS_MAX,
             f"1 to {SESSIONS_MAX} sessions",
             self.sessions,
         )
         try:
-            commands_of(self.machine, Random(0))
+            if self.state not in MACHINES:
+                commands_of(self.machine, Random(0))
         except (UnknownMachineError, NoCommandError) as error:
             raise PlanError(str(error)) from error
         for part in self.switched_off:
@@ -147,6 +160,9 @@ class RunPlan:
     def fault_plan(self) -> FaultPlan:
         """Return this run's fault probabilities."""
         plan = self.chances or draw_fault_plan(self.seed, self.faults)
+        if self.focus is not None and self.faults in HARD_LEVELS and self.chances is None:
+            # The level's faults last for seconds. They would stop the part that is in focus.
+            plan = replace(plan, weather=CALM, chances={})
         variety = self.draw_variety()
         if variety is not None:
             plan = replace(plan, weather=variety.weather_of(plan.weather))
@@ -154,23 +170,35 @@ class RunPlan:
 
     def draw_variety(self) -> Variety | None:
         """Return this run's variety, if it has one."""
-        if self.variety is None:
+        return self._variety
+
+    @cached_property
+    def _variety(self) -> Variety | None:
+        if self.variety is None and self.focus is None:
             return None
-        variety = draw_variety(self.variety, self.uids, self.strategies)
+        number = self.seed if self.variety is None else self.variety
+        variety = draw_variety(number, self.uids, self.strategies)
+        if self.focus is not None:
+            variety = focused(variety, FOCUSES[self.focus], Dice(f"{number}/focus"))
         if self.faults == "none":
             variety = replace(variety, distance=0.0)
         if self.faults not in HARD_LEVELS:
-            variety = replace(variety, straggler_seconds=0.0, tempo=1)
+            variety = replace(variety, straggler_seconds=0.0, tempo=1, hindrances={})
         if "duplication" in self.switched_off:
             variety = replace(variety, straggler_seconds=0.0)
+        # Without these, a server may never get to answer: its clients must go elsewhere.
+        if not self._all_have(variety, "forwarding", "courtesy"):
+            variety = replace(variety, are_loyal=False)
         # While a master holds its lease, no other server can gather an enlarged acceptance quorum,
         # so all must forward. With changing members, too few may remain for such a quorum.
-        can_shift = not self.spares and (variety.shifted >= 0 or self._all_forward(variety))
+        all_forward = self._all_have(variety, "forwarding")
+        can_shift = not self.spares and (variety.shifted >= 0 or all_forward)
         return variety if can_shift else replace(variety, shifted=0)
 
-    def _all_forward(self, variety: Variety) -> bool:
+    def _all_have(self, variety: Variety, *strategies: str) -> bool:
+        """Tell whether all servers have *strategies*, or need none because they elect nobody."""
         lacks = [server.without for server in variety.servers.values()]
-        return not self.master or "forwarding" not in set(self.without).union(*lacks)
+        return not self.master or set(self.without).union(*lacks).isdisjoint(strategies)
 
     def fault_schedule(self) -> tuple[Fault, ...]:
         """Return the faults that are kept."""
@@ -197,6 +225,8 @@ class RunPlan:
         )
         variety = self.draw_variety()
         if variety is not None:
+            if variety.churns:
+                drawn = tuple(churning(each, self.machine, variety.entries) for each in drawn)
             drawn = (*filling_requests(self.machine, variety.entries), *drawn)
             drawn = tuple(
                 replace(request, retry_seconds=variety.patience * request.retry_seconds)
@@ -225,6 +255,7 @@ class RunPlan:
         words.extend(["--inherited"] if self.inherited else [])
         words.extend([f"--spares {self.spares}"] if self.spares else [])
         words.extend([] if self.variety is None else [f"--variety {self.variety}"])
+        words.extend([] if self.focus is None else [f"--focus {self.focus}"])
         for option, numbers in (
             ("--keep-faults", self.kept_faults),
             ("--keep-requests", self.kept_requests),

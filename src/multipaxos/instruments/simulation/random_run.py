@@ -10,7 +10,7 @@ import gc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cached_property, partial
 from random import Random
 
 from composable_paxos import PeerID
@@ -22,10 +22,10 @@ from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
 from multipaxos.instruments.simulation.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.commands import commands_of
+from multipaxos.instruments.simulation.commands import Commands, commands_of
 from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.disk import Disk, SimulatedDisk
-from multipaxos.instruments.simulation.fault_plan import FaultKind
+from multipaxos.instruments.simulation.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.faults import Fault
 from multipaxos.instruments.simulation.mischief import Mischief
 from multipaxos.instruments.simulation.moments import Lookout
@@ -36,7 +36,7 @@ from multipaxos.instruments.simulation.weather import CALM, NONE
 from multipaxos.instruments.simulation.workload import Request
 from multipaxos.runtime.driver import Driver
 
-__all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult"]
+__all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult", "collecting_seldom"]
 
 PEACE_SECONDS_MAX = 60.0
 """Much longer than any lease, backoff, catch-up or memory-less start takes without faults."""
@@ -89,7 +89,8 @@ class RandomRun:
     One run: its *cluster*, its *clients*, its *mischief*. Everything follows from the plan.
 
     *replica_class* and *driver_class* replace the default classes, to plant mistakes. *disks*
-    creates the servers' disks, and *observers* see every event.
+    creates the servers' disks, and *observers* see every event. Unless it is *audited*, a run
+    fails only when a wrong state has done harm.
     """
 
     def __init__(
@@ -100,6 +101,7 @@ class RandomRun:
         disks: Callable[[PeerID], Disk] = lambda _uid: SimulatedDisk(),
         replica_class: type[BaseReplicatedValue] | None = None,
         driver_class: type[Driver] = Driver,
+        audited: bool = True,
     ) -> None:
         """Build the cluster, its clients and its faults."""
         self.plan = plan
@@ -136,7 +138,7 @@ class RandomRun:
             about={"command": plan.command_line(), "bug": plan.bug},
             disks=disks,
             observers=(*observers, stragglers) if late else observers,
-            audited=True,
+            audited=audited,
         )
         self.clients = [
             SimulatedClient(
@@ -145,13 +147,13 @@ class RandomRun:
                 (request for request in self.requests if request.draw % plan.clients == number),
                 echo_of=self._echo_of,
                 on_heard=self._spread_news,
+                stays_with=self._deserves_loyalty,
             )
             for number in range(plan.clients)
         ]
         self.listeners = [
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
         ]
-        self._reads = commands_of(plan.asked_machine, Random(f"{plan.variety}/reads"))
         self.mischief = Mischief(self.cluster, self.faults, clock_error=error)
         self.operator = Operator(self.cluster, seed=plan.seed) if plan.spares else None
         lookout.on_moment = self.mischief.meet
@@ -167,7 +169,7 @@ class RandomRun:
         Raises InvariantViolation, also for an assertion of the protocol's own that names one.
         """
         try:
-            with _collecting_seldom():
+            with collecting_seldom():
                 self._disturb()
                 self._make_peace()
                 self._judge()
@@ -226,6 +228,16 @@ class RandomRun:
         rng = Random(f"{self.plan.variety}/echo/{request.number}")
         return rng.uniform(0.0, ECHO_SECONDS_MAX) if rng.random() < self.variety.echoes else None
 
+    def _deserves_loyalty(self, uid: PeerID) -> bool:
+        """Tell whether clients are loyal, and *uid* is a member that is not cut off for good."""
+        if self.variety is None or not self.variety.are_loyal or uid in self.mischief.gone:
+            return False
+        return self.cluster.servers[uid].replica.is_member
+
+    @cached_property
+    def _reads(self) -> Commands:
+        return commands_of(self.plan.asked_machine, Random(f"{self.plan.variety}/reads"))
+
     def _spread_news(self, request: Request) -> None:
         """
         Read at every server right away, if the variety has listeners.
@@ -251,9 +263,10 @@ class RandomRun:
         cluster.network.weather = NONE if self.plan.faults == "none" else CALM
         if self.operator is not None:
             self.operator.stop()
-            self.mischief.stop()
-            # Let pending changes finish, or one might add a server that is about to be shut down.
-            cluster.run_for(CHANGE_SECONDS_MAX)
+            if self.operator.asked and self.fault_plan.gone is not Gone.NOBODY:
+                # Let pending changes finish, or one might add a server that is about to go.
+                self.mischief.stop()
+                cluster.run_for(CHANGE_SECONDS_MAX)
         self.mischief.stop(self.fault_plan.gone)
         for client in (*self.clients, *self.listeners):
             client.stop()
@@ -336,7 +349,7 @@ class RandomRun:
 
 
 @contextmanager
-def _collecting_seldom() -> Iterator[None]:
+def collecting_seldom() -> Iterator[None]:
     """Collect garbage less often: a run creates many objects but hardly any cycles."""
     thresholds = gc.get_threshold()
     gc.set_threshold(100_000, *thresholds[1:])

@@ -20,7 +20,7 @@ CHANGED = 0.15
 """The probability that a trait is drawn afresh instead of copied."""
 EXAMPLES_MAX = 12
 """The number of example runs kept per situation. A situation with this many is not rare."""
-MESSAGES_MAX = 2_000
+MESSAGES_MAX = 1_000
 """Runs with more messages are not imitated: several short ones find more in the same time."""
 FIRST_GENERATION = 28
 
@@ -28,10 +28,9 @@ TRAITS = (
     ("servers", "master", "without"),
     ("faults",),
     ("variety",),
-    ("seconds", "rate"),
+    ("seconds", "rate", "focus", "spares"),
     ("sessions", "clients"),
     ("state",),
-    ("storage",),
     ("founded",),
 )
 """The fields that a run may copy from another, in groups that are copied together."""

@@ -8,7 +8,7 @@ mask each other. (Groce et al., Swarm Testing, 2012)
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from composable_paxos import PeerID
@@ -28,7 +28,7 @@ from multipaxos.instruments.simulation.fault_plan import FaultKind
 from multipaxos.instruments.simulation.faults import Fault, draw_fault
 from multipaxos.instruments.simulation.moments import Aim, Moment
 from multipaxos.instruments.simulation.server import Equipment
-from multipaxos.instruments.simulation.weather import Weather
+from multipaxos.instruments.simulation.weather import Hindrance, Weather
 
 VARIETY_MAX = 999_999_999
 """The highest number of a variety."""
@@ -141,6 +141,9 @@ class Variety:
     *straggler_seconds* late. *echoes* is the share of requests that are sent again long after they
     ended. Listeners read at every server after each acknowledged update. A dictionary starts with
     *entries* extra keys, and *patience* scales the clients' retry interval.
+
+    Only a focus adds *hindrances* for some kinds of message, clients that *are loyal* to a server
+    that works, and a workload that *churns* the entries.
     """
 
     limits: Mapping[str, int]
@@ -155,6 +158,9 @@ class Variety:
     patience: float
     straggler_seconds: float = 0.0
     tempo: int = 1
+    hindrances: Mapping[type, Hindrance] = field(default_factory=dict)
+    are_loyal: bool = False
+    churns: bool = False
 
     def equipment(
         self, strategies: Sequence[str], settings: Settings, *, bug: str | None, inherited: bool
@@ -193,7 +199,8 @@ class Variety:
         )
 
     def weather_of(self, usual: Weather) -> Weather:
-        """Return the *usual* weather adjusted for the distance between the servers."""
+        """Return the *usual* weather with the hindrances, and the distance between the servers."""
+        usual = replace(usual, hindrances=self.hindrances) if self.hindrances else usual
         if not self.distance:
             return usual
         return replace(
@@ -225,8 +232,12 @@ class Variety:
             yield f"stragglers: up to {self.straggler_seconds:g} s late, or ahead of lookalikes"
         if self.entries:
             yield f"entries: a dictionary has {self.entries} more from the beginning"
+        if self.churns:
+            yield "churn: each write changes all of these entries"
         if self.patience < 1:
             yield f"patience: clients ask the next server after {self.patience:.0%} of the time"
+        if self.are_loyal:
+            yield "loyalty: clients ask the next server only if theirs has failed"
         if self.has_listeners:
             yield "listeners: somebody reads at each server whenever an update was answered"
         if self.echoes:

@@ -5,7 +5,8 @@ Delays are drawn with additions, multiplications and divisions only. Those are e
 on every machine; logarithms and powers are not.
 """
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 
@@ -21,6 +22,23 @@ class DelayLaw(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Hindrance:
+    """
+    What happens to one kind of message instead of the weather's own probabilities.
+
+    Independent detours hardly slow a quorum down, since the quickest answers win. So for a share
+    *jam* of the time, all messages of the kind are held up together, each time for up to
+    *detour_seconds_max*.
+    """
+
+    loss: float
+    duplication: float
+    detour: float
+    detour_seconds_max: float
+    jam: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Weather:
     """
     How the network behaves: probabilities of *loss*, *duplication* and a long *detour* per message.
@@ -28,7 +46,7 @@ class Weather:
     Every message takes between *delay_seconds_min* and *delay_seconds_max*, by *law*; one that
     makes a detour up to *detour_seconds_max* more: that is what puts messages out of order. By the
     law of bursts a message makes its wire stop with probability *burst*, for up to
-    *burst_seconds_max*.
+    *burst_seconds_max*. Some kinds of message may have *hindrances* of their own.
     """
 
     loss: float = 0.0
@@ -40,6 +58,7 @@ class Weather:
     detour_seconds_max: float = 0.0
     burst: float = 0.0
     burst_seconds_max: float = 0.0
+    hindrances: Mapping[type, Hindrance] = field(default_factory=dict, hash=False)
 
 
 NONE = Weather(delay_seconds_min=0.001, delay_seconds_max=0.001)

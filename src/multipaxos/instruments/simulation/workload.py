@@ -1,6 +1,6 @@
 """What the clients of a run ask for: drawn from the seed before the run, request by request."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 from multipaxos.instruments.simulation.commands import commands_of, filling
@@ -86,3 +86,11 @@ def filling_requests(machine: StateMachine, entries: int) -> tuple[Request, ...]
             patience_seconds=PATIENCE_SECONDS[-1],
         ),
     )
+
+
+def churning(request: Request, machine: StateMachine, entries: int) -> Request:
+    """Let *request*, if it writes, set all *entries* keys: no two states then share an entry."""
+    command = filling(machine, entries, f"v{request.number}")
+    if command is None or machine.is_read(request.command):
+        return request
+    return replace(request, command=command)

@@ -1,0 +1,174 @@
+"""
+How soon campaigns find planted mistakes: ``python benchmarks/mistakes.py``.
+
+Each mistake is planted alone. A campaign then runs until its first failure, for each seed, with and
+without a master. The table gives the number of that run and the invariant that broke.
+"""
+
+import argparse
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+from rich.console import Console
+
+from composable_paxos import Accept
+from multipaxos.chain.messages import Decided, Envelope, IAmAt, SnapshotPart
+from multipaxos.instruments.cli.simulated_storage import disks_of
+from multipaxos.instruments.simulation.campaign import COMBINATIONS, CampaignPlan, RunReport, play
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.search import Search
+from multipaxos.speed.express import Express
+from multipaxos.speed.group_commit import GroupCommit
+from multipaxos.speed.parts import Partitioning
+from multipaxos.speed.replay import Replaying
+from multipaxos.speed.transfer import OutgoingSnapshot
+from multipaxos.strategies.forwarding import Forwarding
+from multipaxos.strategies.sync import Synchronization
+from multipaxos.strategies.vouching import Vouching
+
+Method = Callable[..., Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mistake:
+    """A *bug* that has a switch, or a change to the code that lasts while it is *planted*."""
+
+    bug: str | None = None
+    planted: Callable[[], AbstractContextManager[object]] = nullcontext
+    needs_master: bool = False
+
+
+def instead(owner: type, name: str, wrong: Method) -> Callable[[], AbstractContextManager[object]]:
+    """Replace a method of *owner* by *wrong*, which gets the right one as its first argument."""
+    right = getattr(owner, name)
+    return partial(patch.object, owner, name, lambda *arguments: wrong(right, *arguments))
+
+
+def take_any_part(
+    right: Method, server: Partitioning, envelope: Envelope, part: SnapshotPart
+) -> None:
+    """Do not check which snapshot the helper's part belongs to."""
+    incoming = server.incoming
+    if incoming is not None and min(incoming.at, part.at) > server.instance:
+        part = replace(part, at=incoming.at)
+    right(server, envelope, part)
+
+
+def ignore_links(
+    right: Method, server: Synchronization, envelope: Envelope, message: Decided
+) -> None:
+    """Understand a list of decided links only if this server sends such lists too."""
+    if isinstance(server, Replaying):
+        right(server, envelope, message)
+
+
+def compare_links_only(right: Method, server: Vouching, envelope: Envelope, reply: IAmAt) -> None:
+    """Overlook a forgotten vote on the link that the server remembers."""
+    if reply.heard is not None and reply.heard[0] == server._remembered[0]:  # noqa: SLF001
+        reply = replace(reply, heard=None)
+    right(server, envelope, reply)
+
+
+def ignore_the_winner(right: Method, server: Express, envelope: Envelope, accept: Accept) -> object:
+    """Assume that the previous link was decided by the proposal that this server accepted."""
+    return right(server, replace(envelope, decided_by=server.paxos.state.accepted_id), accept)
+
+
+MISTAKES = {
+    "lease respected from the bid": Mistake(bug="lease-respected-early", needs_master=True),
+    "read past the link in flight": Mistake(bug="read-past-a-link", needs_master=True),
+    "newest client forgotten": Mistake(bug="newest-client-lost"),
+    "forgotten retry applied": Mistake(bug="age-of-newest-try"),
+    "Accept overtakes its save": Mistake(
+        planted=instead(GroupCommit, "_is_promised", lambda *_: True), needs_master=True
+    ),
+    "acceptance without a value": Mistake(bug="late-vote-misread", needs_master=True),
+    "snapshots mixed by the sender": Mistake(bug="mixed-snapshots"),
+    "snapshots mixed by the receiver": Mistake(
+        planted=instead(Partitioning, "receive_part", take_any_part)
+    ),
+    "one server without replay": Mistake(
+        planted=instead(Synchronization, "receive_decided", ignore_links)
+    ),
+    "one server without parts": Mistake(
+        planted=instead(OutgoingSnapshot, "fits_one_message", lambda *_: False)
+    ),
+    "forward never repeated": Mistake(
+        planted=instead(Forwarding, "_forward_oldest", lambda *_: None), needs_master=True
+    ),
+    "vouching compares only the link": Mistake(
+        planted=instead(Vouching, "receive_i_am_at", compare_links_only)
+    ),
+    "express lane ignores the winner": Mistake(
+        planted=instead(Express, "_follows_as_usual", ignore_the_winner), needs_master=True
+    ),
+    "no mistake": Mistake(),
+}
+
+
+def reports(
+    mistake: Mistake, *, seed: int, runs: int, master: bool, audited: bool
+) -> Iterator[RunReport]:
+    """Play a campaign with *mistake*, and yield the report of each run."""
+    plan = CampaignPlan(
+        seed=seed,
+        runs=runs,
+        combinations=[each for each in COMBINATIONS if each.master == master],
+        pattern=RunPlan(seed=0, bug=mistake.bug),
+    )
+    search = Search()
+    for generation in plan.generations(search):
+        for run in generation:
+            with mistake.planted():
+                report = play(run, disks_of=disks_of, audited=audited)
+            search.note(
+                run.number, run.plan, report.situations, messages=report.statistics.delivered
+            )
+            yield report
+
+
+def first_failure(campaign: Iterator[RunReport]) -> str:
+    """Return the number of the first run that failed, with what broke."""
+    for report in campaign:
+        if report.failed:
+            broken = report.violation.name.split()[0] if report.violation else "exception"
+            return f"{report.run.number + 1} ({broken})"
+    return "none"
+
+
+def row(name: str, *, seeds: Sequence[int], runs: int, audited: bool) -> str:
+    """Measure the mistake *name*, and return its row of the table."""
+    mistake = MISTAKES[name]
+
+    def cell(*, master: bool) -> str:
+        campaign = partial(reports, mistake, runs=runs, master=master, audited=audited)
+        return " / ".join(first_failure(campaign(seed=seed)) for seed in seeds)
+
+    with_master = cell(master=True)
+    return f"| {name} | {with_master} | {'n/a' if mistake.needs_master else cell(master=False)} |"
+
+
+def main() -> None:
+    """Measure, and print the table row by row."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1, 2, 3], help="default: 1 2 3")
+    parser.add_argument("--runs", type=int, default=300, help="give up after so many; default: 300")
+    parser.add_argument("--only", default="", help="only the mistakes with this in their name")
+    parser.add_argument("--no-audit", action="store_true", help="count only mistakes that do harm")
+    options = parser.parse_args()
+    names = [name for name in MISTAKES if options.only in name]
+    if not names:
+        parser.error(f"no mistake has {options.only!r} in its name: {', '.join(MISTAKES)}")
+    console = Console(markup=False, highlight=False, soft_wrap=True)
+    console.print("| mistake | with a master | without |\n|---|---|---|")
+    for name in names:
+        audited = not options.no_audit
+        console.print(row(name, seeds=options.seeds, runs=options.runs, audited=audited))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,181 @@
+"""Focused runs: one part of the protocol is kept busy and disturbed, so that its mistakes show."""
+
+from dataclasses import replace
+from itertools import islice
+from random import Random
+
+import pytest
+from benchmarks.mistakes import MISTAKES, first_failure, reports
+
+from composable_paxos import Accepted, Promise
+from multipaxos.composition import strategy_names
+from multipaxos.instruments.diagram.matching import match_messages
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.campaign import CampaignPlan
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.dice import Dice
+from multipaxos.instruments.simulation.fault_plan import PARTS, FaultKind
+from multipaxos.instruments.simulation.faults import Fault, draw_fault
+from multipaxos.instruments.simulation.focus import FOCUSES
+from multipaxos.instruments.simulation.mischief import Mischief
+from multipaxos.instruments.simulation.moments import Aim, Moment
+from multipaxos.instruments.simulation.plan import PlanError, RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.instruments.simulation.stragglers import Stragglers
+from multipaxos.instruments.simulation.weather import NONE, Hindrance
+
+AIM = Aim(Moment.ACCEPTS, count=1, hits=True)
+
+
+def plan_of(focus: str, seed: int, **changes: object) -> RunPlan:
+    """Return a run with *focus*, as a campaign would play it."""
+    arguments = {"master": True, "founded": True, **FOCUSES[focus].plan, **changes}
+    return RunPlan(seed=seed, focus=focus, **arguments)
+
+
+def breaks(plan: RunPlan) -> str | None:
+    """Return the invariant that a run of *plan* breaks without an audit."""
+    try:
+        RandomRun(plan, audited=False).play()
+    except InvariantViolation as violation:
+        return violation.name
+    return None
+
+
+def brief(kind: FaultKind) -> Fault:
+    """Return a fault that is aimed at AIM, strikes at once, and lasts a millisecond."""
+    fault = draw_fault(Random(1), at=0.0, kind=kind, outage_seconds_max=1.0, aim=AIM)
+    return replace(fault, seconds=0.001)
+
+
+@pytest.mark.parametrize(
+    "name, focus, invariant, first_seed",
+    [
+        ("snapshots mixed by the sender", "transfers", "I9", 33),
+        ("snapshots mixed by the receiver", "transfers", "I9", 1),
+        ("one server without parts", "transfers", "I12", 13),
+        ("lease respected from the bid", "elections", "I10", 29),
+        ("acceptance without a value", "rounds", "I10", 2),
+        ("vouching compares only the link", "rounds", "I3", 20),
+        ("forward never repeated", "rounds", "I12", 0),
+    ],
+)
+def test_a_mistake_does_harm(name: str, focus: str, invariant: str, first_seed: int) -> None:
+    """No audit is needed to see it, and the same run without the mistake passes."""
+    mistake = MISTAKES[name]
+    plans = (plan_of(focus, seed, bug=mistake.bug) for seed in range(first_seed, first_seed + 99))
+
+    with mistake.planted():
+        failing = next(p for p in plans if (breaks(p) or "").startswith(f"{invariant} "))
+
+    assert breaks(replace(failing, bug=None)) is None
+
+
+def test_the_table_of_mistakes_names_what_broke() -> None:
+    """For correct servers it says "none"."""
+    wrong = reports(MISTAKES["newest client forgotten"], seed=1, runs=30, master=True, audited=True)
+    right = reports(MISTAKES["no mistake"], seed=1, runs=30, master=True, audited=True)
+
+    assert first_failure(wrong).endswith(" (I9)")
+    assert first_failure(islice(right, 2)) == "none"
+
+
+def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:
+    """Elections need a master. A user who fixes the length or the level gets no focus."""
+    plan = CampaignPlan(seed=1, runs=100)
+    focused = [run.plan for run in plan.all_runs() if run.plan.focus is not None]
+
+    assert 30 < len(focused) < 50
+    assert {each.focus for each in focused} == set(FOCUSES)
+    assert {each.faults for each in focused} == {"rough"}
+    assert all("master" in each.strategies for each in focused if each.focus == "elections")
+    for fixed in (replace(plan, settled=frozenset({"seconds"})), replace(plan, levels=("calm",))):
+        assert not any(run.plan.focus for run in fixed.all_runs())
+
+
+def test_a_focus_is_told_and_can_be_switched_off_part_by_part() -> None:
+    """So a failing run can be repeated and shrunk. An unknown focus is refused."""
+    plan = plan_of("rounds", 1)
+    quiet = Hindrance(loss=0.0, duplication=0.0, detour=0.0, jam=0.0, detour_seconds_max=0.05)
+
+    assert plan.command_line().endswith("--focus rounds")
+    assert any("jammed" in line for line in plan.fault_plan().describe())
+    assert {*replace(plan, switched_off=PARTS).fault_plan().weather.hindrances.values()} == {quiet}
+    assert not replace(plan, faults="calm").fault_plan().weather.hindrances
+    with pytest.raises(PlanError, match="one of transfers, elections, rounds"):
+        replace(plan, focus="all")
+
+
+def test_a_jam_holds_up_all_messages_of_one_kind_together() -> None:
+    """Both promises arrive late, at one instant; the other messages take their usual time."""
+    jam = Hindrance(loss=0.0, duplication=0.0, detour=0.0, jam=1.0, detour_seconds_max=0.5)
+    cluster = SimulatedCluster(founded=True, weather=replace(NONE, hindrances={Promise: jam}))
+    cluster.start()
+
+    cluster.submit("A", ("SET", "x"))
+    cluster.run_for(0.9)
+
+    events = cluster.trace.events
+    late = [
+        (m.message["type"], round(events[m.ended].seconds, 9))
+        for m in match_messages(events)
+        if m.sent and m.ended and events[m.ended].seconds - events[m.sent].seconds > 0.002
+    ]
+    assert [kind for kind, _ in late] == ["Promise", "Promise"]
+    assert late[0] == late[1]
+
+
+def test_old_votes_arrive_again_when_another_round_begins() -> None:
+    """A restarts without having heard them, and gets them ahead of any new promise."""
+    stragglers = Stragglers(Dice("1"), delay_seconds_max=0.0, until=9.0)
+    cluster = stragglers.cluster = SimulatedCluster(
+        strategies=strategy_names(master=False, without=["vouching"]),
+        founded=True,
+        weather=NONE,
+        observers=[stragglers],
+    )
+    cluster.start()
+    cluster.submit("A", ("SET", "x"))
+    cluster.run_for(0.0035)
+    cluster.crash("A")
+    cluster.run_for(0.1)
+
+    cluster.start("A")
+    cluster.submit("A", ("SET", "y"))
+
+    votes = [each.message for each in cluster.network.under_way() if each.receiver == "A"]
+    assert {vote.acceptor for vote in votes if isinstance(vote, Accepted)} == {"B", "C"}
+
+
+def test_a_brief_crash_in_a_save_is_mended_after_that_save() -> None:
+    """The server is back although it died long after the fault should have ended."""
+    cluster = SimulatedCluster(founded=True)
+    mischief = Mischief(cluster, [brief(FaultKind.CRASH_IN_SAVE)])
+    cluster.start()
+    mischief.meet("B", AIM)
+    cluster.run_for(1)
+
+    cluster.submit("A", ("SET", "x"))
+    cluster.run_for(0.1)
+
+    assert cluster.servers["B"].up
+    assert cluster.servers["B"].starts == 2
+
+
+def test_an_aimed_loss_of_a_disk_undoes_only_the_last_votes() -> None:
+    """The server comes back at the link on which it has voted, and its peers tell it so."""
+    cluster = SimulatedCluster(founded=True)
+    mischief = Mischief(cluster, [brief(FaultKind.LOST_DISK)])
+    cluster.start()
+    for value in "xyz":
+        cluster.submit("A", ("SET", value))
+        cluster.run_for(0.1)
+
+    mischief.meet("A", AIM)
+    cluster.run_for(0.0)
+
+    copy = cluster.servers["A"].disk.state
+    assert copy is not None
+    assert (copy.instance, copy.acceptor.promised_id.number) == (3, 0)
+    cluster.run_for(1)
+    assert cluster.servers["A"].replica.birth != copy.birth
