@@ -75,3 +75,30 @@ def test_plain_and_quick_servers_get_on(plain: str) -> None:
     assert len({link_of_call(call) for call in calls}) == 60
     assert messages(cluster, since=since)["Prepare"] <= 6
     assert messages(cluster, since=since)["CatchUp"] <= 6
+
+
+def test_quick_servers_count_a_plain_proposers_votes_themselves() -> None:
+    """
+    It announces no decision, and of five votes its own and one more are too few.
+
+    They would learn each link from a snapshot, which answers no read that the link held.
+    """
+    equipment = {"A": Equipment(PLAIN, Settings())}
+    cluster = SimulatedCluster(
+        "ABCDE",
+        replica_class=compose(("courtesy", "brevity", "sync")),
+        equipment=equipment,
+        founded=True,
+    )
+    cluster.start()
+    cluster.submit("A", ("SET", "so they know how it speaks"))
+    cluster.run_for(10.0)
+    since = cluster.time.now
+
+    calls = []
+    for number in range(10):
+        calls.append(cluster.submit("A", ("SET", str(number))))
+        cluster.run_for(0.1)
+
+    assert [link_of_call(call) for call in calls] == [*range(2, 12)]
+    assert messages(cluster, since=since)["CatchUp"] <= 6

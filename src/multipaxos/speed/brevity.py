@@ -40,6 +40,10 @@ class Brevity(QuickValue):
     @override
     def tell_acceptance(self, accepted: Accepted) -> None:
         """Tell the proposer, this server, and plain servers; super() tells all."""
+        if self.speaks_plainly(accepted.proposal_id.uid):
+            # A plain proposer announces no decision, so everybody must count the votes.
+            super().tell_acceptance(accepted)
+            return
         self.send(self.uid, accepted)
         for uid in self.peers:
             if self.speaks_plainly(uid):
