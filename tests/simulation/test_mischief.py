@@ -12,6 +12,7 @@ from multipaxos.instruments.simulation.fault_plan import FaultKind, FaultPlan, G
 from multipaxos.instruments.simulation.faults import Fault, draw_faults
 from multipaxos.instruments.simulation.mischief import Mischief
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.trace import TraceEvent
 
 SIGNS: Mapping[FaultKind, Callable[[TraceEvent], bool]] = {
@@ -125,6 +126,27 @@ def test_no_more_disks_are_lost_before_the_founding_than_the_first_rules_bear() 
     cluster.run_for(1)
 
     assert mischief.happened == {FaultKind.LOST_DISK: 1}
+
+
+def test_the_configured_servers_never_all_forget_the_chain() -> None:
+    """They know of no later members, so they would rightly found another one."""
+    cluster = SimulatedCluster("ABC", founders="A", founded=True)
+    cluster.start()
+    for uid in "BC":
+        charter = cluster.servers["A"].replica.snapshot.charter
+        assert charter is not None
+        cluster.submit(
+            "A", (MULTIPAXOS, "MEMBERS", "ADD", str(charter.since), uid, f"{uid}:1", f"{uid}:2")
+        )
+        cluster.run_for(10)
+    assert cluster.servers["C"].replica.is_member
+    now = cluster.time.now
+    lost = [fault_of(FaultKind.LOST_DISK, draw=draw, at=now + 1 + draw) for draw in (0, 1)]
+    Mischief(cluster, lost).start()
+
+    cluster.run_for(3)
+
+    assert [cluster.servers[uid].disk.life for uid in "ABC"] == [0, 1, 0]
 
 
 def test_a_server_that_is_down_cannot_crash() -> None:

@@ -311,7 +311,7 @@ def test_most_runs_of_a_campaign_are_varied_unless_that_is_settled() -> None:
 
     assert 60 < len(varied) < 90
     assert {each.state for each in varied} == {"register", "dictionary"}
-    assert {each.storage for each in varied} == {"simulated", "json"}
+    assert {each.storage for each in varied} == {"simulated", "json", "log"}
     assert {each.sessions for each in varied} == {None, 1, 2, 3}
     settled = replace(plan, settled=frozenset({"state", "seconds", "variety"}))
     for run in settled.all_runs():

@@ -58,6 +58,9 @@ STATES = ("register", "dictionary", "dictionary", "dictionary")
 CROWDS: Final[tuple[tuple[int | None, int], ...]] = ((None, 3), (None, 8), (1, 3), (2, 6), (3, 12))
 """How many clients the chain of a varied run remembers (None: all), and how many there are."""
 
+STORAGES = (*["simulated"] * 6, "log", "json")
+"""The storages of varied runs; the real ones are slower."""
+
 SPARES = (0, 0, 0, 1, 2)
 """The number of spare servers in a varied run. With spares, an operator changes the members."""
 
@@ -165,7 +168,7 @@ class CampaignPlan:
             "sessions": sessions,
             "clients": clients,
             "state": dice.choice("state", STATES),
-            "storage": dice.choice("storage", ("simulated", "simulated", "simulated", "json")),
+            "storage": dice.choice("storage", STORAGES),
             "spares": dice.choice("spares", SPARES),
             "inherited": dice.happens("inherited", INHERITED),
         }

@@ -196,6 +196,8 @@ class Mischief:
         others = [other for other in cluster.uids if other != uid]
         if not self._can_decide(others) and not self._can_found(others):
             return False
+        if self._is_last_founder_who_knows(uid):
+            return False
         cluster.crash(uid)
         is_rolled_back = fault.aim is not None and self._copies.roll_back(uid)
         if not is_rolled_back and not self._copies.put_back(uid):
@@ -305,6 +307,11 @@ class Mischief:
             invariants.quorums.of(charter).can_decide([u for u in uids if self._votes(u, charter)])
             for charter in self._charters()
         )
+
+    def _is_last_founder_who_knows(self, uid: PeerID) -> bool:
+        """Tell whether the configured servers would found a second chain if *uid* forgot this."""
+        states = {each: self._cluster.servers[each].disk.state for each in self._cluster.founders}
+        return [each for each, state in states.items() if state and state.founding] == [uid]
 
     def _charters(self) -> Iterator[Charter | None]:
         """Yield the newest charter, and those that disks hold."""
