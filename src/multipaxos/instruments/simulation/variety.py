@@ -300,6 +300,9 @@ def _draw_missing(
     for name in strategies:
         if name not in missing:
             missing.difference_update(needs_of(name))
+    if "brevity" not in missing:
+        # Otherwise a proposer without brevity could not count this server's votes.
+        missing.discard("courtesy")
     return frozenset(missing)
 
 
