@@ -668,6 +668,14 @@ def test_a_server_without_parts_catches_up_in_an_idle_cluster() -> None:
     assert sent(helper.timeout(parts.OFFER)) == []
 
 
+def test_a_server_that_is_no_member_is_reminded_too() -> None:
+    """Without parts, it would ask one helper often enough only after minutes."""
+    helper = helping()
+    helper.receive(Sync(votes_from=0), sender="D", instance=1)
+
+    assert sent(helper.timeout(parts.OFFER)) == [("D", Sync(votes_from=0))]
+
+
 # ------------------------------------------------------------------------------- very large states
 
 

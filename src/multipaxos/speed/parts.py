@@ -107,9 +107,8 @@ class Partitioning(QuickValue):
 
         In an idle cluster nothing else does. One that fetches from another helper stays silent.
         """
-        for uid in self.peers:
-            if uid in self._offers:
-                self.send(uid, Sync(votes_from=self.votes_from))
+        for uid in sorted(self._offers):
+            self.send(uid, Sync(votes_from=self.votes_from))
 
     @override
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
