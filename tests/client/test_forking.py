@@ -50,8 +50,12 @@ def asks_nobody(servers: Network, ask: Callable[[], object]) -> Callable[[], Non
 
     def check() -> None:
         servers.is_there = False
-        with pytest.raises(NotReachableError, match="Connection refused"):
-            ask()
+        reason = "no time left"
+        while "no time left" in reason:  # A busy machine may use up a short timeout first.
+            with pytest.raises(NotReachableError) as raised:
+                ask()
+            reason = str(raised.value)
+        assert "Connection refused" in reason
 
     return check
 
@@ -65,9 +69,14 @@ def names_of(lanes: Lanes[Any]) -> set[str]:
 
 def test_a_child_has_no_connection_of_its_parent() -> None:
     """It opens one of its own; whatever it does or closes, the parent's goes on."""
-    with network(timeout_seconds=0.2) as (servers, value):
+    with network(timeout_seconds=60.0) as (servers, value):
         value.set("x")
-        in_child(asks_nobody(servers, lambda: value.set("y")))
+
+        def give_up_soon() -> None:
+            value.timeout_seconds = 0.2
+            value.set("y")
+
+        in_child(asks_nobody(servers, give_up_soon))
         in_child(value.close)
 
         assert value.set("z")
