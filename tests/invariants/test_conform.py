@@ -406,6 +406,20 @@ def test_a_catch_up_of_a_dictionary_is_compared_key_by_key(tmp_path: Path) -> No
     assert 'C caught up with a "7"; the chosen links give a "2"' in violated(tmp_path, files)
 
 
+def test_a_vote_after_a_catch_up_belongs_to_the_same_save(tmp_path: Path) -> None:
+    """One batch of messages may bring a snapshot, and a link that this server's vote decides."""
+    files = split(counted(Dictionary(), *COMMANDS).trace.events, about={"state": "dictionary"})
+    caught_up = files["C"][find(files["C"], lambda line: line["kind"] == "caught up")]
+    lines = files["B"]
+    place = find(lines, lambda line: line["kind"] == "accepted" and line["instance"] == 1)
+    saved = lines[place - 1]
+    assert (saved["kind"], saved["instance"]) == ("saved", 2), "the vote decided its link"
+    snapshot = {"server": "B", "time": saved["time"], "instance": 1, "value": {}}
+    lines.insert(place, caught_up | snapshot)
+
+    assert judge(write(tmp_path, files)).violation is None
+
+
 def test_a_machine_of_ones_own_is_named(tmp_path: Path) -> None:
     """No module is imported because a trace names it: whoever judges names the class."""
     files = split(counted(Ledger(), *COMMANDS).trace.events, about={"state": "ledger"})

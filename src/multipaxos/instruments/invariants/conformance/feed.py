@@ -69,6 +69,7 @@ class TracedServer:
         self._gaps = gaps
         self.saved: Line | None = None
         self._votes: list[Event] = []
+        self._caught_up: list[Any] = []
 
     def take(self, line: Line, now: Callable[[], float]) -> None:
         """Take the next event; *now* tells the time of the newest one."""
@@ -84,9 +85,10 @@ class TracedServer:
             case "promised" | "accepted" if self.saved is not None:
                 self._votes.append(_vote_of(kind, fields))
             case "caught up":
-                self.finish()
-                value = freeze(fields["value"])
-                self.invariants.applied.value(self.uid, fields["instance"], value)
+                # Votes that follow may belong to the same save.
+                self._caught_up.append(fields)
+                if self.saved is None:
+                    self._check_catch_ups()
             case "sent":
                 self._sent(envelope_of(fields))
             case "delivered":
@@ -133,6 +135,12 @@ class TracedServer:
         self.disk.state = state
         self.may_hold_more = False
         process.saved(Outbox(save=Save(state=state, decided=decided), events=said))
+        self._check_catch_ups()
+
+    def _check_catch_ups(self) -> None:
+        caught_up, self._caught_up = self._caught_up, []
+        for fields in caught_up:
+            self.invariants.applied.value(self.uid, fields["instance"], freeze(fields["value"]))
 
     def answered(self, line: Line, earlier: object) -> None:
         """Check what a client was told."""
