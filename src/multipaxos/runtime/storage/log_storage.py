@@ -23,7 +23,11 @@ from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
 HISTORY_BYTES_MAX = 4 * 2**20
 """The size limit of the history, which is in memory and in every checkpoint."""
 WORDS_OF_A_SAVE = 40
-"""What a save counts besides its commands: each link digests a state without keys whole."""
+"""
+The fixed cost of replaying a save, counted in words: a command's name and each of its arguments.
+
+It is set high because a state without keys is checksummed whole after every link.
+"""
 
 
 @dataclass(slots=True)
@@ -101,7 +105,7 @@ class LogStorage(FileStorage):
         self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
     ) -> None:
         # What was read may not be durable, neither the last record nor the file's name: see
-        # RealFileSystem.rewrite. A new file mends both, and leaves a torn record behind.
+        # RealFileSystem.rewrite. A new file makes both durable, and drops a torn last record.
         if history is not None:
             self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
             for decided in history:
