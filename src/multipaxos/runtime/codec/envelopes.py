@@ -67,9 +67,12 @@ def encode_envelope(envelope: Envelope) -> bytes:
     return encode(datagram, _datagrams)
 
 
-def decode_envelope(text: bytes) -> Envelope:
-    """Return the envelope in *text*; MalformedDatagramError for anything else."""
-    datagram = decode(text, _datagrams)
+def decode_envelope(datagram: bytes) -> Envelope:
+    """Return the envelope in *datagram*; MalformedDatagramError for anything else."""
+    return _envelope_from_wire(decode(datagram, _datagrams))
+
+
+def _envelope_from_wire(datagram: wire.AnyDatagram) -> Envelope:
     return Envelope(
         cluster=datagram.cluster,
         chain_id=datagram.chain,
