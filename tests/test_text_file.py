@@ -11,7 +11,10 @@ from pathlib import Path
 import pytest
 
 from multipaxos import text_file
-from multipaxos.text_file import STANDARD_INPUT, TextFileError, read_lines, read_text
+from multipaxos.cli.parameters import FilePath
+from multipaxos.runtime.config import load_config
+from multipaxos.runtime.tls.files import TlsFiles
+from multipaxos.text_file import STANDARD_INPUT, TextFileError, read_lines, read_text, user_path
 
 TEXT = "# größer 値\npropose A x\n"
 
@@ -111,3 +114,30 @@ def test_a_file_that_is_not_there_is_an_error_of_the_system(tmp_path: Path) -> N
     """It knows the reason."""
     with pytest.raises(FileNotFoundError):
         read_text(tmp_path / "none")
+
+
+def test_a_tilde_is_the_home_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """That holds in options and in the configuration, where no shell expands it."""
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "home").mkdir()
+    (tmp_path / "home/password").touch(mode=0o600)
+    (tmp_path / "home/password").write_text("sesame")
+    (tmp_path / "home/cluster.toml").write_text(
+        'cluster = "main"\nclient_password_file = "~/password"\ncluster_key_file = "~/key"\n'
+        '[servers.A]\npeer = "127.0.0.1:1"\nclient = "127.0.0.1:2"\n[tls]\nca_file = "~/ca.crt"\n'
+    )
+
+    config = load_config("~/cluster.toml")
+
+    assert config.client_password == "sesame"
+    assert config.cluster_key_file == tmp_path / "home/key"
+    assert config.tls == TlsFiles(ca_file=tmp_path / "home/ca.crt")
+    assert FilePath(what="file").convert("~/run.txt", None, None) == tmp_path / "home/run.txt"
+
+
+def test_a_path_that_exists_with_a_tilde_is_kept(tmp_path: Path) -> None:
+    """Earlier versions stored state in a directory named ~, and it must not count as lost."""
+    (tmp_path / "~/state").mkdir(parents=True)
+
+    assert user_path("~/state", tmp_path) == tmp_path / "~/state"
+    assert user_path("~no-such-user.txt", tmp_path) == tmp_path / "~no-such-user.txt"

@@ -10,6 +10,7 @@ import codecs
 import gzip
 import io
 import lzma
+import os
 import sys
 import zlib
 from collections.abc import Callable, Iterator, Mapping
@@ -47,6 +48,20 @@ _ENCODINGS = {
 
 class TextFileError(MultipaxosError, ValueError):
     """The file is not text, or is too large; the message says why, without the file's name."""
+
+
+def user_path(name: Path | str, directory: Path = Path()) -> Path:
+    """
+    Return the path that a user means by *name*, relative to *directory*.
+
+    A leading ``~`` is the home directory, unless the path exists as it is written. Earlier
+    versions took it literally, and the state that they stored there must still be found.
+    """
+    literal = directory / name
+    if os.path.lexists(literal):
+        return literal
+    # Unlike Path.expanduser, this leaves "~draft.txt" alone if there is no such user.
+    return directory / os.path.expanduser(name)  # noqa: PTH111
 
 
 def with_name(path: Path, error: Exception) -> str:

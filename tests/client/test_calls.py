@@ -32,7 +32,6 @@ from multipaxos.client.servers import (
     Servers,
     check_name,
     check_timeout,
-    parse_addresses,
     shown,
 )
 from multipaxos.client.wire import refusal_of, text_or_none
@@ -147,39 +146,6 @@ def _error(text: str) -> object:
     import hiredis  # noqa: PLC0415 - the parser's own class
 
     return hiredis.ReplyError(text)
-
-
-@pytest.mark.parametrize(
-    "addresses",
-    ["a:1,b:2, [::1]:3", ["a:1", "b:2", "[::1]:3"], ("a:1 ", " b:2", "[::1]:3")],
-)
-def test_addresses_are_a_text_or_texts(addresses: str | list[str]) -> None:
-    """Both forms name the same servers, in their order."""
-    assert parse_addresses(addresses) == (A, B, ("::1", 3))
-
-
-@pytest.mark.parametrize(
-    "addresses",
-    [
-        "",
-        [],
-        "a",
-        "a:0",
-        "a:70000",
-        "a:1,,b:2",
-        [7],
-        None,
-        7,
-        b"a:1",
-        "http://a:1",
-        "0.0.0.0:1",
-        ["a:1,b:2"],
-    ],
-)
-def test_bad_addresses_are_named(addresses: str | list[str]) -> None:
-    """A mistyped address is found when it is given, with a sentence."""
-    with pytest.raises(BadArgumentError, match="addresses"):
-        parse_addresses(addresses)
 
 
 @pytest.mark.parametrize("seconds", [0, -1, float("nan"), float("inf"), "5", None, True])

@@ -367,13 +367,18 @@ def write_password(directory: Path, content: bytes, *, mode: int = 0o600) -> Pat
 
 
 @pytest.mark.parametrize(
-    "content", [b"sesame", b"sesame\n", b"sesame\r\n", b"\xef\xbb\xbfsesame\n"]
+    "content",
+    [
+        *(b"sesame" + end for end in (b"", b"\n", b"\r\n", b"\n\n", b" \r\n\r\n", b"\t\n \n")),
+        b"\n sesame",
+        *("sesame\r\n".encode(encoding) for encoding in ("utf-8-sig", "utf-16")),
+    ],
 )
 @pytest.mark.parametrize("mode", [0o400, 0o600, 0o640])
 def test_the_password_stands_in_a_file_of_its_own(
     tmp_path: Path, content: bytes, mode: int
 ) -> None:
-    """Beside the configuration; the end of its line is no part of it, and nobody sees it."""
+    """Beside the configuration; the white space around it is no part of it, and nobody sees it."""
     config = load_config(write_password(tmp_path, content, mode=mode))
 
     assert config.client_password == "sesame"
@@ -381,9 +386,9 @@ def test_the_password_stands_in_a_file_of_its_own(
     assert built_in_config().client_password is None
 
 
-@pytest.mark.parametrize("content", [" sésame ", "x" * 512, "a\rb"])
+@pytest.mark.parametrize("content", ["ouvre-toi, sésame", "x" * 512, "a\rb"])
 def test_a_password_is_taken_as_it_is(tmp_path: Path, content: str) -> None:
-    """Blanks are part of it, and so is all that UTF-8 can write but the end of a line."""
+    """Inner spaces are part of it, and so is all that UTF-8 can write but the end of a line."""
     config = load_config(write_password(tmp_path, content.encode()))
 
     assert config.client_password == content
@@ -395,7 +400,7 @@ def test_a_password_is_taken_as_it_is(tmp_path: Path, content: str) -> None:
         (b"", "password is empty"),
         (b"\n", "password is empty"),
         (b"secret\nsecret\n", "must hold one line of at most 512 bytes"),
-        (b"secret\n\n", "must hold one line"),
+        (b"secret" + b"\n" * 5000 + b"more", "must hold one line"),
         (b"secret" * 100, "must hold one line"),
         (b"secret\xff", "password is not UTF-8"),
     ],

@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen
 from multipaxos.client.blocking import reason_of
-from multipaxos.client.tls import context_of
+from multipaxos.client.tls import RenewedContext, context_of
 from multipaxos.runtime.client_port.connection import IDLE_SECONDS_MAX
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
 from multipaxos.runtime.tls.certificate import LOOK_SECONDS, ServerCertificate
@@ -295,3 +295,22 @@ def test_the_end_is_told_every_day(authority: Authority) -> None:
 
     assert len(told) == 2
     assert not clock.getDelayedCalls()
+
+
+def test_a_client_uses_its_renewed_certificate(
+    authority: Authority, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It keeps the old one while the files do not match, and finds them from any directory."""
+    port = Port(files_of(authority, client_ca_file=authority.file))
+    certificate, key = authority.issue("expired", days=-1)
+    new_certificate, new_key = authority.issue("renewed")
+    monkeypatch.chdir(authority.directory)
+    files = TlsFiles(ca_file=authority.file, certificate_file=Path(certificate.name), key_file=key)
+    context = RenewedContext(files)
+    monkeypatch.chdir(tmp_path)
+
+    new_key.replace(key)
+    assert "it has expired" in str(refusal(port, context.current()))
+
+    new_certificate.replace(certificate)
+    assert port.connect(context.current()).ask(request("PING")) == b"+PONG\r\n"

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from multipaxos.cli import main
-from multipaxos.cli.opening import as_addresses_say
+from multipaxos.cli.opening import as_addresses_say, read_via
 from multipaxos.cli.parameters import password_option, read_config
 from multipaxos.runtime.config import built_in_config
 from multipaxos.runtime.tls.files import TlsFiles
@@ -64,7 +64,7 @@ def test_options_come_first(tmp_path: Path) -> None:
 )
 def test_an_address_may_ask_for_tls(addresses: str, uses_tls: bool) -> None:
     """Without a word of it, the configuration decides."""
-    config = as_addresses_say(built_in_config(), addresses)
+    config = as_addresses_say(built_in_config(), read_via(addresses))
 
     assert (config.tls is not None) == uses_tls
 

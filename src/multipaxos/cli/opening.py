@@ -7,8 +7,8 @@ from functools import cache
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import bad_config_refused
 from multipaxos.client import BadArgumentError
+from multipaxos.client.addresses import Addresses, read_addresses
 from multipaxos.client.blocking import Connect
-from multipaxos.client.servers import asks_for_tls
 from multipaxos.runtime.config import Config
 from multipaxos.runtime.tls.files import TlsFiles
 
@@ -23,17 +23,23 @@ def opener(config: Config) -> Connect:
 
 @cache
 def _opener(files: TlsFiles) -> Connect:
-    from multipaxos.client.tls import context_of, opens_sockets
+    from multipaxos.client.tls import RenewedContext, opens_sockets
 
-    return opens_sockets(context_of(files))
+    return opens_sockets(RenewedContext(files))
 
 
-def as_addresses_say(config: Config, addresses: str | None) -> Config:
-    """Return *config* with TLS turned on or off, if the scheme of *addresses* specifies it."""
+def read_via(via: str) -> Addresses:
+    """Take apart the value of ``--via``, or raise BadInputError."""
     try:
-        wants_tls = None if addresses is None else asks_for_tls(addresses)
+        return read_addresses(via)
     except BadArgumentError as error:
         raise BadInputError(f"In --via, {error}.") from error
-    if wants_tls is None:
+
+
+def as_addresses_say(config: Config, via: Addresses, *, keeps_password: bool = False) -> Config:
+    """Return *config* with TLS as the URLs in *via* say; their password too, unless it is kept."""
+    if via.password is not None and not keeps_password:
+        config = replace(config, client_password=via.password)
+    if via.uses_tls is None:
         return config
-    return replace(config, tls=(config.tls or TlsFiles()) if wants_tls else None)
+    return replace(config, tls=(config.tls or TlsFiles()) if via.uses_tls else None)

@@ -29,6 +29,7 @@ from multipaxos.runtime.config import (
     load_config,
 )
 from multipaxos.runtime.password import read_password
+from multipaxos.text_file import user_path
 from multipaxos.trace import printable
 
 SECONDS_MAX = 86_400.0
@@ -60,7 +61,7 @@ class Seconds(click.ParamType[float]):
 
 
 class FilePath(click.Path):
-    """A path that is not empty."""
+    """A path that is not empty. A leading ``~`` is expanded, even where the shell does not."""
 
     def __init__(self, *, what: str, file_okay: bool = True, dir_okay: bool = True) -> None:
         """Accept the path of a *what*, such as a file, which need not exist."""
@@ -72,7 +73,7 @@ class FilePath(click.Path):
         if not str(value):
             name = shown_name(param, "the path")
             raise BadInputError(f"{name} is empty: name a {self.what}, or leave it out.")
-        return super().convert(value, param, ctx)
+        return super().convert(user_path(value), param, ctx)
 
 
 class HostAndPort(click.ParamType[Address]):

@@ -12,7 +12,7 @@ import click
 from typing_extensions import override
 
 from multipaxos.cli.failures import errors_told, failure_of
-from multipaxos.cli.opening import as_addresses_say, opener
+from multipaxos.cli.opening import as_addresses_say, opener, read_via
 from multipaxos.cli.parameters import (
     bad_config_refused,
     config_option,
@@ -23,7 +23,7 @@ from multipaxos.cli.parameters import (
     timeout_option,
 )
 from multipaxos.client import Client, ClientError, Endpoint, Identity, Value, connect
-from multipaxos.client.servers import shown, without_scheme
+from multipaxos.client.servers import shown
 from multipaxos.runtime.address import parse_address
 from multipaxos.runtime.config import Config
 
@@ -108,7 +108,7 @@ class Reach:
 
 def find_servers(config: Config, via: str | None) -> dict[str, Server]:
     """Return the servers in the comma-separated list *via*; all of *config* if it is None."""
-    names = list(config.servers) if via is None else [name.strip() for name in via.split(",")]
+    names = tuple(config.servers) if via is None else read_via(via).servers
     return {name: _find_server(config, name) for name in names}
 
 
@@ -116,7 +116,7 @@ def _find_server(config: Config, name: str) -> Server:
     if ":" in name:
         # An address may belong to a cluster whose configuration is not on this machine.
         with bad_config_refused():
-            address = parse_address(without_scheme(name), "an address in --via")
+            address = parse_address(name, "an address in --via")
         return Server((address.host, address.port), None)
     found = server_of(config, name).client
     return Server((found.host, found.port), Identity(config.cluster, name))
@@ -150,7 +150,9 @@ def client_options(command: F) -> F:
         **own: Any,
     ) -> Any:
         with errors_told(as_json=as_json):
-            config = as_addresses_say(read_config(config_path, password_path), via)
+            config = read_config(config_path, password_path)
+            if via is not None:
+                config = as_addresses_say(config, read_via(via), keeps_password=bool(password_path))
             servers = find_servers(config, via)
             reach = Reach(
                 config=config, servers=servers, timeout_seconds=timeout_seconds, as_json=as_json

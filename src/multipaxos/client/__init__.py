@@ -12,10 +12,10 @@ never will be) or :class:`Unknown` (it may be in the chain, now or later). A net
 stronger promise: a missing answer does not mean that nothing happened.
 
 Reading order: ``steps`` (the operations that the core asks a shell to perform), ``wire``,
-``servers``, ``fate`` (what is known about a request), ``talk`` and ``watching`` (the core),
-``calls`` (each method as a command and how to read its result); ``roster`` and ``amending`` (the
-members, and how to change them); ``blocking`` and ``asynchronous`` (the shells), ``opening`` and
-``tls`` (their connections, where they are not plain), ``lanes``;
+``addresses`` and ``servers``, ``fate`` (what is known about a request), ``talk`` and ``watching``
+(the core), ``calls`` (each method as a command and how to read its result); ``roster`` and
+``amending`` (the members, and how to change them); ``blocking`` and ``asynchronous`` (the shells),
+``opening`` and ``tls`` (their connections, where they are not plain), ``lanes``;
 ``sharing`` (how calls share requests), with ``thread_sharing`` and ``async_sharing``; ``value`` and
 ``async_value`` (the API); ``client`` makes a single attempt, for the command line.
 

@@ -9,6 +9,7 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import calls
+from multipaxos.client.addresses import read_addresses
 from multipaxos.client.amending import Amendment
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.async_sharing import AsyncSharing, run
@@ -19,7 +20,7 @@ from multipaxos.client.errors import ClosedError
 from multipaxos.client.lanes import Lane, Lanes
 from multipaxos.client.opening import File, tls_context
 from multipaxos.client.roster import Roster
-from multipaxos.client.servers import Identity, Servers, check_name, check_timeout, parse_addresses
+from multipaxos.client.servers import Identity, Servers, check_name, check_timeout
 from multipaxos.client.steps import Endpoint, Steps
 from multipaxos.client.talk import Talk
 from multipaxos.client.value import TIMEOUT_SECONDS
@@ -51,8 +52,9 @@ def connect_async(  # noqa: PLR0913 - as many as connect has
     >>> asyncio.run(main())
     'hello'
     """
+    given = read_addresses(addresses)
     context = tls_context(
-        addresses,
+        is_wanted=given.uses_tls,
         ca_file=tls_ca_file,
         certificate_file=tls_certificate_file,
         key_file=tls_key_file,
@@ -65,8 +67,8 @@ def connect_async(  # noqa: PLR0913 - as many as connect has
     seconds = time.monotonic
     lanes = Lanes(
         name=check_name(name),
-        servers=Servers(parse_addresses(addresses)),
-        password=password,
+        servers=Servers(given.endpoints()),
+        password=given.password if password is None else password,
         seconds=seconds,
         make_shell=lambda: AsyncShell(open_streams, seconds=seconds),
         identities=identities,

@@ -145,9 +145,7 @@ class BlockingShell:
         if self._socket is None:
             return False
         # Between requests, the only thing that can arrive is the end of the connection.
-        waiting = select.poll()
-        waiting.register(self._socket, select.POLLIN)
-        is_silent = not waiting.poll(0)
+        is_silent = not _is_readable(self._socket)
         if not is_silent:
             self._discard()
         return is_silent
@@ -196,6 +194,15 @@ class BlockingShell:
         if seconds <= 0:
             raise TimeoutError(0, "no answer in time")
         return seconds
+
+
+def _is_readable(connected: socket.socket) -> bool:
+    # Windows has no poll. Elsewhere, select fails for descriptors above 1,023.
+    if not hasattr(select, "poll"):
+        return bool(select.select([connected], [], [], 0)[0])
+    waiting = select.poll()
+    waiting.register(connected, select.POLLIN)
+    return bool(waiting.poll(0))
 
 
 def reason_of(error: Exception) -> str:

@@ -1,7 +1,7 @@
 """Decide which server to ask next, and for how long."""
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf, isfinite
 from random import Random
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.steps import Endpoint, Pause, Steps
-from multipaxos.runtime.address import Address, ConfigError, parse_address
+from multipaxos.runtime.address import Address
 
 REST_SECONDS = 0.02
 """The first pause between rounds of attempts; it doubles up to the maximum."""
@@ -22,10 +22,6 @@ The wait for each server in the first round of attempts; it doubles in each furt
 A server that hangs, or whose machine is gone, does not close its connections. The others take over
 in about this time. Asking one of them is harmless, because it recognizes a request by its id.
 """
-
-WITH_TLS = "rediss://"
-WITHOUT_TLS = "redis://"
-"""The optional scheme of an address, as in Redis URLs."""
 
 NAME_LENGTH_MAX = 23
 """A client's name has at most 40 characters, and ends with a random part."""
@@ -168,62 +164,6 @@ class Attempts:
             self.gave_up = True
         else:
             yield Pause(seconds=seconds)
-
-
-def parse_addresses(addresses: str | Sequence[str]) -> tuple[Endpoint, ...]:
-    """
-    Return the endpoints in *addresses*: texts ``host:port``, or one such text with commas.
-
-    Raises BadArgumentError for anything else. What is before ``://`` concerns :func:`asks_for_tls`.
-
-    >>> parse_addresses("127.0.0.1:7001, [::1]:7002")
-    (('127.0.0.1', 7001), ('::1', 7002))
-    """
-    found = []
-    for text in _texts_in(addresses):
-        try:
-            address = parse_address(without_scheme(text), "each of the addresses")
-        except ConfigError as error:
-            raise BadArgumentError(str(error)) from error
-        found.append((address.host, address.port))
-    return tuple(found)
-
-
-def asks_for_tls(addresses: str | Sequence[str]) -> bool | None:
-    """
-    Tell whether *addresses* ask for TLS, as ``rediss://host:port`` does; None if they do not say.
-
-    One address's scheme applies to all. Raises BadArgumentError if the schemes conflict.
-
-    >>> asks_for_tls("rediss://10.0.0.1:7001, 10.0.0.2:7001")
-    True
-    """
-    texts = _texts_in(addresses)
-    wants_tls = any(text.startswith(WITH_TLS) for text in texts)
-    wants_none = any(text.startswith(WITHOUT_TLS) for text in texts)
-    if wants_tls and wants_none:
-        raise BadArgumentError(
-            "some addresses begin with redis:// and others with rediss://: use TLS for all servers "
-            "or for none"
-        )
-    return wants_tls if wants_tls or wants_none else None
-
-
-def without_scheme(address: str) -> str:
-    """Return *address* without ``redis://`` or ``rediss://``."""
-    return address.removeprefix(WITH_TLS).removeprefix(WITHOUT_TLS)
-
-
-def _texts_in(addresses: str | Sequence[str]) -> list[str]:
-    if not isinstance(addresses, Iterable):
-        raise BadArgumentError(f'addresses must be texts such as "host:port", not {addresses!r}')
-    texts = addresses.split(",") if isinstance(addresses, str) else list(addresses)
-    if not texts:
-        raise BadArgumentError("addresses must name at least one server")
-    for text in texts:
-        if not isinstance(text, str):
-            raise BadArgumentError(f'addresses must be texts such as "host:port", not {text!r}')
-    return [text.strip() for text in texts]
 
 
 def check_timeout(timeout_seconds: float) -> float:

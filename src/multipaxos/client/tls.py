@@ -6,6 +6,7 @@ Only a client that uses TLS imports this module.
 
 import socket
 import ssl
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from multipaxos.client.blocking import Connect
@@ -31,26 +32,49 @@ def context_of(files: TlsFiles) -> ssl.SSLContext:
 
         key_file = files.key_file or files.certificate_file
         read_pair(files.certificate_file, key_file)
-        context.load_cert_chain(files.certificate_file, key_file)
+        try:
+            context.load_cert_chain(files.certificate_file, key_file)
+        except OSError as error:
+            raise ConfigError(
+                f"the file {files.certificate_file} cannot be used for TLS: {error}"
+            ) from error
     return context
 
 
-def opens_sockets(context: ssl.SSLContext) -> Connect:
+class RenewedContext:
+    """A TLS context that is reloaded when its files change, as when a certificate is renewed."""
+
+    def __init__(self, files: TlsFiles) -> None:
+        """Load *files*, or raise ConfigError."""
+        self._files = files.absolute()  # The program may change its directory.
+        self._loaded = files.stamp(), context_of(files)
+
+    def current(self) -> ssl.SSLContext:
+        """Return the context for a new connection: that of the newest usable files."""
+        stamp = self._files.stamp()
+        if stamp != self._loaded[0]:
+            # In the middle of a renewal, the key and the certificate may not match yet.
+            with suppress(ConfigError):
+                self._loaded = stamp, context_of(self._files)
+        return self._loaded[1]
+
+
+def opens_sockets(context: RenewedContext) -> Connect:
     """Return a function that opens a TLS socket."""
 
     def connect(server: Endpoint, timeout_seconds: float) -> socket.socket:
         with socket.create_connection(server, timeout_seconds) as opened:
-            return context.wrap_socket(opened, server_hostname=server[0])
+            return context.current().wrap_socket(opened, server_hostname=server[0])
 
     return connect
 
 
-def opens_streams(context: ssl.SSLContext) -> "ConnectStreams":
+def opens_streams(context: RenewedContext) -> "ConnectStreams":
     """Return a function that opens TLS streams."""
     import asyncio  # noqa: PLC0415 - blocking clients do without
 
     async def connect(server: Endpoint) -> "Streams":
         host, port = server
-        return await asyncio.open_connection(host, port, ssl=context)
+        return await asyncio.open_connection(host, port, ssl=context.current())
 
     return connect

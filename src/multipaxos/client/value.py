@@ -10,6 +10,7 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import amending, calls
+from multipaxos.client.addresses import read_addresses
 from multipaxos.client.amending import Amendment
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.calls import Call, StaleValue, Text
@@ -18,7 +19,7 @@ from multipaxos.client.errors import ClosedError
 from multipaxos.client.lanes import Lane, Lanes
 from multipaxos.client.opening import File, tls_context
 from multipaxos.client.roster import Member, Roster, members_of, rules_of
-from multipaxos.client.servers import Identity, Servers, check_name, check_timeout, parse_addresses
+from multipaxos.client.servers import Identity, Servers, check_name, check_timeout
 from multipaxos.client.steps import Endpoint, Steps
 from multipaxos.client.talk import Talk
 from multipaxos.client.thread_sharing import ThreadSharing, run
@@ -45,7 +46,8 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     """
     Connect to the servers at *addresses*, and return their replicated value.
 
-    *addresses* are texts ``host:port``, or one such text with commas; they are tried in this order.
+    *addresses* are texts ``host:port`` or Redis URLs, or one text with commas between them; they
+    are tried in this order. A *password* takes precedence over one in a URL.
     Every call ends within *timeout_seconds*. In the servers' traces, the client's names begin with
     *name*. If *identities* name the server expected at an endpoint, any other server there gets no
     request. *open_socket* may open another kind of connection.
@@ -64,8 +66,9 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     'hello'
     >>> value.close()
     """
+    given = read_addresses(addresses)
     context = tls_context(
-        addresses,
+        is_wanted=given.uses_tls,
         ca_file=tls_ca_file,
         certificate_file=tls_certificate_file,
         key_file=tls_key_file,
@@ -78,8 +81,8 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     seconds = time.monotonic
     lanes = Lanes(
         name=check_name(name),
-        servers=Servers(parse_addresses(addresses)),
-        password=password,
+        servers=Servers(given.endpoints()),
+        password=given.password if password is None else password,
         seconds=seconds,
         make_shell=lambda: BlockingShell(open_socket, seconds=seconds),
         identities=identities,

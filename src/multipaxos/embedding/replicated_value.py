@@ -38,6 +38,7 @@ from multipaxos.runtime.reach import why_unreachable
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import default_directory
 from multipaxos.runtime.toml_values import SECONDS_MAX
+from multipaxos.text_file import user_path
 from multipaxos.trace import FileSink, Sink
 
 _log = logging.getLogger("multipaxos")
@@ -105,13 +106,13 @@ class ReplicatedValue(AsyncMethods):
         self.options = ServerOptions(
             config=config,
             uid=uid,
-            directory=Path(directory or default_directory(config.cluster)),
+            directory=user_path(directory or default_directory(config.cluster)),
             storage=storage or "",
             state=state,
             is_master=master,
             extra=tuple(extra),
             without=tuple(without),
-            trace=None if trace is None else Path(trace),
+            trace=None if trace is None else user_path(trace),
         )
         self.timeout_seconds = timeout_seconds
         self.server: Server | None = None

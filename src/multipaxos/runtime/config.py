@@ -51,7 +51,7 @@ from multipaxos.runtime.toml_values import (
     read_table,
     refuse_unknown,
 )
-from multipaxos.text_file import TextFileError, read_text
+from multipaxos.text_file import TextFileError, read_text, user_path
 
 __all__ = ["Address", "Config", "ConfigError", "ServerConfig", "built_in_config", "load_config"]
 
@@ -143,8 +143,8 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
     If *reads_password* is false, the password file need not exist.
     """
     try:
-        text = read_text(Path(path))
-        return _read_config(tomllib.loads(text), Path(path), reads_password=reads_password)
+        file = user_path(path)
+        return _read_config(tomllib.loads(read_text(file)), file, reads_password=reads_password)
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     except TextFileError as error:
@@ -199,7 +199,7 @@ def _read_path(
     name = document[key]
     if not isinstance(name, str) or not name or "\0" in name:
         raise ConfigError(f'{key} must name a file, as in {key} = "{example}", not {name!r}')
-    return directory / name
+    return user_path(name, directory)
 
 
 def _read_cluster(document: Mapping[str, object]) -> str:

@@ -1,29 +1,33 @@
 """Reads the clients' password from its file."""
 
-from codecs import BOM_UTF8
+import io
 from pathlib import Path
 
 from multipaxos.runtime.address import ConfigError
 from multipaxos.runtime.private_file import read_private
+from multipaxos.text_file import decoded
 
 PASSWORD_BYTES_MAX = 512
+FILE_BYTES_MAX = 4096
 
 
 def read_password(path: Path, key: str) -> str:
     """
     Return the single line of the file *path*, or raise a ConfigError that names *key*.
 
-    Error messages never include the file's contents.
+    Blank lines, and spaces and tabs around the password, are ignored. Error messages never include
+    the file's contents.
     """
-    bytes_max = len(BOM_UTF8) + PASSWORD_BYTES_MAX + len(b"\r\n") + 1
-    content = read_private(path, key, bytes_max=bytes_max)
-    # Some editors add a byte-order mark.
-    line = content.removeprefix(BOM_UTF8).removesuffix(b"\n").removesuffix(b"\r")
-    if not line:
-        raise ConfigError(f"{key}: {path} is empty: it must hold the password on one line")
-    if len(line) > PASSWORD_BYTES_MAX or b"\n" in line:
-        raise ConfigError(f"{key}: {path} must hold one line of at most {PASSWORD_BYTES_MAX} bytes")
+    content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
     try:
-        return line.decode()
-    except UnicodeDecodeError:
+        text = decoded(io.BufferedReader(io.BytesIO(content)))
+        text.reconfigure(newline="")
+        password = text.read().strip(" \t\r\n")
+        size = len(password.encode())
+    except UnicodeError:
         raise ConfigError(f"{key}: {path} is not UTF-8") from None
+    if len(content) > FILE_BYTES_MAX or size > PASSWORD_BYTES_MAX or "\n" in password:
+        raise ConfigError(f"{key}: {path} must hold one line of at most {PASSWORD_BYTES_MAX} bytes")
+    if not password:
+        raise ConfigError(f"{key}: {path} is empty: it must hold the password on one line")
+    return password

@@ -2,6 +2,7 @@
 
 import os
 import stat
+import sys
 from pathlib import Path
 
 from multipaxos.runtime.address import ConfigError
@@ -28,7 +29,8 @@ def read_with_mode(path: Path, *, bytes_max: int) -> tuple[bytes, int]:
 
 def check_private(path: Path, mode: int) -> None:
     """Raise ConfigError if *mode* gives access to others than the file's owner and group."""
-    if mode & stat.S_IRWXO:
+    # Windows has access control lists instead, and reports every file as open to all.
+    if mode & stat.S_IRWXO and sys.platform != "win32":
         raise ConfigError(
             f"every user of this machine can access {path}: restrict it with chmod o= {path}"
         )

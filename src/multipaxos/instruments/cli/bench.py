@@ -16,12 +16,12 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.cli.renamed import RenamedOption
 from multipaxos.cli.tls import files_of_client
+from multipaxos.client.addresses import Addresses
 from multipaxos.instruments.bench.plan import STATES
 from multipaxos.instruments.cli.bench_parameters import (
-    Addresses,
+    AddressList,
     Setting,
     Shares,
-    Via,
     WholeNumbers,
     Words,
 )
@@ -121,7 +121,7 @@ FAILOVER_SERVERS_MIN = 3
 @click.option(
     "--via",
     metavar="HOST:PORT,...",
-    type=Addresses(),
+    type=AddressList(),
     help="Measure running servers instead of starting new ones. This writes keys that begin with "
     "multipaxos-bench: and deletes them at the end; with --state-machine register, it overwrites "
     "the value.",
@@ -175,7 +175,7 @@ def bench(  # noqa: PLR0917 - click passes them by name
     warm_up: float,
     state: str,
     failover: bool,
-    via: Via | None,
+    via: Addresses | None,
     password_path: Path | None,
     settings: tuple[tuple[str, str], ...],
     server_options: tuple[str, ...] | None,
@@ -209,7 +209,7 @@ def bench(  # noqa: PLR0917 - click passes them by name
         seconds=seconds,
         warm_up_seconds=warm_up,
         failover=failover,
-        via=() if via is None else via.endpoints,
+        via=() if via is None else via.endpoints(),
         access=_access(via, password_path),
         settings=dict(settings),
         server_options=server_options or (),
@@ -220,19 +220,19 @@ def bench(  # noqa: PLR0917 - click passes them by name
     sys.exit(run_bench(options))
 
 
-def _access(via: Via | None, password_path: Path | None) -> "Access":
+def _access(via: Addresses | None, password_path: Path | None) -> "Access":
     """Return the credentials for the servers in --via."""
     from multipaxos.instruments.bench.access import Access
 
     files = files_of_client(None)
     if via is None and (files or password_path):
         raise BadInputError("--password-file and --tls-... are for the servers that --via names.")
-    password = None
+    password = None if via is None else via.password
     if password_path is not None:
         with bad_config_refused():
             password = read_password(password_path, "--password-file")
     if files is None:
-        return Access(uses_tls=via is not None and via.wants_tls, password=password)
+        return Access(uses_tls=via is not None and bool(via.uses_tls), password=password)
     named = (files.ca_file, files.certificate_file, files.key_file)
     ca, certificate, key = [None if file is None else str(file) for file in named]
     return Access(
@@ -240,7 +240,7 @@ def _access(via: Via | None, password_path: Path | None) -> "Access":
     )
 
 
-def _check_via(via: Via | None, **others: object) -> None:
+def _check_via(via: Addresses | None, **others: object) -> None:
     """Refuse options for started servers if --via names running ones."""
     if via is None:
         return
@@ -253,7 +253,7 @@ def _check_via(via: Via | None, **others: object) -> None:
             )
 
 
-def _check_failover(sizes: tuple[int, ...], via: Via | None, state: str) -> None:
+def _check_failover(sizes: tuple[int, ...], via: Addresses | None, state: str) -> None:
     if via is not None:
         raise BadInputError(
             "--failover kills a server, which --via does not allow: leave out one of the two."

@@ -3,15 +3,16 @@
 import re
 import shlex
 from contextlib import suppress
-from typing import Any, NamedTuple
+from dataclasses import replace
+from typing import Any
 
 import click
 from typing_extensions import override
 
 from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.opening import read_via
 from multipaxos.cli.parameters import WholeNumber, bad_config_refused
-from multipaxos.client.servers import WITH_TLS, without_scheme
-from multipaxos.instruments.bench.plan import Endpoint
+from multipaxos.client.addresses import Addresses
 from multipaxos.runtime.address import parse_address
 from multipaxos.trace import printable
 
@@ -52,25 +53,21 @@ class Shares(click.ParamType[tuple[float, ...]]):
         return _unique([float(part) for part in parts])
 
 
-class Via(NamedTuple):
-    """The *endpoints* of running servers, and whether their scheme asks for TLS."""
-
-    endpoints: tuple[Endpoint, ...]
-    wants_tls: bool
-
-
-class Addresses(click.ParamType[Via]):
+class AddressList(click.ParamType[Addresses]):
     """A comma-separated list of server addresses."""
 
     name = "addresses"
 
     @override
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Via:
-        parts = _parts(value, param)
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> Addresses:
+        via = read_via(str(value))
         with bad_config_refused():
-            found = [parse_address(without_scheme(part), _name(param)) for part in parts]
-        wants_tls = any(part.startswith(WITH_TLS) for part in parts)
-        return Via(_unique([(address.host, address.port) for address in found]), wants_tls)
+            found = [
+                parse_address(part, _name(param)) for part in _parts(",".join(via.servers), param)
+            ]
+        return replace(via, servers=_unique([str(address) for address in found]))
 
 
 class Setting(click.ParamType[tuple[str, str]]):

@@ -2,8 +2,7 @@
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from OpenSSL.SSL import (
     MODE_RELEASE_BUFFERS,
@@ -34,9 +33,6 @@ LOOK_SECONDS = 10
 ENDS_SOON = timedelta(days=30)
 """The server warns of a certificate that expires within this time."""
 
-Stamp: TypeAlias = tuple[tuple[int, ...] | None, ...]
-"""File metadata that reveals a change without reading the files."""
-
 
 @implementer(IOpenSSLServerConnectionCreator)
 class ServerCertificate:
@@ -58,7 +54,7 @@ class ServerCertificate:
         self._files = files
         self._tell = tell
         self._now = now
-        self._stamp = _stamp_of(files)
+        self._stamp = files.stamp()
         self._context, self.ends = _load(files)
         self._trouble = ""
         self._told_days: int | None = None
@@ -94,7 +90,7 @@ class ServerCertificate:
 
         Report either outcome, and warn once a day if the certificate expires soon.
         """
-        stamp = _stamp_of(self._files)
+        stamp = self._files.stamp()
         if stamp != self._stamp:
             self._stamp = stamp
             self._renew()
@@ -125,22 +121,6 @@ def _end_in_words(ends: datetime, now: datetime) -> str:
 
 def _day(moment: datetime) -> str:
     return f"{moment:%Y-%m-%d}"
-
-
-def _stamp_of(files: TlsFiles) -> Stamp:
-    return tuple(
-        _stamp(path)
-        for path in (files.certificate_file, files.key_file, files.client_ca_file)
-        if path is not None
-    )
-
-
-def _stamp(path: Path) -> tuple[int, ...] | None:
-    try:
-        found = path.stat()
-    except OSError:
-        return None
-    return found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino
 
 
 # --------------------------------------------------------------------------------------- the files

@@ -1,12 +1,13 @@
 """The TLS settings of a configuration: the paths of its files."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from multipaxos.runtime.address import ConfigError
 from multipaxos.runtime.toml_values import read_table, refuse_unknown
+from multipaxos.text_file import user_path
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +27,18 @@ class TlsFiles:
     client_ca_file: Path | None = None
     https: bool = False
 
+    def absolute(self) -> Self:
+        """Return the same files with absolute paths."""
+        paths: dict[str, Any] = {key: path.absolute() for key, path in self._paths().items()}
+        return replace(self, **paths)
+
+    def stamp(self) -> tuple[tuple[int, ...] | None, ...]:
+        """Return metadata of the files that reveals a change without reading them."""
+        return tuple(_stamp(path) for path in self._paths().values())
+
+    def _paths(self) -> dict[str, Path]:
+        return {key: path for key in KEYS if isinstance(path := getattr(self, key), Path)}
+
 
 KEYS = tuple(field.name for field in fields(TlsFiles))
 HTTPS = "https"
@@ -44,5 +57,13 @@ def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None
     for key, name in names.items():
         if not isinstance(name, str) or not name or "\0" in name:
             raise ConfigError(f'tls.{key} must name a file, as in {key} = "ca.crt", not {name!r}')
-    files: dict[str, Any] = {key: directory / str(name) for key, name in names.items()}
+    files: dict[str, Any] = {key: user_path(str(name), directory) for key, name in names.items()}
     return TlsFiles(**files, https=is_https)
+
+
+def _stamp(path: Path) -> tuple[int, ...] | None:
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino

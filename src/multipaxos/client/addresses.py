@@ -1,0 +1,131 @@
+"""
+Reads the servers' addresses: ``host:port``, or Redis URLs such as ``rediss://:secret@host:7001/0``.
+
+No error message contains a URL's password.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import TypeVar
+from urllib.parse import unquote
+
+from multipaxos.client.errors import BadArgumentError
+from multipaxos.client.steps import Endpoint
+from multipaxos.runtime.address import ConfigError, parse_address
+
+T = TypeVar("T")
+
+URL_PORT_DEFAULT = 6379
+"""The port of a Redis URL that names none."""
+
+_SCHEME = r"[A-Za-z][A-Za-z0-9+.-]*://"
+_LOCATION = re.compile(
+    r"(?P<host>\[[^\]]*\]|[^:/]+)(?::(?P<port>[0-9]+))?(?:/(?P<database>[0-9]*)/?)?"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Addresses:
+    """
+    A list of addresses, taken apart. One URL's scheme and password apply to all servers.
+
+    *servers* holds each entry, reduced to ``host:port`` if it was a URL. *uses_tls* and *password*
+    hold what the URLs say, or None if they do not say.
+    """
+
+    servers: tuple[str, ...]
+    uses_tls: bool | None = None
+    password: str | None = field(default=None, repr=False)
+
+    def endpoints(self, what: str = "each of the addresses") -> tuple[Endpoint, ...]:
+        """Return the servers' endpoints, or raise a BadArgumentError that names *what*."""
+        try:
+            found = [parse_address(server, what) for server in self.servers]
+        except ConfigError as error:
+            raise BadArgumentError(str(error)) from error
+        return tuple((address.host, address.port) for address in found)
+
+
+def read_addresses(addresses: str | Sequence[str]) -> Addresses:
+    """
+    Take apart *addresses*: several texts, or one text with commas.
+
+    Raises BadArgumentError if a URL is invalid, or if two of them contradict each other.
+
+    >>> read_addresses("rediss://10.0.0.1:7001/0, [::1]:7002")
+    Addresses(servers=('10.0.0.1:7001', '[::1]:7002'), uses_tls=True)
+    """
+    entries = [_read_entry(text.strip()) for text in _split(addresses)]
+    return Addresses(
+        servers=tuple(server for entry in entries for server in entry.servers),
+        uses_tls=_only(
+            (entry.uses_tls for entry in entries),
+            "some addresses begin with redis:// and others with rediss://: use TLS for all servers "
+            "or for none",
+        ),
+        password=_only(
+            (entry.password for entry in entries),
+            "the addresses have different passwords, but a cluster has only one",
+        ),
+    )
+
+
+def _split(addresses: str | Sequence[str]) -> list[str]:
+    if isinstance(addresses, str):
+        texts = []
+        for part in re.split(rf",\s*(?={_SCHEME})", addresses):
+            # A comma before the @ belongs to the password.
+            login, at, rest = part.rpartition("@")
+            first, *others = rest.split(",")
+            texts += [login + at + first, *others]
+        return texts
+    texts = list(addresses) if isinstance(addresses, Iterable) else [addresses]
+    if not texts:
+        raise BadArgumentError("addresses must name at least one server")
+    for text in texts:
+        if not isinstance(text, str):
+            raise BadArgumentError(
+                f'addresses must be texts such as "host:port", not {type(text).__name__}'
+            )
+    return texts
+
+
+def _read_entry(text: str) -> Addresses:
+    if not re.search("://|[@?]", text):
+        return Addresses(servers=(text,))
+    scheme, _, rest = text.partition("://")
+    if scheme.lower() not in {"redis", "rediss"}:
+        raise BadArgumentError("addresses that are URLs must begin with redis:// or rediss://")
+    # Unlike urlsplit, this accepts a password whose "/", "#" or "@" was not escaped.
+    login, _, location = rest.rpartition("@")
+    user, _, password = login.partition(":")
+    if user not in {"", "default"}:
+        raise BadArgumentError(
+            "addresses cannot name a user other than default: write redis://:PASSWORD@HOST:PORT"
+        )
+    return Addresses(
+        servers=(_read_location(location),),
+        uses_tls=scheme.lower() == "rediss",
+        password=unquote(password) or None,
+    )
+
+
+def _read_location(location: str) -> str:
+    """Return ``host:port`` from the part of a URL that follows the password."""
+    if "?" in location:
+        raise BadArgumentError("addresses take no options: leave out the ? and what follows it")
+    match = _LOCATION.fullmatch(location)
+    if match is None:
+        raise BadArgumentError("addresses that are URLs must look like redis://HOST:PORT/0")
+    if (match["database"] or "").strip("0"):
+        raise BadArgumentError("addresses can only name database 0, because there is no other")
+    return f"{match['host']}:{match['port'] or URL_PORT_DEFAULT}"
+
+
+def _only(values: Iterable[T | None], conflict: str) -> T | None:
+    """Return the value that all *values* share, ignoring None; *conflict* is the error message."""
+    found = {value for value in values if value is not None}
+    if len(found) > 1:
+        raise BadArgumentError(conflict)
+    return next(iter(found), None)

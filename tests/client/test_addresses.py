@@ -1,0 +1,83 @@
+"""Addresses and Redis URLs, as programs and people write them."""
+
+import traceback
+
+import pytest
+from click.testing import CliRunner
+
+from multipaxos import BadArgumentError, connect
+from multipaxos.cli import main
+from multipaxos.client.addresses import Addresses, read_addresses
+
+
+@pytest.mark.parametrize(
+    "addresses",
+    [
+        "a:1,b:2, [::1]:3",
+        ["a:1", "b:2", "[::1]:3"],
+        ("a:1 ", " b:2", "[::1]:3"),
+        "redis://a:1/0, REDIS://b:2/,redis://[::1]:3",
+        "redis://default:one,two@a:1/0,b:2,[::1]:3",
+    ],
+)
+def test_addresses_are_a_text_or_texts(addresses: str | list[str]) -> None:
+    """All forms name the same servers, in their order."""
+    assert read_addresses(addresses).endpoints() == (("a", 1), ("b", 2), ("::1", 3))
+
+
+@pytest.mark.parametrize(
+    "login, password",
+    [
+        ("", None),
+        ("default@", None),
+        (":@", None),
+        (":secret@", "secret"),
+        ("default:secret@", "secret"),
+        (":a%40b%2Fc@", "a@b/c"),
+        (":a/b+c=,d?#:@@", "a/b+c=,d?#:@"),
+    ],
+)
+def test_a_url_may_hold_the_password(login: str, password: str | None) -> None:
+    """It may be escaped or not. Without a port, a URL means Redis' default."""
+    found = read_addresses(f"rediss://{login}host/0")
+
+    assert found == Addresses(servers=("host:6379",), uses_tls=True, password=password)
+
+
+@pytest.mark.parametrize(
+    "addresses",
+    ["", [], "a", "a:0", "a:70000", "a:1,,b:2", [7], None, 7, b"a:1", "0.0.0.0:1", ["a:1,b:2"]],
+)
+def test_bad_addresses_are_named(addresses: str | list[str]) -> None:
+    """A mistyped address is found when it is given, with a sentence."""
+    with pytest.raises(BadArgumentError, match="addresses"):
+        read_addresses(addresses).endpoints()
+
+
+@pytest.mark.parametrize(
+    "url, cause",
+    [
+        ("redis://:secret@127.0.0.1:1/1", "only name database 0"),
+        ("redis://:secret@127.0.0.1:0", "port from 1"),
+        ("redis://:secret@127.0.0.1:1/x", "must look like"),
+        ("redis://:secret", "must look like"),
+        ("redis://default:secret", "must look like"),
+        ("redis://ann:secret@127.0.0.1:1", "other than default"),
+        ("redis://secret@127.0.0.1:1", "other than default"),
+        ("redis://127.0.0.1:1?password=secret,secret", "take no options"),
+        ("http://:secret,secret@127.0.0.1:1", "must begin with redis://"),
+        (":secret@127.0.0.1:1", "must begin with redis://"),
+        ("redis://:secret@127.0.0.1:1,redis://:other@127.0.0.1:2", "different passwords"),
+    ],
+)
+def test_an_error_names_the_cause_but_never_the_password(url: str, cause: str) -> None:
+    """That holds for the library's traceback and for the commands."""
+    with pytest.raises(BadArgumentError, match=cause) as caught:
+        connect(url)
+    runs = [CliRunner().invoke(main, [name, "--via", url]) for name in ("get", "watch", "bench")]
+
+    assert "secret" not in "".join(traceback.format_exception(caught.value))
+    for run in runs:
+        assert run.exit_code == 2
+        assert cause in run.output
+        assert "secret" not in run.output
