@@ -7,8 +7,9 @@ from immutables import Map
 
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.moments import with_duration
 from multipaxos.machines.register import Register
-from multipaxos.machines.state_machine import Failure, apply_safely
+from multipaxos.machines.state_machine import Failure, Result, apply_safely
 
 SECOND = 1_000_000
 NOW = 100 * SECOND
@@ -164,7 +165,71 @@ def test_nonsense_is_refused_in_redis_words(command: str, fault: str) -> None:
 )
 def test_moments_become_spans_at_the_server_that_is_asked(command: str, dated: str) -> None:
     """The chain knows no time of day: servers may differ in that, and people set it."""
-    assert Dictionary().dated(tuple(command.split()), 5000) == tuple(dated.split())
+    assert with_duration(Dictionary().dated(tuple(command.split()), 5000)) == tuple(dated.split())
+
+
+def run(*commands: str, before: dict[str, Any] | None = None) -> list[Result]:
+    """Return the results of *commands*, each dated by a clock that is 7 ms ahead of the last."""
+    machine, state, results = Dictionary().at(NOW), Map(before or {}), []
+    for number, command in enumerate(commands):
+        dated = machine.dated(tuple(command.split()), 5000 + 7 * number)
+        state, result = apply_safely(machine, state, dated)
+        results.append(result)
+    return results
+
+
+@pytest.mark.parametrize(
+    "command", ["PEXPIREAT k 15000", "EXPIREAT k 15", "SET k 1 EXAT 15", "GETEX k pxat 15000"]
+)
+@pytest.mark.parametrize("keeping", ["GET k", "INCR k", "SET k 2 KEEPTTL", "RENAME k k"])
+def test_pexpiretime_returns_the_time_that_was_set(command: str, keeping: str) -> None:
+    """However the clocks of the servers that are asked differ from the chain's."""
+    results = run("SET k 1", command, keeping, "PEXPIRETIME k", "EXPIRETIME k", "PTTL k")
+
+    assert results[3:] == [15000, 15, 9993]
+
+
+def test_a_new_duration_replaces_an_absolute_time() -> None:
+    """And a command that does nothing leaves it alone."""
+    commands = ("SET k 1 PXAT 15000", "SET k 2 NX PXAT 1", "PEXPIRETIME k")
+
+    assert run(*commands, "PEXPIRE k 100", "PEXPIRETIME k")[1:] == [False, 15000, 1, 5128]
+
+
+@pytest.mark.parametrize(
+    "command, result",
+    [
+        ("SET k w EXAT 1", True),
+        ("SET k w PXAT 5000", True),
+        ("SET k w GET PXAT 1", "v"),
+        ("GETEX k EXAT 1", "v"),
+        ("EXPIREAT k 0", 1),
+        ("PEXPIREAT k -5", 1),
+    ],
+)
+def test_an_expiry_in_the_past_leaves_no_key(command: str, result: Result) -> None:
+    """Not even for the next command of the same link."""
+    assert run(command, "GET k", "DBSIZE", before=STAYS) == [result, None, 0]
+
+
+@pytest.mark.parametrize("command", ["SET k v EXAT 0", "SET k v PXAT -1", "GETEX k EXAT 0"])
+def test_an_absolute_time_must_be_positive(command: str) -> None:
+    """As in Redis."""
+    name = command.split(maxsplit=1)[0].lower()
+
+    assert run(command) == [Failure(f"ERR invalid expire time in '{name}' command")]
+
+
+@pytest.mark.parametrize("kind", ["dictionary", "register"])
+@pytest.mark.parametrize(
+    "command", ["SET k v EXAT 9 NOW 5000", "EXPIREAT k 9 NOW 5000", "FINGERPRINT k"]
+)
+def test_version_2_refuses_what_version_3_added(kind: str, command: str) -> None:
+    """Servers of the second release refuse it too, so a mixed cluster agrees."""
+    machine, words = find_machine(kind), tuple(command.split())
+
+    assert machine.refusal(words) is None
+    assert machine.of_version(2).refusal(words) is not None
 
 
 def test_whoever_watches_is_told_texts() -> None:
@@ -204,7 +269,7 @@ def test_the_register_dates_and_bounds_as_the_dictionary_does() -> None:
     """What names a key is done by that."""
     machine = Register()
 
-    assert machine.dated(("EXPIREAT", "k", "15"), 5000) == ("PEXPIRE", "k", "10000")
+    assert machine.dated(("EXPIREAT", "k", "15"), 5000) == ("EXPIREAT", "k", "15", "NOW", "5000")
     assert machine.bounded(("APPEND", "k", "v"), 9) == ("APPEND", "k", "v", "9")
 
 

@@ -7,16 +7,21 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.expiry import TOO_MUCH_TO_WATCH
+from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.pipelines import (
     MALFORMED,
     NO_READS,
     Pipelining,
     commands_of,
+    expect,
     inner,
     pack,
+    pack_conditional,
     pack_transaction,
     unpack,
+    with_durations,
     without_bounds,
 )
 from multipaxos.machines.register import FirstRegister, Register
@@ -237,8 +242,54 @@ def test_each_command_of_a_transaction_is_made_ready() -> None:
     ready = machine.bounded(machine.dated(asked, 5000), 99)
 
     commands = [("APPEND", "a", "x", "99"), ("PEXPIRE", "a", "4000")]
-    assert ready == pack_transaction({"a": "1"}, commands)
-    assert machine.dated(("EXPIREAT", "a", "9"), 5000) == ("PEXPIRE", "a", "4000")
+    assert with_durations(ready) == pack_transaction({"a": "1"}, commands)
+    assert with_durations(machine.dated(("EXPIREAT", "a", "9"), 5000)) == ("PEXPIRE", "a", "4000")
+    assert with_durations(("GET", "a")) == ("GET", "a")
+
+
+@pytest.mark.parametrize(
+    "read, change",
+    [
+        ("GET a", "APPEND a x"),
+        ("GET b", "SET b x"),
+        ("EXISTS a b", "SET b x"),
+        ("KEYS *", "RENAME a b"),
+        ("FINGERPRINT a", "EXPIRE a 5"),
+        ("FINGERPRINT a b", "DEL a"),
+    ],
+)
+def test_a_condition_holds_until_its_read_has_another_result(read: str, change: str) -> None:
+    """The transaction does not carry that result."""
+    machine, state, words = Pipelining(Dictionary()), Map({"a": "x" * 10_000}), tuple(read.split())
+    condition = expect(words, machine.apply(state, words)[1])
+    transaction = pack_conditional([condition], [("INCR", "n")])
+    changed, _ = machine.apply(state, tuple(change.split()))
+
+    assert apply_safely(machine, state, transaction)[1] == (1,)
+    assert apply_safely(machine, changed, transaction) == (changed, None)
+    assert sum(map(len, transaction)) < 100
+
+
+def test_different_results_have_different_fingerprints() -> None:
+    """Even those that Python or JSON would take for equal."""
+    results: list[Result] = [None, "None", "", 1, "1", True, (), ("",), ("a", "b"), ("ab",)]
+
+    assert len({*map(fingerprint, [*results, Failure(""), Failure("1")])}) == len(results) + 2
+
+
+def test_too_much_is_not_fingerprinted() -> None:
+    """The server would do nothing else for too long."""
+    state = Map({"a": "x" * 2**20})
+
+    assert Dictionary().apply(state, ("FINGERPRINT", *"a" * 129))[1] == TOO_MUCH_TO_WATCH
+
+
+@pytest.mark.parametrize("read, version", [("GET a", 2), ("", 3), ("DEL a", 3), ("GET", 3)])
+def test_a_condition_needs_a_valid_read_and_version_3(read: str, version: int) -> None:
+    """Servers of the second release do not know such conditions."""
+    transaction = pack_conditional([expect(tuple(read.split()), None)], [("INCR", "n")])
+
+    assert Pipelining(Dictionary()).of_version(version).refusal(transaction) is not None
 
 
 @pytest.mark.parametrize(

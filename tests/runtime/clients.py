@@ -1,13 +1,13 @@
 """A client port without sockets: its transport and its server are played by the test."""
 
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, TypeAlias
 
 from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
-from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
@@ -100,8 +100,8 @@ class Service:
     machine = Register()
     instance = 7
     change_log = ChangeLog(7)
-    replica: BaseReplicatedValue
-    """Whose state is backed up; a test that asks for that sets one."""
+    replica: Any = SimpleNamespace(machine=machine)
+    """Has the machine in the chain's version; a test of backups sets a real one."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ class Service:
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
         """Keep what a trace would tell of a return."""
         assert all(
-            each[0] in ("SET", "GET", "CAS", "MGET", "READS")
+            each[0] in ("SET", "GET", "CAS", "MGET", "FINGERPRINT", "READS")
             for each in pipelines.commands_of(command)
         )
         self.observed.append((f"returned {request_id}", outcome))

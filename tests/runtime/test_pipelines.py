@@ -1,5 +1,7 @@
 """Pipelines at the client port: what was sent together goes through the chain as one."""
 
+from types import SimpleNamespace
+
 import pytest
 from tests.runtime.clients import Service, request
 
@@ -184,7 +186,7 @@ def test_who_watches_is_told_what_is_known(outcome: Outcome, reply: bytes) -> No
         service.answer(chosen("x"))
         transport.take()
     connection.dataReceived(transaction + request("EXEC"))
-    assert service.commands()[0][:4] == ("TRANSACTION", "3", "WATCHED", "k")
+    assert service.commands()[0][:3] == ("TRANSACTION", "4", "EXPECT")
     service.answer(outcome)
     assert transport.take().endswith(reply)
 
@@ -195,6 +197,20 @@ def test_who_watches_is_told_what_is_known(outcome: Outcome, reply: bytes) -> No
     transport.take()
     connection.dataReceived(transaction + request("EXEC"))
     assert transport.take() == b"+OK\r\n+QUEUED\r\n*-1\r\n"
+
+
+@pytest.mark.parametrize("version, look", [(3, "FINGERPRINT"), (2, "MGET")])
+def test_watch_reads_values_only_until_the_chain_is_upgraded(version: int, look: str) -> None:
+    """After that neither WATCH nor EXEC carries any."""
+    service = Service()
+    service.replica = SimpleNamespace(machine=service.machine.of_version(version))
+    connection, _ = service.connect()
+
+    connection.dataReceived(request("WATCH", "k") + request("MULTI") + SET_A + request("EXEC"))
+    assert service.commands() == [(look, "k")]
+    service.answer(chosen("seen"))
+
+    assert ("seen" in service.commands()[0]) == (version == 2)
 
 
 def test_a_stranger_s_pipeline_begins_behind_the_password() -> None:

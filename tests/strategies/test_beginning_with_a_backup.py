@@ -11,7 +11,7 @@ from composable_paxos import PeerID, Prepare, ProposalID
 from multipaxos.chain.effects import Outbox
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Backup, Snapshot
-from multipaxos.chain.messages import BACKUP_RELEASE, IAmAt
+from multipaxos.chain.messages import QUOTA_RELEASE, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
@@ -189,11 +189,11 @@ def test_a_founder_with_a_backup_votes_for_no_other() -> None:
 def test_no_chain_begins_with_a_backup_beside_an_older_version() -> None:
     """It would take link 0 for a beginning without data."""
     hand = founder()
-    tell(hand, "B", release=BACKUP_RELEASE)
+    tell(hand, "B", release=QUOTA_RELEASE)
 
-    outbox = tell(hand, "C", release=BACKUP_RELEASE - 1)
+    outbox = tell(hand, "C", release=QUOTA_RELEASE - 1)
 
     assert [event.text for event in events(outbox, EventKind.WAITING)] == [
         "founds no chain with servers of an older version: C"
     ]
-    assert sent(tell(hand, "C", release=BACKUP_RELEASE), Prepare) != []
+    assert sent(tell(hand, "C", release=QUOTA_RELEASE), Prepare) != []

@@ -195,7 +195,9 @@ def test_all_servers_found_a_chain() -> None:
     founding = hand.value.paxos.wish
     assert isinstance(founding, Founding)
     assert dict(founding.founders) == {"A": hand.value.birth, "B": "birth-of-B", "C": "birth-of-C"}
-    assert founding.rules == Rules(sessions_max=hand.settings.sessions_max, machine_version=2)
+    assert founding.rules == Rules(
+        sessions_max=hand.settings.sessions_max, machine_version=3, quota_mib=2048
+    )
     assert founding.machine_kind == "register"
     assert len(founding.chain_id) == 16
 
@@ -499,7 +501,7 @@ def test_a_chain_of_an_older_version_learns_its_members_when_all_understand() ->
     assert wish == link_of(
         replace(
             update,
-            request_id=RequestID("birth-of-A", 1),
+            request_id=RequestID("birth-of-A.upgrade", 0),
             command=begin_command(FOUNDERS, rules),
             since=7,
         )

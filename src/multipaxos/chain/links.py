@@ -179,13 +179,15 @@ class Backup:
     The state of the chain *chain_id*, from which a new chain starts.
 
     The new chain continues at *instance*, far above the old links, so clients never see a link
-    number twice. It remembers *sessions_max* clients, and none of the old ones.
+    number twice. It remembers *sessions_max* clients, and none of the old ones. *quota_mib* is 0
+    if the old chain had no quota.
     """
 
     chain_id: str
     instance: int
     sessions_max: int
     snapshot: Snapshot
+    quota_mib: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,16 +11,18 @@ from composable_paxos import Message, PeerID, ProposalID
 from multipaxos.chain.links import DecidedLink, Founders, Founding, RequestID, Snapshot, Update
 from multipaxos.machines.state_machine import Result
 
-RELEASE = 2
+RELEASE = 3
 """
 The protocol release that servers announce to each other.
 
-Release 0 has no charter; 1 reports no clock and cannot found a chain from a backup. New messages
-and links are sent only if all their receivers understand them.
+Release 0 has no charter; 1 reports no clock and cannot found a chain from a backup; 2 has no quota,
+and only version 2 of the built-in machines. New messages and links are sent only if all their
+receivers understand them.
 """
 CHARTER_RELEASE = 1
 CLOCK_RELEASE = 2
 BACKUP_RELEASE = 2
+QUOTA_RELEASE = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,6 +8,7 @@ calls ``super()``, and knows no other mixin.
 
 from collections import deque
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from random import Random
 from typing import Any, ClassVar, assert_never
 
@@ -47,6 +48,7 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import (
+    QUOTA_RELEASE,
     RELEASE,
     Answered,
     CatchUp,
@@ -62,8 +64,19 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.charter import Rules, named_by, quorums_of, version_of_machine
-from multipaxos.machines.state_machine import Command, StateMachine, UnknownVersionError
+from multipaxos.machines.charter import (
+    QUOTA_MIB_DEFAULT,
+    Rules,
+    named_by,
+    quorums_of,
+    version_of_machine,
+)
+from multipaxos.machines.state_machine import (
+    THIRD_VERSION,
+    Command,
+    StateMachine,
+    UnknownVersionError,
+)
 
 MASTERS_NUMBER = 1
 """The proposal number that only the master named by the chain may use, in every instance."""
@@ -814,11 +827,17 @@ class BaseReplicatedValue(ChainPosition):
         return None
 
     def first_rules(self) -> Rules:
-        """Return the initial rules of a new or upgraded chain."""
+        """Return the initial rules of a new or upgraded chain: the newest that all servers know."""
+        machine, sessions_max = self.newest_machine, self.settings.sessions_max
+        rules = Rules(sessions_max=sessions_max, machine_version=machine.version)
+        if self.founding is None and all(
+            at.release >= QUOTA_RELEASE for at in self.whereabouts.values()
+        ):
+            return replace(rules, quota_mib=QUOTA_MIB_DEFAULT)
+        if machine.is_built_in:
+            return replace(rules, machine_version=min(machine.version, THIRD_VERSION - 1))
         # Some servers of an old chain may lack the newest version of a custom machine.
-        machine = self.newest_machine
-        version = machine.version if self.founding is None or machine.is_built_in else 1
-        return Rules(sessions_max=self.settings.sessions_max, machine_version=version)
+        return rules if self.founding is None else replace(rules, machine_version=1)
 
     def begin_life(self) -> None:
         """Stop being memoryless: this server votes, or knows the chain."""

@@ -20,6 +20,7 @@ MEMBERS_MAX = 9
 UID_LENGTH_MAX = 16
 BIRTH_LENGTH_MAX = 32
 ADDRESS_LENGTH_MAX = 260
+QUOTA_MIB_DEFAULT = 2048
 
 CHANGED_MEANWHILE = "ERR the members or rules changed at link {}: look at them, and decide anew"
 
@@ -50,12 +51,15 @@ class Rules:
 
     The chain remembers *sessions_max* clients, and applies commands with version *machine_version*
     of the state machine. *promise_size* and *accept_size* are the quorum sizes; 0 means a majority.
+    The state may grow to *quota_mib* MiB; 0 means that the chain has no quota yet, because a member
+    may run a release that knows none.
     """
 
     sessions_max: int
     machine_version: int = 1
     promise_size: int = 0
     accept_size: int = 0
+    quota_mib: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,8 +125,18 @@ def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
 
 def begin_command(births: Sequence[tuple[PeerID, str]], rules: Rules) -> Command:
     """Return the command that records the members and rules in a chain from an older version."""
-    numbers = (f"{each.name}={getattr(rules, each.name)}" for each in fields(rules))
+    numbers = (f"{name}={getattr(rules, name)}" for name in _names_in(rules))
     return (MULTIPAXOS, "BEGIN", *numbers, *(f"{uid}:{birth}" for uid, birth in births))
+
+
+def version_command(charter: Charter, version: int) -> Command:
+    """Return the command that switches to that *version* of the state machine."""
+    return (MULTIPAXOS, "RULES", "SET", str(charter.since), "machine_version", str(version))
+
+
+def first_quota_command(charter: Charter) -> Command:
+    """Return the command that gives a quota to a chain whose members have all been upgraded."""
+    return (MULTIPAXOS, "QUOTA", str(charter.since), str(QUOTA_MIB_DEFAULT))
 
 
 def name_command(uid: PeerID, birth: str, before: str) -> Command:
@@ -188,6 +202,15 @@ def _amended(charter: Charter | None, command: Command) -> Charter:
             if not any(member.birth for member in left):
                 raise _RefusedError(f"ERR {uid} is the last member: nobody would be left to vote")
             return replace(charter, members=left)
+        case _:
+            return replace(charter, rules=_amended_rules(charter, command))
+
+
+def _amended_rules(charter: Charter, command: Command) -> Rules:
+    match command:
+        case (_, "QUOTA", since, mib):
+            _check_since(charter, since)
+            return _with_rule(replace(charter.rules, quota_mib=1), "quota_mib", mib)
         case (_, "RULES", "SET", since, name, value):
             _check_since(charter, since)
             rules = _with_rule(charter.rules, name, value)
@@ -195,7 +218,7 @@ def _amended(charter: Charter | None, command: Command) -> Charter:
                 raise _RefusedError(
                     "ERR a chain never goes back to an earlier version of its machine"
                 )
-            return replace(charter, rules=rules)
+            return rules
         case _:
             raise _RefusedError("ERR syntax error")
 
@@ -284,8 +307,13 @@ def _named(members: tuple[Member, ...], uid: PeerID, birth: str, before: str) ->
             yield member
 
 
+def _names_in(rules: Rules) -> list[str]:
+    """Return the names of the rules that all servers of a chain with these *rules* know."""
+    return [each.name for each in fields(Rules) if each.name != "quota_mib" or rules.quota_mib]
+
+
 def _with_rule(rules: Rules, name: str, value: str) -> Rules:
-    known = [each.name for each in fields(Rules)]
+    known = _names_in(rules)
     if name not in known:
         raise _RefusedError(f"ERR there is no rule {name}: these are {', '.join(known)}")
     if not (value.isascii() and value.isdigit() and len(value) <= len("1000000000")):

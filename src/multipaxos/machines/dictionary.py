@@ -8,15 +8,17 @@ from typing_extensions import override
 
 from multipaxos.machines.expiry import (
     EXPIRY_COMMANDS,
+    FINGERPRINT,
     Entries,
     ExpiryCommand,
     apply_to_texts,
-    dated,
     expiry_fault,
     text_at,
 )
 from multipaxos.machines.lock_scripts import EVALSHA, script_fault
+from multipaxos.machines.moments import apply_dated, dated, is_dated, with_duration
 from multipaxos.machines.state_machine import (
+    THIRD_VERSION,
     Change,
     Command,
     CommandForm,
@@ -37,7 +39,11 @@ from multipaxos.machines.strings import (
 
 KEY_CHARACTERS_MAX = 4096
 
-_TIMED: Mapping[str, ExpiryCommand] = {**EXPIRY_COMMANDS, "EVALSHA": EVALSHA}
+_TIMED: Mapping[str, ExpiryCommand] = {
+    **EXPIRY_COMMANDS,
+    "EVALSHA": EVALSHA,
+    "FINGERPRINT": FINGERPRINT,
+}
 """Commands that set or read a key's time to live."""
 
 _PLAIN = {"SET": 3, "GET": 2, "INCR": 2, "APPEND": 4, "CAS": 4}
@@ -166,8 +172,7 @@ class Dictionary(FirstDictionary):
     An instance represents the dictionary at one *time* of the chain.
     """
 
-    version = 2
-    earlier: ClassVar = FirstDictionary
+    version = THIRD_VERSION
     is_built_in = True
     keeps_time = True
     commands = COMMANDS
@@ -183,6 +188,12 @@ class Dictionary(FirstDictionary):
         return there
 
     @override
+    def refusal(self, command: Command) -> str | None:
+        """Return what is wrong with the form of *command*, its options included."""
+        is_third = self.version >= THIRD_VERSION
+        return super().refusal(with_duration(command) if is_third else command)
+
+    @override
     def argument_fault(self, command: Command) -> str | None:
         """Return what is wrong with the options and numbers of *command*."""
         if command[0] == "EVALSHA":
@@ -191,7 +202,7 @@ class Dictionary(FirstDictionary):
 
     @override
     def dated(self, command: Command, wall_milliseconds: int) -> Command:
-        """Return *command* with absolute times converted to durations."""
+        """Return *command* with the time of day, if it has or asks for an absolute time."""
         return dated(command, wall_milliseconds)
 
     @override
@@ -202,6 +213,8 @@ class Dictionary(FirstDictionary):
         timed = _TIMED.get(command[0])
         if timed is None:
             return apply_to_texts(self.time, state, command)
+        if is_dated(command):
+            return apply_dated(self.time, state, command)
         return timed.apply(self.time, state, command[1:])
 
     @override
@@ -217,3 +230,14 @@ class Dictionary(FirstDictionary):
         changed = super().changes(before, after, command)
         texts = [(key, text_at(0, before.get(key)), text_at(0, entry)) for key, entry in changed]
         return tuple([(key, new) for key, old, new in texts if old != new])
+
+
+class SecondDictionary(Dictionary):
+    """The dictionary of the second release: it lacks FINGERPRINT, and takes only durations."""
+
+    version = 2
+    earlier: ClassVar = FirstDictionary
+    forms: ClassVar = {name: form for name, form in FORMS.items() if name != "FINGERPRINT"}
+
+
+Dictionary.earlier = SecondDictionary

@@ -1,7 +1,7 @@
 """
 Expiring keys: Redis's time-to-live commands, measured in the chain's time.
 
-An expiring value is stored as a pair with its expiry time. The string commands are unaware of this:
+An expiring value is stored together with its expiry time. The string commands are unaware of this:
 they see only the value, or nothing once it has expired.
 """
 
@@ -12,12 +12,17 @@ from typing import Any, NamedTuple, TypeAlias
 
 from immutables import Map
 
+from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.state_machine import EXPIRED, Command, CommandForm, Failure, Result
 from multipaxos.machines.strings import COMMANDS, INTEGER_MAX, NO_INTEGER, SYNTAX, integer
 from multipaxos.machines.usage import form_of
 
-Entry: TypeAlias = str | tuple[str, int] | None
-"""A stored string, or a pair of a string and its expiry time in microseconds."""
+Entry: TypeAlias = str | tuple[str, int] | tuple[str, int, int] | None
+"""
+A stored string, or a string with its expiry time in microseconds of the chain.
+
+A third item is the same time as a client gave it, in Unix milliseconds.
+"""
 Entries: TypeAlias = Map[str, Any]
 """The :data:`Entry` of each key."""
 _Applied: TypeAlias = tuple[Entries, Result]
@@ -34,6 +39,12 @@ TIME_MAX = INTEGER_MAX // 4
 """The maximum time to live, about 73,000 years."""
 
 NO_TIME_OF_DAY = "ERR the time of day is missing, which only a server that is asked can add"
+
+FINGERPRINTED_CHARACTERS_MAX = 128 * 2**20
+"""The limit on the values of one FINGERPRINT. A server does nothing else while it digests them."""
+TOO_MUCH_TO_WATCH = Failure(
+    f"REFUSED these keys hold more than {FINGERPRINTED_CHARACTERS_MAX} characters: watch fewer"
+)
 
 KEEPING = frozenset({"INCR", "INCRBY", "INCRBYFLOAT", "DECR", "DECRBY", "APPEND", "SETRANGE"})
 """Commands that keep a key's expiry. Any other write clears it."""
@@ -77,7 +88,7 @@ def apply_to_texts(time: int, entries: Entries, command: Command) -> _Applied:
         after, result = apply(entries, arguments)
         return after, _without_gone(time, entries, name, result)
     texts = entries.mutate()
-    for key, (text, end) in timed.items():
+    for key, (text, end, *_) in timed.items():
         if time < end:
             texts[key] = text
         else:
@@ -85,16 +96,16 @@ def apply_to_texts(time: int, entries: Entries, command: Command) -> _Applied:
     after, result = apply(texts.finish(), arguments)
     if form.reads or isinstance(result, Failure) or (name in TRYING and not result):
         return entries, result
-    for key, (_, end) in timed.items():
-        if time < end and name in KEEPING:
-            after = _until(end, after, key)
-        elif time < end and name == "RENAME" and key == arguments[0]:
-            after = _until(end, after, arguments[1])
+    for key, entry in timed.items():
+        if time < entry[1] and name in KEEPING:
+            after = _with_expiry_of(entry, after, key)
+        elif time < entry[1] and name == "RENAME" and key == arguments[0]:
+            after = _with_expiry_of(entry, after, arguments[1])
     return after, result
 
 
-def _until(end: int, entries: Entries, key: str) -> Entries:
-    return entries.set(key, (entries[key], end))
+def _with_expiry_of(entry: Entry, entries: Entries, key: str) -> Entries:
+    return entries.set(key, (entries[key], *entry[1:])) if isinstance(entry, tuple) else entries
 
 
 def _without_gone(time: int, entries: Entries, name: str, result: Any) -> Result:
@@ -122,10 +133,10 @@ def _set(time: int, entries: Entries, arguments: Command) -> _Applied:
     old = text_at(time, before)
     if ("NX" in options and old is not None) or ("XX" in options and old is None):
         return entries, old if "GET" in options else False
-    end = _end_in(time, options)
+    after = entries.set(key, _ending(value, _end_in(time, options)))
     if "KEEPTTL" in options and old is not None:
-        end = end_of(before)
-    return entries.set(key, _ending(value, end)), old if "GET" in options else True
+        after = _with_expiry_of(before, after, key)
+    return after, old if "GET" in options else True
 
 
 def _set_for(unit: int, time: int, entries: Entries, arguments: Command) -> _Applied:
@@ -176,9 +187,20 @@ def _left(unit: int, time: int, entries: Entries, arguments: Command) -> _Applie
         return entries, NO_KEY
     if end is None:
         return entries, NO_END
-    since = int(now[0]) * MILLISECOND if now else 0
+    match now, before:
+        case [_], (_, _, moment):
+            microseconds = moment * MILLISECOND
+        case _:
+            microseconds = (int(now[0]) * MILLISECOND if now else 0) + end - time
     # Round to the nearest, as Redis does.
-    return entries, (since + end - time + unit // 2) // unit
+    return entries, (microseconds + unit // 2) // unit
+
+
+def _fingerprints(time: int, entries: Entries, arguments: Command) -> _Applied:
+    found = [None if text_at(time, one) is None else one for one in map(entries.get, arguments)]
+    if sum(len(text_at(time, entry) or "") for entry in found) > FINGERPRINTED_CHARACTERS_MAX:
+        return entries, TOO_MUCH_TO_WATCH
+    return entries, tuple(None if entry is None else fingerprint(entry) for entry in found)
 
 
 def _remove(time: int, entries: Entries, arguments: Command) -> _Applied:
@@ -288,37 +310,17 @@ _ROWS = (
 EXPIRY_COMMANDS: Mapping[str, ExpiryCommand] = {row.form.usage.split()[0]: row for row in _ROWS}
 """The commands by name."""
 
+FINGERPRINT = ExpiryCommand(
+    form_of(
+        "FINGERPRINT key [key ...]",
+        returns="texts and nils",
+        does="returns a digest of each key's value and expiry",
+        reads=True,
+    ),
+    _fingerprints,
+)
+
 # ---------------------------------------------------------------------------------------- arguments
-
-
-def dated(command: Command, wall_milliseconds: int) -> Command:
-    """Return *command* with absolute times converted to durations from *wall_milliseconds*."""
-    match command:
-        case ("EXPIREAT" | "PEXPIREAT" as name, key, at, *conditions) if integer(at) is not None:
-            unit = SECOND if name == "EXPIREAT" else MILLISECOND
-            return ("PEXPIRE", key, str(_span_to(at, unit, wall_milliseconds)), *conditions)
-        case ("SET", key, value, *words):
-            return ("SET", key, value, *_with_spans(words, wall_milliseconds))
-        case ("GETEX", key, *words):
-            return ("GETEX", key, *_with_spans(words, wall_milliseconds))
-        case ("EXPIRETIME" | "PEXPIRETIME", _):
-            return (*command, str(wall_milliseconds))
-        case _:
-            return command
-
-
-def _with_spans(words: Sequence[str], wall_milliseconds: int) -> Sequence[str]:
-    for place, word in enumerate(words[:-1]):
-        unit, at = MOMENTS.get(word.upper()), words[place + 1]
-        if unit is not None and (integer(at) or 0) > 0:
-            span = max(1, _span_to(at, unit, wall_milliseconds))
-            return (*words[:place], "PX", str(span), *words[place + 2 :])
-    return words
-
-
-def _span_to(at: str, unit: int, wall_milliseconds: int) -> int:
-    span = int(at) * unit // MILLISECOND - wall_milliseconds
-    return max(-1, min(span, TIME_MAX // MILLISECOND))
 
 
 def expiry_fault(command: Command) -> str | None:  # noqa: PLR0911 - a case for each form
@@ -340,7 +342,7 @@ def expiry_fault(command: Command) -> str | None:  # noqa: PLR0911 - a case for 
         case ("EXPIRE" | "PEXPIRE", _, amount, *conditions):
             return _span_fault(name, amount, unit, least=-TIME_MAX) or _condition_fault(conditions)
         case ("EXPIREAT" | "PEXPIREAT", _, at, *_):
-            return _span_fault(name, at, None)
+            return _span_fault(name, at, None, least=-INTEGER_MAX - 1)
         case ("EXPIRETIME" | "PEXPIRETIME", _, *now):
             return _span_fault(name, now[0], unit) if now else NO_TIME_OF_DAY
         case _:
@@ -375,9 +377,9 @@ def _span_fault(name: str, amount: str, unit: int | None, *, least: int = 1) -> 
     span = integer(amount)
     if span is None:
         return NO_INTEGER.text
-    if unit is None:
+    if unit is None and span >= least:
         return NO_TIME_OF_DAY
-    is_good = least <= span * unit <= TIME_MAX
+    is_good = unit is not None and least <= span * unit <= TIME_MAX
     return None if is_good else f"ERR invalid expire time in '{name}' command"
 
 

@@ -11,7 +11,10 @@ from operator import itemgetter
 
 from typing_extensions import override
 
+from multipaxos.machines.fingerprints import fingerprint
+from multipaxos.machines.moments import NOW, with_duration
 from multipaxos.machines.state_machine import (
+    THIRD_VERSION,
     Change,
     Command,
     Failure,
@@ -24,9 +27,11 @@ PIPELINE = "PIPELINE"
 READS = "READS"
 """A pipeline of reads only."""
 TRANSACTION = "TRANSACTION"
-"""A pipeline that runs only if the watched keys are unchanged."""
+"""A pipeline that begins with conditions, and runs only if they all hold."""
+EXPECT = "EXPECT"
+"""The condition that a read has a certain result; its fingerprint and the read follow."""
 WATCHED = "WATCHED"
-"""Marks a watched key in a transaction; the key and its value, if any, follow."""
+"""The condition that a key has a certain value; the key and its value, if any, follow."""
 NAMES = frozenset({PIPELINE, READS, TRANSACTION})
 """No built-in state machine has commands of these names."""
 
@@ -69,10 +74,26 @@ def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Comma
     >>> pack_transaction({"a": "1", "b": None}, [("INCR", "a")])
     ('TRANSACTION', '3', 'WATCHED', 'a', '1', '2', 'WATCHED', 'b', '2', 'INCR', 'a')
     """
-    held = (
-        (WATCHED, key) if text is None else (WATCHED, key, text) for key, text in watched.items()
-    )
-    return (TRANSACTION, *pack((*held, *commands), reads=False)[1:])
+    return pack_conditional([expect_value(*item) for item in watched.items()], commands)
+
+
+def pack_conditional(conditions: Iterable[Command], commands: Sequence[Command]) -> Command:
+    """Pack *commands* into one that runs only if all *conditions* hold, or else returns None."""
+    return (TRANSACTION, *pack((*conditions, *commands), reads=False)[1:])
+
+
+def expect(read: Command, result: Result) -> Command:
+    """
+    Return the condition that *read* still has this *result*, which is not part of the condition.
+
+    It needs a machine that :func:`knows_fingerprints`.
+    """
+    return (EXPECT, fingerprint(result), *read)
+
+
+def expect_value(key: str, text: str | None) -> Command:
+    """Return the condition that *key* has the value *text*, or is missing if that is None."""
+    return (WATCHED, key) if text is None else (WATCHED, key, text)
 
 
 def unpack(pipeline: Command) -> tuple[Command, ...]:
@@ -113,12 +134,16 @@ def commands_of(command: Command) -> tuple[Command, ...]:
         commands = unpack(command)
     except ValueError:
         return (command,)
-    return commands if command[0] != TRANSACTION else commands[len(_watched_by(command)) :]
+    return commands if command[0] != TRANSACTION else commands[len(_conditions_of(command)) :]
 
 
-def _watched_by(transaction: Command) -> tuple[Command, ...]:
-    """Return the entries for the watched keys in *transaction*."""
-    return tuple(takewhile(lambda command: command[0] == WATCHED, unpack(transaction)))
+def _conditions_of(transaction: Command) -> tuple[Command, ...]:
+    return tuple(takewhile(lambda command: command[0] in (EXPECT, WATCHED), unpack(transaction)))
+
+
+def _read_of(condition: Command) -> Command:
+    """Return the read whose result decides whether *condition* holds."""
+    return condition[2:] if condition[0] == EXPECT else ("GET", *condition[1:2])
 
 
 def inner(machine: StateMachine) -> StateMachine:
@@ -131,8 +156,8 @@ class Pipelining(StateMachine):
     Adds pipelines to *machine*.
 
     A pipeline's result is the tuple of its commands' results. A failed command does not stop the
-    others, and no other client's command runs between them. A transaction returns None if a watched
-    key has changed; only built-in machines support transactions.
+    others, and no other client's command runs between them. A transaction returns None if one of
+    its conditions fails; only built-in machines support transactions.
     """
 
     def __init__(self, machine: StateMachine) -> None:
@@ -196,9 +221,26 @@ class Pipelining(StateMachine):
             return MALFORMED
         if command[0] != TRANSACTION:
             return None if commands else MALFORMED
-        if any(len(held) not in (2, 3) for held in _watched_by(command)):
+        if not all(map(self._is_condition, _conditions_of(command))):
             return MALFORMED
         return next(filter(None, map(self.machine.refusal, commands_of(command))), None)
+
+    def _is_condition(self, condition: Command) -> bool:
+        if condition[0] == WATCHED:
+            return len(condition) in (2, 3)
+        read = _read_of(condition)
+        return (
+            knows_fingerprints(self.machine)
+            and bool(read)
+            and self.machine.is_read(read)
+            and self.machine.refusal(read) is None
+        )
+
+    def _holds(self, condition: Command, state: State) -> bool:
+        _, result = self.machine.apply(state, _read_of(condition))
+        if condition[0] == EXPECT:
+            return fingerprint(result) == condition[1]
+        return condition[2:] == (() if result is None else (result,))
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
@@ -209,9 +251,8 @@ class Pipelining(StateMachine):
         if command[0] == READS and not all(map(self.machine.is_read, commands)):
             return state, (NO_READS,) * len(commands)
         if command[0] == TRANSACTION:
-            for _, key, *text in _watched_by(command):
-                if self.machine.apply(state, ("GET", key))[1] != (text[0] if text else None):
-                    return state, None
+            if not all(self._holds(condition, state) for condition in _conditions_of(command)):
+                return state, None
             commands = commands_of(command)
         return self.machine.apply_all(state, commands)
 
@@ -245,7 +286,8 @@ class Pipelining(StateMachine):
         named = self.machine.keys_of_all(commands_of(command))
         if named is None or command[0] != TRANSACTION:
             return named or ()
-        return tuple(dict.fromkeys((*named, *(held[1] for held in _watched_by(command)))))
+        read = self.machine.keys_of_all(filter(None, map(_read_of, _conditions_of(command))))
+        return tuple(dict.fromkeys((*named, *(read or ()))))
 
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
@@ -272,8 +314,8 @@ class Pipelining(StateMachine):
 
 def _each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
     """Return *pipeline* with each command changed; ValueError if it is malformed."""
-    held, commands = _watched_by(pipeline), commands_of(pipeline)
-    return (pipeline[0], *pack((*held, *map(change, commands)), reads=False)[1:])
+    conditions, commands = _conditions_of(pipeline), commands_of(pipeline)
+    return (pipeline[0], *pack((*conditions, *map(change, commands)), reads=False)[1:])
 
 
 def without_bounds(command: Command) -> Command:
@@ -286,6 +328,18 @@ def without_bounds(command: Command) -> Command:
     if command[0] in (PIPELINE, READS):
         return _each_in(command, without_bounds)
     return command[:3] if command[0] == "APPEND" else command
+
+
+def with_durations(command: Command) -> Command:
+    """Return *command*, or each command of a pipeline, in the form of the second release."""
+    if NOW not in command:
+        return command
+    return _each_in(command, with_duration) if command[0] in NAMES else with_duration(command)
+
+
+def knows_fingerprints(machine: StateMachine) -> bool:
+    """Tell whether *machine* has FINGERPRINT, and takes the conditions of :func:`expect`."""
+    return machine.is_built_in and machine.version >= THIRD_VERSION
 
 
 def knows_transactions(machine: StateMachine) -> bool:

@@ -7,7 +7,7 @@ from typing import ClassVar, Self
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.dictionary import Dictionary, SecondDictionary
 from multipaxos.machines.state_machine import (
     Change,
     Command,
@@ -68,9 +68,8 @@ class Register(StateMachine):
     kind = "register"
     is_keyed = True
     keeps_time = True
-    version = 2
+    version = Dictionary.version
     is_built_in = True
-    earlier = FirstRegister
     forms: ClassVar = Dictionary.forms | {
         name: replace(
             Dictionary.forms[name],
@@ -149,6 +148,18 @@ class Register(StateMachine):
         """Return the value, or the number of keys."""
         return self._by_key.summary(state) if isinstance(state, Map) else state
 
+
+class SecondRegister(Register):
+    """The register of the second release, with the commands of that release's dictionary."""
+
+    version = SecondDictionary.version
+    earlier = FirstRegister
+    forms: ClassVar = {name: Register.forms[name] for name in SecondDictionary.forms}
+
+    _by_key = SecondDictionary()
+
+
+Register.earlier = SecondRegister
 
 _ONE = FirstRegister()
 

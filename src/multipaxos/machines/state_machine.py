@@ -47,6 +47,9 @@ A command's result. True: it was done. False: its condition did not hold. None: 
 EXPIRED = "EXPIRED"
 """The command that removes the named keys if they have expired."""
 
+THIRD_VERSION = 3
+"""The version of the built-in machines that added fingerprints, and keeps absolute expiry times."""
+
 NOTHING = "\1"
 """Marks a missing entry in a digest."""
 

@@ -50,6 +50,7 @@ def beginning_of(reader: BackupReader, machine: StateMachine) -> Backup:
         chain_id=header.chain,
         instance=instance,
         sessions_max=header.rules.get("sessions_max", Settings().sessions_max),
+        quota_mib=header.rules.get("quota_mib", 0),
         # A retry of an older request gets an unknown outcome: the old chain may have applied it,
         # before or after the backup.
         snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),

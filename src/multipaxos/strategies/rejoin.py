@@ -16,6 +16,7 @@ from multipaxos.chain.messages import (
     BACKUP_RELEASE,
     CHARTER_RELEASE,
     CLOCK_RELEASE,
+    QUOTA_RELEASE,
     RELEASE,
     CatchUp,
     Envelope,
@@ -202,7 +203,8 @@ class Rejoining(BaseReplicatedValue):
 
     def _too_old_to_found(self) -> Sequence[PeerID]:
         """Return the servers that would not understand link 0 as this one would write it."""
-        needed = CHARTER_RELEASE if self.backup is None else BACKUP_RELEASE
+        # A backup's state is converted to the newest version of its machine.
+        needed = CHARTER_RELEASE if self.backup is None else QUOTA_RELEASE
         return [uid for uid, at in self.whereabouts.items() if at.release < needed]
 
     def _with_chain(self) -> Mapping[PeerID, Founding]:
@@ -236,7 +238,8 @@ class Rejoining(BaseReplicatedValue):
     def first_rules(self) -> Rules:
         rules = super().first_rules()
         if self.founding is None and self.backup is not None:
-            return replace(rules, sessions_max=self.backup.sessions_max)
+            quota_mib = self.backup.quota_mib or rules.quota_mib
+            return replace(rules, sessions_max=self.backup.sessions_max, quota_mib=quota_mib)
         return rules
 
     @override

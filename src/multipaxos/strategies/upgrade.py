@@ -1,25 +1,37 @@
-"""Upgrade: a chain that an older version began learns its members."""
+"""Upgrade: a chain that an older version began adopts what this version adds."""
+
+from typing import Any
 
 from typing_extensions import override
 
+from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import RequestID, Update
-from multipaxos.chain.messages import CHARTER_RELEASE, Envelope, IAmAt
+from multipaxos.chain.messages import CHARTER_RELEASE, QUOTA_RELEASE, Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.charter import begin_command
+from multipaxos.machines.charter import begin_command, first_quota_command, version_command
+from multipaxos.machines.state_machine import Command
 
 
 class Upgrading(BaseReplicatedValue):
     """
-    Records the members and rules in the chain, once all servers run this version.
+    Brings an old chain up to date, once all its servers run this version.
 
-    A chain founded by the first release does not record them; each server takes them from its own
-    configuration. Older servers would not understand the new link, so it waits until the last of
-    them is upgraded.
+    Each step takes one link. A chain of the first release records its members and rules, which
+    each server took from its own configuration. A built-in state machine switches to its newest
+    version. Last, the chain gets a quota. Older servers would not understand these links, so each
+    waits until the last of them is upgraded.
+
+    State: the *releases* that the peers have reported since they were last asked. An earlier
+    report does not count, because that server may have been downgraded since.
     """
 
     strategy = Strategy("upgrade", is_plain=False, is_explored=False)
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self._releases: dict[PeerID, int] = {}
 
     @override
     def start(self) -> None:
@@ -38,27 +50,46 @@ class Upgrading(BaseReplicatedValue):
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
-        if message.asked_in == self.birth:
-            self._name_members()
+        if message.asked_in == self.birth and message.founding in (None, self.founding):
+            self._releases[envelope.sender] = message.release
+            self._take_step()
+
+    @property
+    def _is_outdated(self) -> bool:
+        charter = self.snapshot.charter
+        return self.founding is not None and (charter is None or not charter.rules.quota_mib)
 
     def _ask(self) -> None:
-        if self.founding is not None and self.snapshot.charter is None:
-            self._name_members()
+        self._releases = {}
+        if self._is_outdated:
+            self._take_step()
             self.ask_around()
             self.set_timer(Timer.UPGRADE, self.settings.sync_seconds)
 
-    def _name_members(self) -> None:
-        if self.founding is None or self.snapshot.charter is not None or not self.is_member:
+    def _take_step(self) -> None:
+        if not (self._is_outdated and self.is_member and self.master in (None, self.uid)):
             return
-        answers = [self.whereabouts.get(uid) for uid in self.peers]
-        if self.master in (None, self.uid) and all(
-            at is not None
-            and at.release >= CHARTER_RELEASE
-            and at.founding in (None, self.founding)
-            for at in answers
-        ):
-            command = begin_command(self.newborn(), self.first_rules())
-            request_id = RequestID(self.birth, 1)
+        command = self._next_step()
+        if command is not None:
+            charter = self.snapshot.charter
+            step = 0 if charter is None else charter.since + 1
+            request_id = RequestID(f"{self.birth}.upgrade", step)
             update = Update(request_id=request_id, command=command, since=self.instance)
             self.take_update(update, origin=self.uid)
             self.propose_next()
+
+    def _next_step(self) -> Command | None:
+        """Return the next step; None if some server might not understand it."""
+        charter, newest = self.snapshot.charter, self.newest_machine
+        if charter is None:
+            is_known = self._all_run(CHARTER_RELEASE)
+            return begin_command(self.newborn(), self.first_rules()) if is_known else None
+        # An expected member applies links too, but is not asked.
+        if len(charter.voters) < len(charter.members) or not self._all_run(QUOTA_RELEASE):
+            return None
+        if newest.is_built_in and charter.rules.machine_version < newest.version:
+            return version_command(charter, newest.version)
+        return first_quota_command(charter)
+
+    def _all_run(self, release: int) -> bool:
+        return all(self._releases.get(uid, 0) >= release for uid in self.peers)

@@ -26,7 +26,7 @@ class Session:
     *number* counts connections from 1 since the server started; *peer* and *own* are the remote and
     local addresses. A client *is trusted* once it has authenticated, or if there is no password.
     Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets *is_spoilt*.
-    *watched* maps keys to the values that they held, and is None once one has changed.
+    *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
     """
 
     number: int = 0
@@ -36,7 +36,7 @@ class Session:
     encoding: Encoding = field(default_factory=Encoding)
     queued: "Queued | None" = None
     is_spoilt: bool = False
-    watched: Mapping[str, str | None] | None = field(default_factory=dict)
+    watched: Mapping[str, Command] | None = field(default_factory=dict)
     name: str = ""
     library_name: str = ""
     library_version: str = ""
@@ -221,7 +221,7 @@ class TellRole:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchKeys:
-    """Watch *keys* for a transaction by recording their current values."""
+    """Watch *keys* for a transaction by recording their fingerprints."""
 
     keys: tuple[str, ...]
 

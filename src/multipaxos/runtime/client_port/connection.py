@@ -421,12 +421,13 @@ class ClientConnection(Protocol):
 
     def _watch_keys(self, keys: Sequence[str]) -> None:
         session = self.intake.session
-        propose = Propose(None, transactions.watching(session, keys), session.encoding)
+        look = transactions.watching(session, keys, self.port.service.replica.machine)
+        propose = Propose(None, look, session.encoding)
 
         def reply(outcome: Outcome) -> resp.Reply:
-            if not isinstance(outcome, Chosen):
+            if not isinstance(outcome, Chosen) or not isinstance(outcome.result, tuple):
                 return _replies_to([propose], outcome)
-            self.intake.become(transactions.noted(session, propose.command, outcome))
+            self.intake.become(transactions.noted(session, look, outcome))
             return resp.OK
 
         self._submit(propose.command, [propose], reply)
@@ -434,7 +435,7 @@ class ClientConnection(Protocol):
     def _propose_beside_watch(self, propose: Propose) -> None:
         """Propose one request, and check in the same step whether a watched key has changed."""
         session = self.intake.session
-        look = transactions.watching(session, ())
+        look = transactions.watching(session, (), self.port.service.replica.machine)
 
         def reply(outcome: Outcome) -> resp.Reply:
             held = outcome

@@ -2,8 +2,9 @@
 Transactions: MULTI, EXEC, DISCARD and WATCH.
 
 Commands between MULTI and EXEC are queued, and go through the chain as one. WATCH records the
-values of keys. They are read again atomically with each later command of the client, so the
-transaction fails if the client could have seen a different value, however briefly.
+fingerprints of keys, never their values. They are read again atomically with each later command of
+the client, so the transaction fails if the client could have seen a different value, however
+briefly.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -11,7 +12,7 @@ from dataclasses import replace
 
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
-from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result
+from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, StateMachine
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     Action,
@@ -90,7 +91,7 @@ def command_of(execute: Execute, session: Session, rules: Rules) -> Command | No
     """Return the command to propose for *execute*, or None if there is none."""
     commands = [action.command for action in execute.actions if isinstance(action, Propose)]
     if session.watched:
-        return pipelines.pack_transaction(session.watched, commands)
+        return pipelines.pack_conditional(session.watched.values(), commands)
     if not commands:
         return None
     return pipelines.pack(commands, reads=all(map(rules.machine.is_read, commands)))
@@ -126,20 +127,28 @@ def _replies(
 # ------------------------------------------------------------------------------------- watched keys
 
 
-def watching(session: Session, keys: Sequence[str]) -> Command:
-    """Return the command that reads *keys* and all keys that are already watched."""
-    return ("MGET", *dict.fromkeys((*(session.watched or {}), *keys)))
+def watching(session: Session, keys: Sequence[str], machine: StateMachine) -> Command:
+    """Return the command that looks at *keys* and at all keys that are already watched."""
+    # Until all members are upgraded, the chain can only compare values.
+    name = "FINGERPRINT" if pipelines.knows_fingerprints(machine) else "MGET"
+    return (name, *dict.fromkeys((*(session.watched or {}), *keys)))
 
 
 def noted(session: Session, command: Command, outcome: Outcome) -> Session:
     """Return *session* updated with the *outcome* of a *command* from :func:`watching`."""
-    held: Mapping[str, str | None] | None = None
+    held: Mapping[str, Command] | None = None
     if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
-        texts = (text if isinstance(text, str) else None for text in outcome.result)
-        held = dict(zip(command[1:], texts, strict=True))
+        found = zip(command[1:], outcome.result, strict=True)
+        held = {key: _condition(command[0], key, result) for key, result in found}
     before = session.watched
     is_same = held is not None and before is not None and before.items() <= held.items()
     return replace(session, watched=held if is_same else None)
+
+
+def _condition(name: str, key: str, result: Result) -> Command:
+    if name == "FINGERPRINT":
+        return pipelines.expect((name, key), (result,))
+    return pipelines.expect_value(key, result if isinstance(result, str) else None)
 
 
 # ----------------------------------------------------------------------------------------- commands

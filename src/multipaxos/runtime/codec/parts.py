@@ -218,6 +218,7 @@ def _rules_to_wire(rules: charter.Rules) -> wire.Rules:
         machine=rules.machine_version,
         promises=rules.promise_size,
         acceptances=rules.accept_size,
+        quota=rules.quota_mib,
     )
 
 
@@ -227,6 +228,7 @@ def _rules_from_wire(rules: wire.Rules) -> charter.Rules:
         machine_version=rules.machine,
         promise_size=rules.promises,
         accept_size=rules.acceptances,
+        quota_mib=rules.quota,
     )
 
 

@@ -69,13 +69,14 @@ class Update(Part):
     do: Annotated[tuple[str, ...], Meta(min_length=1)]
 
 
-class Rules(Part):
-    """``{"sessions":1024,"machine":1,"promises":0,"acceptances":0}``."""
+class Rules(Part, omit_defaults=True):
+    """``{"sessions":9,"machine":3,"promises":0,"acceptances":0,"quota":2048}``; no quota if 0."""
 
     sessions: Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
     machine: Annotated[int, Meta(ge=1, le=NUMBER_MAX)]
     promises: Annotated[int, Meta(ge=0, le=SERVERS_MAX)]
     acceptances: Annotated[int, Meta(ge=0, le=SERVERS_MAX)]
+    quota: Integer = 0
 
 
 class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):

@@ -1,0 +1,110 @@
+"""A chain adopts the newest machine and a quota, but only once all its members know them."""
+
+from dataclasses import replace
+
+import pytest
+from tests.chain.support import CHARTER, FOUNDING, Hand, stored
+
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import Founding, Snapshot
+from multipaxos.chain.messages import RELEASE, IAmAt
+from multipaxos.composition import compose, strategy_names
+from multipaxos.machines.charter import Charter, Member, Rules, amend
+from multipaxos.machines.state_machine import Failure
+
+SERVER = compose(strategy_names(master=False))
+SECOND_RULES = Rules(sessions_max=9, machine_version=2)
+SECOND = replace(CHARTER, rules=SECOND_RULES)
+UPGRADING = compose(("resolution", "upgrade"))
+
+
+def member(charter: Charter = SECOND) -> Hand:
+    """Return a member of a chain of the second release."""
+    state = stored(instance=7, snapshot=Snapshot(charter=charter))
+    hand = Hand(UPGRADING, state=state)
+    hand.start()
+    return hand
+
+
+def report(hand: Hand, founding: Founding | None = FOUNDING, **releases: int) -> None:
+    """Let peers report their *releases*."""
+    for uid, release in releases.items():
+        message = IAmAt(
+            asked_in=hand.value.birth,
+            birth=f"birth-of-{uid}",
+            newborn=founding is None,
+            may_have_voted_on=0,
+            founders=(),
+            founding=founding,
+            release=release,
+        )
+        hand.receive(message, sender=uid, chain_id="")
+
+
+def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> None:
+    """Each takes a link, and then the servers stop asking."""
+    hand = member()
+
+    for _ in range(2):
+        report(hand, B=RELEASE, C=RELEASE)
+        hand.decide(hand.value.paxos.wish)
+    report(hand, B=RELEASE, C=RELEASE)
+
+    assert hand.value.snapshot.charter == replace(
+        SECOND, rules=replace(SECOND_RULES, machine_version=3, quota_mib=2048), since=8
+    )
+    assert hand.value.paxos.wish is None
+    assert hand.timeout(Timer.UPGRADE).send == ()
+
+
+def test_one_older_member_holds_the_upgrade_back() -> None:
+    """It would not understand the links."""
+    hand = member()
+
+    report(hand, B=RELEASE, C=2)
+
+    assert hand.value.paxos.wish is None
+
+
+def test_an_old_report_does_not_count() -> None:
+    """That server may have been downgraded since."""
+    hand = member()
+    report(hand, B=RELEASE, C=2)
+
+    hand.timeout(Timer.UPGRADE)
+    report(hand, C=RELEASE)
+
+    assert hand.value.paxos.wish is None
+
+
+def test_an_expected_member_holds_the_upgrade_back() -> None:
+    """Its release is not known."""
+    hand = member(replace(SECOND, members=(*SECOND.members, Member(uid="D"))))
+
+    report(hand, B=RELEASE, C=RELEASE)
+
+    assert hand.value.paxos.wish is None
+
+
+@pytest.mark.parametrize("release, version, quota_mib", [(2, 2, 0), (RELEASE, 3, 2048)])
+def test_a_new_chain_has_the_rules_that_all_founders_know(
+    release: int, version: int, quota_mib: int
+) -> None:
+    """So servers of two releases can found one."""
+    hand = Hand(SERVER, memoryless=True)
+    hand.start()
+
+    report(hand, None, B=RELEASE, C=release)
+
+    rules = hand.value.paxos.wish.rules
+    assert (rules.machine_version, rules.quota_mib) == (version, quota_mib)
+
+
+def test_a_quota_cannot_be_set_before_the_upgrade() -> None:
+    """The refusal is word for word that of the second release, because sessions remember it."""
+    known = "sessions_max, machine_version, promise_size, accept_size"
+
+    assert amend(SECOND, 5, ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1")) == (
+        SECOND,
+        Failure(f"ERR there is no rule quota_mib: these are {known}"),
+    )
