@@ -6,6 +6,7 @@ import pytest
 from tests.chain.support import CHARTER, FOUNDING, Hand, link_of, request, stored
 from typing_extensions import override
 
+from multipaxos.chain.history import replay
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.pipelines import Pipelining
@@ -85,6 +86,22 @@ def test_all_servers_change_over_at_the_same_link() -> None:
 
     assert (before, between, hand.value.snapshot.value) == (4, "5", "15")
     assert hand.value.machine.version == 2
+
+
+def test_replay_goes_by_the_version_in_force() -> None:
+    """A read that only the next version knows is a failed write until then, and has a session."""
+
+    class Peeking(CounterByTen):
+        forms: ClassVar = {**Counter.forms, "PEEK": CommandForm(usage="PEEK", reads=True)}
+
+    hand = server(Peeking())
+    before = hand.value.snapshot
+
+    save = hand.decide(link_of(update(1, "PEEK"))).save
+
+    assert save is not None
+    machine = hand.value.newest_machine
+    assert replay(before, save.decided, machine=machine, sessions_max=9) == save.state.snapshot
 
 
 def test_a_program_without_the_new_version_stops_there() -> None:

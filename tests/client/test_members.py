@@ -20,6 +20,7 @@ from multipaxos.client import CommandError, OtherServerError, RefusedError, amen
 from multipaxos.client.amending import Asking, amend
 from multipaxos.client.following import follow
 from multipaxos.client.roster import Member, Roster
+from multipaxos.client.servers import Servers
 from multipaxos.client.talk import LEARN_AFTER_SECONDS, LEARN_SECONDS
 from multipaxos.machines.charter import CHANGED_MEANWHILE
 from multipaxos.machines.state_machine import Command, Failure
@@ -111,6 +112,43 @@ def test_another_chain_is_refused_unless_it_was_announced() -> None:
     scene.clock.time += LEARN_SECONDS
     with pytest.raises(OtherServerError, match="has chain third, but this client has used chain"):
         scene.set("z")
+
+
+@pytest.mark.parametrize(
+    "chain, succeeds, link, is_followed",
+    [
+        ("first.c", "first.b", 7, True),  # Its clock was wrong, but it names its predecessor.
+        ("first.c", "first", 300, True),  # The same backup again, or an older one.
+        ("first.d", "first.c", 300, True),  # The client slept through a recovery.
+        ("first.a", "first", 100, False),
+        ("first", "", 300, False),
+        ("other.a", "other", 300, False),
+    ],
+)
+def test_client_follows_later_chains_of_the_same_origin(
+    chain: str, succeeds: str, link: int, is_followed: bool
+) -> None:
+    """Never an earlier one, whose servers may still run somewhere."""
+    servers = Servers([A])
+    assert servers.follow("first.b", succeeds="first", link=200)
+
+    assert servers.follow(chain, succeeds=succeeds, link=link) is is_followed
+    assert servers.chain == (chain if is_followed else "first.b")
+
+
+def test_links_of_a_refused_chain_do_not_date_requests() -> None:
+    """A request that claims too late a link could be applied twice."""
+    scene = Scene()
+    scene.clock.time += LEARN_AFTER_SECONDS
+    scene.set("x")
+    scene.cluster.chain = "other"
+    scene.cluster.someone_does("SET", "y")
+    scene.clock.time += LEARN_SECONDS
+
+    with pytest.raises(OtherServerError):
+        scene.set("z")
+
+    assert scene.talk.progress.link == 2
 
 
 # ----------------------------------------------------------------------------------------- changing

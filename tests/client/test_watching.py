@@ -204,6 +204,24 @@ def test_changes_that_nobody_has_are_missed_once(scene: Scene) -> None:
     assert scene.next() == _change(4, "new")
 
 
+def test_watch_follows_a_successor_that_began_below_its_position(scene: Scene) -> None:
+    """That takes a wrong clock, or a server of an older version."""
+    scene.cluster.name_members(*THREE)
+    scene.set("x", "y", "lost")
+    assert [scene.next().value for _ in range(3)] == ["x", "y", "lost"]
+
+    def restore() -> None:
+        del scene.cluster.links[2:], scene.cluster.snapshots[2:]
+        scene.cluster.chain, scene.cluster.succeeds = "second", "first"
+        scene.cluster.servers[A].is_down = True
+        for server in scene.cluster.servers.values():
+            server.lacks_below = 2
+
+    scene.clock.plan(10, restore)
+
+    assert scene.next() == Change(link=1, index=END_OF_LINK, key=None, value="x", missed=True)
+
+
 def test_server_that_cannot_be_reached_is_waited_for_before_changes_are_missed(
     scene: Scene,
 ) -> None:

@@ -13,7 +13,6 @@ from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
 from multipaxos import Chosen, connect
 from multipaxos.cli import main
 from multipaxos.instruments.cli.processes import wait_until
-from multipaxos.runtime.beginning import LINKS_APART
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 KEYS = [f"key-{number}" for number in range(20)]
@@ -128,7 +127,7 @@ def test_a_new_cluster_begins_with_a_backup(cluster: LiveCluster, tmp_path: Path
             assert 3000 < left_seconds <= 3600
             again = store.execute("SET", "greeting", "again")
         assert isinstance(again, Chosen)
-        assert again.link > LINKS_APART
+        assert again.link > 10**15
         assert new.status("A")["chain"] != cluster.status("A")["chain"]
     finally:
         new.end()

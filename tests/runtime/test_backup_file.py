@@ -20,7 +20,7 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import is_same
 from multipaxos.runtime.backup_file import BackupError, BackupReader, end_line, open_backup
-from multipaxos.runtime.beginning import LINKS_APART, read_beginning, state_of
+from multipaxos.runtime.beginning import beginning_of, read_beginning, state_of
 from multipaxos.runtime.client_port.backups import parts_of
 from multipaxos.runtime.options import NotStartedError
 
@@ -124,12 +124,12 @@ def test_a_new_chain_begins_with_the_state_and_above_its_links(tmp_path: Path) -
     path = tmp_path / "A.backup"
     path.write_bytes(backup_of(SMALL))
 
-    found = read_beginning(path, Dictionary())
+    with open_backup(path) as reader:
+        found = beginning_of(reader, Dictionary(), now_microseconds=10**15)
 
-    assert found is not None
-    assert (found.chain_id, found.instance) == ("chain-1", LINKS_APART)
+    assert (found.chain_id, found.instance) == ("chain-1", 10**15)
     assert found.sessions_max == CHARTER.rules.sessions_max
-    expected = Snapshot(value=SMALL, forgotten_before=LINKS_APART, time=8_000_000)
+    expected = Snapshot(value=SMALL, forgotten_before=10**15, time=8_000_000)
     assert found.snapshot == expected
     assert read_beginning(tmp_path / "B.backup", Dictionary()) is None
 

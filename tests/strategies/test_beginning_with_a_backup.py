@@ -94,6 +94,7 @@ def test_all_servers_begin_with_the_backup_of_one(uid: str, strategies: tuple[st
         assert replica.founding == cluster.servers["A"].replica.founding
         assert replica.founding is not None
         assert replica.founding.succeeds == "old" != replica.chain_id
+        assert replica.chain_id.startswith("old.")
 
 
 def test_two_servers_with_backups_found_nothing() -> None:

@@ -6,6 +6,8 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 
+NOW = 1_800_000_000_000_000
+
 
 def ask(cluster: SimulatedCluster, uid: str, *command: str) -> Outcome | None:
     """Ask *uid*, and give it ten seconds."""
@@ -30,23 +32,24 @@ def survived() -> SimulatedCluster:
     return cluster
 
 
-def go_on_alone(cluster: SimulatedCluster, uid: str) -> None:
+def go_on_alone(cluster: SimulatedCluster, uid: str, now_microseconds: int = NOW) -> None:
     """Tell *uid* that the others are gone."""
     # What comes now breaks the invariants of one chain on purpose.
     cluster.invariants.on_violation = lambda _: None
     driver = cluster.servers[uid].driver
     assert driver is not None
+    driver.replica.wall_microseconds = now_microseconds
     driver.run(driver.replica.go_on_alone)
 
 
 def test_survivor_goes_on_with_all_that_it_has(survived: SimulatedCluster) -> None:
-    """What it had accepted stays, links are numbered on, and it survives its own restart."""
+    """What it had accepted stays, link numbers jump forward, and it survives its own restart."""
     survived.run_for(1)
 
-    assert ask(survived, "A", "GET") == Chosen(link=3, result="y")
+    assert ask(survived, "A", "GET") == Chosen(link=NOW + 1, result="y")
     survived.crash("A")
     survived.start("A")
-    assert ask(survived, "A", "GET") == Chosen(link=4, result="y")
+    assert ask(survived, "A", "GET") == Chosen(link=NOW + 2, result="y")
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -149,3 +152,13 @@ def test_server_that_was_alone_tells_newcomers_where_it_is() -> None:
     assert charter is not None
     assert charter.voters == ("A", "B")
     assert cluster.servers["A"].replica.instance == cluster.servers["B"].replica.instance
+
+
+def test_old_server_stops_after_two_recoveries(survived: SimulatedCluster) -> None:
+    """The newest chain does not name B's as its predecessor, but they have the same origin."""
+    go_on_alone(survived, "A", NOW + 10**6)
+
+    survived.start("B")
+    survived.run_for(5)
+
+    assert (survived.servers["B"].halted or "").startswith("Server A continues alone")

@@ -41,6 +41,7 @@ from multipaxos.chain.messages import (
     Sync,
     WhereAreYou,
 )
+from multipaxos.chain.succession import LINKS_SKIPPED
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disk import SimulatedDisk
@@ -554,10 +555,10 @@ def test_the_last_survivor_goes_on_alone_as_another_chain() -> None:
     state = outbox.save.state
     assert state.founding is not None
     assert state.chain_id not in ("", CHAIN)
-    assert state.instance == 5
+    assert state.instance == 5 + LINKS_SKIPPED
     assert state.acceptor.accepted_value == link_of(write("x"))
     assert state.snapshot.charter == Charter(
-        members=(Member(uid="A", birth=state.birth),), rules=RULES, since=4
+        members=(Member(uid="A", birth=state.birth),), rules=RULES, since=state.instance - 1
     )
     assert state.birth != "birth-of-A"
     assert hand.value.may_propose()

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from multipaxos.chain.ledger import apply_link
 from multipaxos.chain.links import DecidedLink, Link, NewMaster, Snapshot, Updates
+from multipaxos.machines.charter import version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 
 SHORTHAND = "renewals:"
@@ -57,10 +58,12 @@ def replay(
 ) -> Snapshot:
     """Apply *links* to *snapshot* in order, and return the result."""
     for decided in links:
+        # What the newest version calls a read may have left a session in an earlier one.
+        in_force = machine.of_version(version_of_machine(snapshot.charter))
         snapshot = apply_link(
             snapshot,
             decided.number,
-            _without_reads(decided.link, machine),
+            _without_reads(decided.link, in_force),
             machine=machine,
             sessions_max=sessions_max,
         ).snapshot

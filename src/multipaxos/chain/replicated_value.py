@@ -327,7 +327,8 @@ class BaseReplicatedValue(ChainPosition):
 
     State, beside that of the base class: the *queue* of updates that are in no link yet; the
     *lease*, the timer that runs while this server may answer reads alone; the *whereabouts* that
-    peers have reported since its birth; and whether it *is replaying* a batch of missed links.
+    peers have reported since its birth; and whether it *is replaying* a batch of missed links. The
+    runtime supplies the *backup* to found a chain with, and the *wall_microseconds* of a recovery.
 
     Call one of the events, then perform :meth:`take_outbox`.
     """
@@ -342,6 +343,7 @@ class BaseReplicatedValue(ChainPosition):
         self.whereabouts: dict[PeerID, IAmAt] = {}
         self.is_replaying = False
         self.backup: Backup | None = None
+        self.wall_microseconds = 0
 
     # -- events ------------------------------------------------------------------------------------
 
@@ -687,6 +689,7 @@ class BaseReplicatedValue(ChainPosition):
         Go on to *instance* with the state *snapshot*; the caller then calls propose_next.
 
         *learned* is the link just before it; None after a catch-up, which may have skipped many.
+        Change the snapshot in no other way: unless links were skipped, only the links are saved.
         """
         is_first, is_amended = self.instance == 0, snapshot.charter is not self.snapshot.charter
         self.instance, self.snapshot = instance, snapshot

@@ -7,6 +7,7 @@ from math import inf, isfinite
 from random import Random
 from typing import NamedTuple
 
+from multipaxos.chain.succession import origin_of
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.steps import Endpoint, Pause, Steps
 from multipaxos.runtime.address import Address
@@ -39,9 +40,9 @@ class Servers:
     The servers of a cluster, in the order in which they are tried.
 
     State: the *preferred* one, which is the first until it fails; the *learned* ones, which are
-    members of the chain at other endpoints than the *given* ones; the name of that *chain*; the
-    time to ask for the members again. All lanes of a client share it, so each benefits from what
-    the others found out.
+    members of the chain at other endpoints than the *given* ones; the name of that *chain*, one
+    of its links, and the origins of the chains before it; the time to ask for the members again.
+    All lanes of a client share it, so each benefits from what the others found out.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint]) -> None:
@@ -49,6 +50,8 @@ class Servers:
         self.given = tuple(dict.fromkeys(endpoints))
         self.learned: Mapping[Endpoint, Identity] = {}
         self.chain = ""
+        self._link = 0
+        self._origins: set[str] = set()
         self.learn_at = inf
         self.preferred = self.given[0] if self.given else None
 
@@ -56,6 +59,21 @@ class Servers:
     def endpoints(self) -> tuple[Endpoint, ...]:
         """All endpoints, the given ones first."""
         return (*self.given, *self.learned)
+
+    def follow(self, chain: str, *, succeeds: str, link: int) -> bool:
+        """
+        Use the *chain* that a server keeps at *link*; return False if it must not be used.
+
+        A client follows recoveries and restores, also those that it did not see one by one. It
+        never goes back to an earlier chain, or over to an unrelated one.
+        """
+        origins = {origin_of(name) for name in (chain, succeeds) if name}
+        is_later = bool(succeeds and origins & self._origins) and link > self._link
+        if not (is_later or self.chain in ("", chain, succeeds)):
+            return False
+        self.chain, self._link = chain, link
+        self._origins |= origins
+        return True
 
     def learn(self, members: Mapping[Endpoint, Identity]) -> None:
         """Replace the learned members by *members*."""
@@ -96,15 +114,23 @@ class Progress:
 
     If two threads report at once, the older link may win. A later request then has an older
     *since*, which is still correct.
+
+    *setbacks* counts the successors that began below the known link, because of a wrong clock.
     """
 
     link: int = 0
     server: Endpoint | None = None
+    setbacks: int = 0
 
     def hear(self, link: int, server: Endpoint) -> None:
         """Record that *link* is in progress at *server*."""
         if link > self.link:
             self.link, self.server = link, server
+
+    def change_chain(self, link: int, server: Endpoint) -> None:
+        """Record that *link* is in progress at *server*, in a successor of the chain so far."""
+        self.setbacks += link < self.link
+        self.link, self.server = link, server
 
 
 @dataclass(slots=True, kw_only=True)

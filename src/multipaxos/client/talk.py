@@ -257,7 +257,7 @@ class Talk:
             self.server = None
             yield Open(server=server, deadline=deadline)
         try:
-            yield from self._greet(server, deadline, is_new=not is_usable)
+            link = yield from self._greet(server, deadline, is_new=not is_usable)
             if is_due or (self.servers.chain and not is_usable):
                 yield from self._learn(server, deadline=deadline)
         except NoReplyError as error:
@@ -265,6 +265,8 @@ class Talk:
         except ClientError:
             yield Close()
             raise
+        # Only now: the links of a chain that is refused mean nothing here.
+        self.progress.hear(link, server)
 
     def ask(self, packed: bytes, *, deadline: float) -> Steps[Any]:
         """Return the reply of the connected server."""
@@ -285,24 +287,25 @@ class Talk:
         Ask the connected *server* for the chain's members and their addresses.
 
         Raises OtherServerError if it has another chain than this client has used, unless that is
-        the successor: what the client knows would not apply to it.
+        a successor: what the client knows would not apply to it.
         """
         self.servers.learn_at = self.seconds() + LEARN_SECONDS
         reply = yield from self.ask(pack("MULTIPAXOS", "MEMBERS"), deadline=deadline)
         roster = None if isinstance(reply, hiredis.ReplyError) else read_roster(reply)
         if roster is None or not roster.chain:
             return  # It runs an older version, or has no memory yet.
-        self._check_chain(server, roster)
-        self.servers.chain = roster.chain
+        self._follow_chain(server, roster)
         self.servers.learn(roster.endpoints())
 
-    def _check_chain(self, server: Endpoint, roster: Roster) -> None:
+    def _follow_chain(self, server: Endpoint, roster: Roster) -> None:
         known = self.servers.chain
-        if known and known not in (roster.chain, roster.succeeds):
+        if not self.servers.follow(roster.chain, succeeds=roster.succeeds, link=roster.link):
             raise OtherServerError(
                 f"{shown(server)} has chain {roster.chain}, but this client has used chain "
                 f"{known}: open a new connection to use the other chain"
             )
+        if known not in ("", roster.chain):
+            self.progress.change_chain(roster.link + 1, server)
 
     # -- own affairs -------------------------------------------------------------------------------
 
@@ -359,7 +362,8 @@ class Talk:
             yield from attempts.failed(server)
         return None
 
-    def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> Steps[None]:
+    def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> Steps[int]:
+        """Return the link in progress at *server*."""
         is_authenticating = is_new and self._password is not None
         packed = pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
         if is_authenticating:
@@ -369,9 +373,10 @@ class Talk:
         if is_authenticating:
             self._check_authentication((yield Receive(deadline=deadline)))
         reply = yield Receive(deadline=deadline)
-        self.progress.hear(self._link_in_progress(server, reply), server)
+        link = self._link_in_progress(server, reply)
         self.server = server
         self._heard_at = self.seconds()
+        return link
 
     def _check_authentication(self, reply: Any) -> None:
         if isinstance(reply, hiredis.ReplyError):

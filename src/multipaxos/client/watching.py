@@ -111,6 +111,7 @@ class Watching:
             self._what = ("PREFIX", as_texts([prefix])[0])
         self._candidate = talk.servers.from_preferred()[0]
         self._scouted = self._candidate
+        self._setbacks = talk.progress.setbacks
         self._goal = 0
         self._goal_since = 0.0
         self._scout_at = 0.0
@@ -236,6 +237,9 @@ class Watching:
         deadline = talk.seconds() + SUBSCRIBE_SECONDS_MAX
         try:
             yield from talk.attend(server, deadline=deadline)
+            if self._setbacks != talk.progress.setbacks:
+                # The position means nothing in the new chain. Servers report a gap after link 0.
+                self._setbacks, self.link, self.index = talk.progress.setbacks, 0, END_OF_LINK
             packed = pack("MULTIPAXOS", "WATCH", self.link, self.index, *self._what)
             reply = yield from talk.ask(packed, deadline=deadline)
         except (NoReplyError, NotReachableError, ProtocolError, OtherServerError):

@@ -7,17 +7,12 @@ from immutables import Map
 
 from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.settings import Settings
+from multipaxos.chain.succession import first_link_after
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import freeze
 from multipaxos.runtime.backup_file import BackupError, BackupReader, Header, Line, open_backup
+from multipaxos.runtime.clock import wall_milliseconds
 from multipaxos.runtime.options import NotStartedError
-
-LINKS_APART = 10**12
-"""
-A restored chain starts at the next multiple of this above the backup's link.
-
-The old chain continued after the backup. Link numbers serve as fencing tokens, so none may repeat.
-"""
 
 
 def beginning_path(directory: Path, uid: str) -> Path:
@@ -31,21 +26,21 @@ def read_beginning(path: Path, machine: StateMachine) -> Backup | None:
         return None
     try:
         with open_backup(path) as reader:
-            return beginning_of(reader, machine)
+            return beginning_of(reader, machine, 1000 * wall_milliseconds())
     except (BackupError, OSError) as error:
         raise NotStartedError(
             f"{path} cannot be used: {error}. Without that file, the server begins without data"
         ) from error
 
 
-def beginning_of(reader: BackupReader, machine: StateMachine) -> Backup:
-    """Return the initial state of a restored chain with *machine*, or raise BackupError."""
+def beginning_of(reader: BackupReader, machine: StateMachine, now_microseconds: int) -> Backup:
+    """Return the initial state of a chain with *machine* that is restored now; BackupError."""
     header = reader.header
     _check_machine(header, machine)
     state = state_of(entry for entries in reader.entries() for entry in entries)
     for version in range(header.version + 1, machine.version + 1):
         state = machine.of_version(version).upgraded(state)
-    instance = (header.link // LINKS_APART + 1) * LINKS_APART
+    instance = first_link_after(header.link + 1, now_microseconds)
     return Backup(
         chain_id=header.chain,
         instance=instance,

@@ -164,6 +164,13 @@ class Partitioning(QuickValue):
         assert outgoing is not None, "the timer runs only while a snapshot is held"
         self._given_up = {(uid, outgoing.at, sent + 1) for uid, sent in outgoing.furthest.items()}
 
+    @override
+    def go_on_alone(self) -> None:
+        # The snapshot names the members of the old chain.
+        self.outgoing = None
+        self.cancel_timer(Timer.PINNED)
+        super().go_on_alone()
+
     # -- being helped ------------------------------------------------------------------------------
 
     @override

@@ -7,10 +7,11 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Founding, Link
+from multipaxos.chain.links import Founding, Link, Nothing, Updates
 from multipaxos.chain.messages import Envelope, OtherChain
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.chain.succession import first_link_after, is_superseded, successor_name
 from multipaxos.machines.charter import Charter, Member
 
 
@@ -35,33 +36,33 @@ class Recovering(BaseReplicatedValue):
         """
         Begin another chain with this server's state, and with itself as the only member.
 
-        Links decided without this server are lost. Its accepted value stays, because it may have
-        been chosen. The new name keeps the old chain's servers out. Link numbers continue, so that
-        clients and fencing tokens never go back.
+        Links decided without this server are lost. The updates that it accepted last stay, because
+        they may have been chosen. The new name keeps the old chain's servers out, and the new chain
+        begins far above the lost links.
         """
         super().go_on_alone()
         assert self.founding is not None, "recovery needs a chain"
-        before = self.snapshot.charter
+        before, others, votes = self.snapshot.charter, self.peers, self.paxos.state
         rules = self.first_rules() if before is None else before.rules
         rules = replace(rules, promise_size=0, accept_size=0)
         self.birth = self.draw_name()
+        self.votes_from = first = first_link_after(self.instance, self.wall_microseconds)
         known = None if before is None else before.member(self.uid)
         member = replace(known or Member(uid=self.uid), birth=self.birth, replaces="")
-        self.founding = Founding(
-            chain_id=self.draw_name(),
+        founding = Founding(
+            chain_id=successor_name(self.chain_id, self.draw_name()),
             machine_kind=self.founding.machine_kind,
             founders=((self.uid, self.birth),),
             rules=rules,
-            succeeds=self.founding.chain_id,
+            succeeds=self.chain_id,
         )
-        self.votes_from = self.instance
-        charter = Charter(members=(member,), rules=rules, since=self.instance - 1)
-        others = self.peers
-        self.snapshot = replace(self.snapshot, charter=charter, master=None)
-        self._take_place()
-        self.paxos = self._new_paxos(self.paxos.state)
-        self.charter_changed()
-        self.instance_began(learned=None)
+        charter = Charter(members=(member,), rules=rules, since=first - 1)
+        self.is_replaying = True  # No round begins before the accepted updates are back.
+        self.install(first, founding, replace(self.snapshot, charter=charter, master=None))
+        self.is_replaying = False
+        if isinstance(votes.accepted_value, Updates):
+            self.paxos = self._new_paxos(votes)
+            self.paxos.propose_value(Nothing())
         for uid in others:
             # A peer that is alive after all halts, unless it still has a quorum.
             self.send(uid, OtherChain())
@@ -101,9 +102,9 @@ class Recovering(BaseReplicatedValue):
 
     def _consider_succession(self) -> None:
         """Halt if another server has recovered this chain and no quorum is left in it."""
-        known = {uid: at.founding for uid, at in self.whereabouts.items() if at.founding}
-        heirs = [uid for uid, founding in known.items() if founding.succeeds == self.chain_id]
-        company = [uid for uid, founding in known.items() if founding == self.founding]
+        known = self.whereabouts.items()
+        heirs = [uid for uid, at in known if is_superseded(self.chain_id, self.instance, by=at)]
+        company = [uid for uid, at in known if at.founding == self.founding]
         if self.chain_id and heirs and not self.quorums.can_decide([self.uid, *company]):
             self.halt(
                 f"Server {heirs[0]} continues alone: an operator there declared the other members "

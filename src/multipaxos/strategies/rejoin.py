@@ -27,6 +27,7 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.chain.succession import is_superseded, successor_name
 from multipaxos.machines.charter import Rules, is_name_command, name_command
 
 NEAR_LINKS = 64
@@ -101,6 +102,14 @@ class Rejoining(BaseReplicatedValue):
             return
         elif (member := charter.member(self.uid)) is None:
             self._follow()
+        elif charter.since + 1 < self.votes_from:
+            # These members are older than this life, so they belong to the chain before.
+            self.warn(
+                "an earlier version did not save the result of 'multipaxos recover' here. The data "
+                "is intact. If no members were added since, run 'multipaxos recover' again; "
+                "otherwise start this server without state"
+            )
+            return
         elif member.birth and self.was_member:
             self.halt(
                 f"Another server was started as {self.uid}, without the state of this one, and "
@@ -209,9 +218,16 @@ class Rejoining(BaseReplicatedValue):
 
     def _with_chain(self) -> Mapping[PeerID, Founding]:
         """Return link 0 of each peer that knows it, except for superseded chains."""
-        known = {uid: at.founding for uid, at in self.whereabouts.items() if at.founding}
-        succeeded = {founding.succeeds for founding in known.values()}
-        return {uid: found for uid, found in known.items() if found.chain_id not in succeeded}
+        answers = self.whereabouts.values()
+        return {
+            uid: at.founding
+            for uid, at in self.whereabouts.items()
+            if at.founding is not None
+            and not any(
+                is_superseded(at.founding.chain_id, at.may_have_voted_on, by=other)
+                for other in answers
+            )
+        }
 
     def _found(self) -> None:
         founders = self.newborn()
@@ -223,12 +239,13 @@ class Rejoining(BaseReplicatedValue):
             text = literally(f"founds a chain with {names}")
             self.note(EventKind.FOUNDED, text, founders=founders)
         if self.may_found and self.paxos.wish is None:
+            name, succeeds = self.draw_name(), "" if self.backup is None else self.backup.chain_id
             link = Founding(
-                chain_id=self.draw_name(),
+                chain_id=successor_name(succeeds, name) if succeeds else name,
                 machine_kind=self.machine.kind,
                 founders=founders,
                 rules=self.first_rules(),
-                succeeds="" if self.backup is None else self.backup.chain_id,
+                succeeds=succeeds,
             )
             self.paxos.propose_value(link)
         self.begin_life()

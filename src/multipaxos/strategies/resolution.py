@@ -62,13 +62,6 @@ class Resolving(BaseReplicatedValue):
         self.backoff_seconds = self.settings.backoff_seconds_min
         super().advance_instance(instance, snapshot, learned=learned)
 
-    @override
-    def go_on_alone(self) -> None:
-        # Its unanswered requests went to the previous members.
-        self.driving = False
-        self.cancel_timer(Timer.BACKOFF)
-        super().go_on_alone()
-
     def _begin_round(self) -> None:
         # It may have lost the right to propose since the last round.
         self.driving = self.may_propose()

@@ -1,0 +1,34 @@
+"""The first link and the name of a chain that succeeds another."""
+
+import re
+
+from multipaxos.chain.succession import LINKS_SKIPPED, first_link_after, origin_of, successor_name
+from multipaxos.runtime.codec.wire import NAME_PATTERN
+
+NOW = 1_800_000_000_000_000
+SECOND = 10**6
+
+
+def test_each_successor_begins_above_all_earlier_links() -> None:
+    """The same backup twice, a recovery, an older backup: a second apart, with busy chains."""
+    newest = 5000
+    for seconds, known in enumerate((100, 100, NOW + SECOND + 3, 7)):
+        first = first_link_after(known, NOW + seconds * SECOND)
+
+        assert first > newest
+        newest = first + 100_000
+
+
+def test_successor_goes_forward_even_if_its_clock_is_behind() -> None:
+    """A machine without a battery may believe that it is 1970."""
+    assert first_link_after(NOW, 60 * SECOND) == NOW + LINKS_SKIPPED
+
+
+def test_all_successors_share_the_origin_and_have_valid_names() -> None:
+    """So backups and older versions carry the origin without a new field."""
+    first = "0123456789abcdef"
+
+    third = successor_name(successor_name(first, "b" * 16), "c" * 16)
+
+    assert origin_of(third) == origin_of(first)
+    assert re.match(NAME_PATTERN, third)
