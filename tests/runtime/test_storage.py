@@ -722,7 +722,8 @@ def test_the_strongest_sync_of_the_system_is_used(
 
     disk.fill()
 
-    assert commands == [51] * 3  # the directory's name, the file, the file's name
+    # The directory's name, then the content and name of each file; a log has a second one.
+    assert commands == [51] * (5 if disk.kind is LogStorage else 3)
     assert disk.reload() == STATE
 
 

@@ -99,7 +99,7 @@ def _copy(path: Path, file: IO[bytes]) -> None:
 def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
     for suffix in SUFFIXES.values():
         state = directory / f"{uid}{suffix}"
-        if state.exists():
+        if os.path.lexists(state):
             raise BadInputError(
                 f"Server {uid} already has a state, in {state}. A backup only begins a new "
                 "cluster: use another directory, with --state-dir, or move the state of all its "

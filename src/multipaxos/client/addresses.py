@@ -71,7 +71,7 @@ def read_addresses(addresses: str | Sequence[str]) -> Addresses:
     )
 
 
-def _split(addresses: str | Sequence[str]) -> list[str]:
+def _split(addresses: object) -> list[str]:
     if isinstance(addresses, str):
         texts = []
         for part in re.split(rf",\s*(?={_SCHEME})", addresses):

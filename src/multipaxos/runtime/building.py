@@ -1,5 +1,6 @@
 """Builds a server from its options: state machine, storage and protocol object."""
 
+import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import SystemRandom
@@ -47,7 +48,7 @@ def build_server(
     clock = BootTimeClock(reactor)
     machine = _find_machine(options.state)
     certificate = _load_certificate(options, tell)
-    storage = _open_storage(options, machine)
+    storage = _open_storage(options, machine, tell)
     try:
         replica = _make_replica(options, machine, storage.load())
         _give_backup(replica, beginning_path(options.directory, options.uid))
@@ -106,7 +107,10 @@ def _load_certificate(
     return ServerCertificate(options.config.tls, tell=tell)
 
 
-def _open_storage(options: ServerOptions, machine: StateMachine) -> Storage:
+def _open_storage(
+    options: ServerOptions, machine: StateMachine, tell: Callable[[str], None]
+) -> Storage:
+    is_restored = os.path.lexists(beginning_path(options.directory, options.uid))
     return STORAGES[options.storage](
         options.directory,
         cluster=options.config.cluster,
@@ -114,6 +118,8 @@ def _open_storage(options: ServerOptions, machine: StateMachine) -> Storage:
         machine=machine,
         sessions_max=options.config.settings.sessions_max,
         history_max=options.config.history_max,
+        tell=tell,
+        is_only_copy=len(options.config.servers) == 1 and not is_restored,
     )
 
 

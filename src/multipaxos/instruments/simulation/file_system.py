@@ -110,6 +110,13 @@ class SimulatedFileSystem:
         """Tell whether there is a file at *path*."""
         return path in self._names
 
+    def locate(self, path: Path) -> Path:
+        """Return *path*: there are no links."""
+        return path
+
+    def stamp(self, path: Path) -> None:
+        """Return no stamp: no other program changes these files."""
+
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
         return self._find(path).text
@@ -247,6 +254,14 @@ class SimulatedLogFile:
         """Make what was written durable."""
         self._content.sync(self._step)
 
+    def holds(self, offset: int, text: bytes) -> bool:  # noqa: ARG002 - the port's arguments
+        """Return True: no other program writes to it."""
+        return True
+
+    def is_at(self, path: Path) -> bool:  # noqa: ARG002 - the port's argument
+        """Return True: no other program moves it."""
+        return True
+
     def close(self) -> None:
         """Do nothing: what is not synced stays in the cache."""
 
@@ -270,6 +285,14 @@ class SimulatedLockFile:
     def write(self, text: bytes) -> None:
         """Write *text* over the beginning of the note."""
         self._content.text = text + self._content.text[len(text) :]
+
+    def is_at(self, path: Path) -> bool:  # noqa: ARG002 - the port's argument
+        """Return True: no other program moves it."""
+        return True
+
+    def is_deleted(self) -> bool:
+        """Return False: no other program deletes it."""
+        return False
 
     def close(self) -> None:
         """Let another process have the file."""

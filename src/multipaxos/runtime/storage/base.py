@@ -4,7 +4,8 @@ import hashlib
 import os
 import sqlite3
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
@@ -18,7 +19,8 @@ from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, Place
+from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem
+from multipaxos.runtime.storage.place import Place, rescue_directory
 
 FORMAT = 4
 """The version of all file formats. A newer one is refused, never guessed at."""
@@ -96,7 +98,12 @@ class FileStorage(ABC):
     """
     The :class:`~multipaxos.runtime.ports.Storage` of a real server, in one file of *directory*.
 
-    Links are replayed with *machine* and *sessions_max*.
+    Links are replayed with *machine* and *sessions_max*. *tell* receives warnings for the operator.
+    If the lock file shows that a state has gone missing, that is a warning, or an error if it was
+    the only copy (*is_only_copy*).
+
+    *named_path* is the file's name in the directory. *path* is where it really is, which differs if
+    that is a symbolic link.
 
     State: the *place*, once opened; the file's identity; the last saved state. After a failed save
     the disk's contents are uncertain, so all further saves are refused.
@@ -109,7 +116,7 @@ class FileStorage(ABC):
     converts: ClassVar[tuple[type["FileStorage"], ...]] = ()
     """The kinds of storage whose state it takes over. It refuses to start beside any other."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - all but one are keywords
         self,
         directory: Path,
         *,
@@ -119,9 +126,16 @@ class FileStorage(ABC):
         sessions_max: int,
         history_max: int,
         files: FileSystem = REAL_FILES,
+        tell: Callable[[str], None] = lambda _: None,
+        is_only_copy: bool = False,
     ) -> None:
         self.files = files
-        self.path = Path(directory) / f"{uid}{SUFFIXES[self.kind]}"
+        self.tell = tell
+        self.is_only_copy = is_only_copy
+        self.directory = Path(directory)
+        with suppress(OSError):  # Opening will explain why there is no current directory.
+            self.directory = self.directory.absolute()  # The program may change it later.
+        self.path = self.named_path = self.directory / f"{uid}{SUFFIXES[self.kind]}"
         self.machine = machine
         self.sessions_max = sessions_max
         self.history_max = history_max
@@ -148,6 +162,7 @@ class FileStorage(ABC):
         if self._has_failed:
             raise StorageError(f"an earlier save to {self.path} failed, so nothing more is saved")
         place = self._place or self._open()
+        self.check()
         if self.identity.format < FORMAT and _knows_charter(save.state):
             self.identity = replace(self.identity, format=FORMAT)
         self._has_failed = True
@@ -159,6 +174,35 @@ class FileStorage(ABC):
         self._state = save.state
         self._saves += 1
         place.note(self.identity.file, self._saves)
+
+    def check(self) -> None:
+        """
+        Raise StorageError, as every later save then does, if another program took the files away.
+
+        Memory may then hold the only copy of the state, so it is first written to a new directory.
+        """
+        place, state = self._place, self._state
+        if place is None or state is None or self._has_failed:
+            return
+        self._has_failed = True
+        try:
+            is_locked, is_in_place = place.lock.is_at(place.lock_path), self._is_in_place()
+            is_moved = not (is_locked or place.lock.is_deleted())
+        except OSError as error:
+            raise self._cannot_save(error) from error
+        if is_locked and is_in_place:
+            self._has_failed = False
+            return
+        if is_in_place:
+            lost, advice = place.lock_path, "The state is intact: restart the server"
+        elif is_moved:
+            lost, advice = self.directory, "Put it back, or name its new place with --state-dir"
+        else:
+            lost, advice = self.named_path, self._rescue(state)
+        raise StorageError(
+            f"{lost} was deleted, moved or changed by another program, so the server must stop. "
+            f"{advice}"
+        )
 
     def history(self, count: int) -> list[DecidedLink]:
         """Return the newest *count* stored decided links, oldest first."""
@@ -172,7 +216,11 @@ class FileStorage(ABC):
             ) from error
 
     def close(self) -> None:
-        """Release the file and the lock."""
+        """Release the file and the lock; an idle server may only now notice that they are gone."""
+        try:
+            self.check()
+        except StorageError as error:
+            self.tell(str(error))
         place, self._place = self._place, None
         if place is not None:
             self._close_file()
@@ -185,6 +233,10 @@ class FileStorage(ABC):
     @abstractmethod
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
         """Make *save* durable; *before* is the previous state. Raises OSError or sqlite3.Error."""
+
+    @abstractmethod
+    def _is_in_place(self) -> bool:
+        """Return whether a restart would find what was written last. Raises OSError."""
 
     @abstractmethod
     def _newest_links(self, count: int) -> list[DecidedLink]:
@@ -200,7 +252,7 @@ class FileStorage(ABC):
         """Continue from a *state* that has passed all checks; a converted one has a *history*."""
 
     def _open(self) -> Place:
-        self._place = place = Place(self.path.parent, self.identity.uid, self.files)
+        self._place = place = Place(self.directory, self.identity.uid, self.files)
         try:
             old = self._other_kind()
             if old is None:
@@ -208,6 +260,7 @@ class FileStorage(ABC):
             else:
                 self._convert(old, place)
         except BaseException:
+            self._state = None
             self.close()
             raise
         return place
@@ -216,27 +269,43 @@ class FileStorage(ABC):
         """Return the storage whose state is to be converted, if any; refuse any other state."""
         uid = self.identity.uid
         for kind, suffix in SUFFIXES.items():
-            other = self.path.with_suffix(suffix)
+            other = self.named_path.with_suffix(suffix)
             if kind == self.kind or not self.files.exists(other):
                 continue
             for storage in self.converts:
                 if storage.kind == kind:
-                    return storage(
-                        self.path.parent,
-                        cluster=self.identity.cluster,
-                        uid=uid,
-                        machine=self.machine,
-                        sessions_max=self.sessions_max,
-                        history_max=self.history_max,
-                        files=self.files,
-                    )
+                    return self._like_this(storage, self.directory)
             raise StorageError(
                 f"the state of {uid} is in {other}: start it with --storage-format {kind}. "
                 f"A new state would forget what {uid} promised"
             )
         return None
 
-    # ruff: disable[SLF001] - the other storage works under this one's lock
+    def _like_this(self, storage: type["FileStorage"], directory: Path) -> "FileStorage":
+        return storage(
+            directory,
+            cluster=self.identity.cluster,
+            uid=self.identity.uid,
+            machine=self.machine,
+            sessions_max=self.sessions_max,
+            history_max=self.history_max,
+            files=self.files,
+        )
+
+    # ruff: disable[SLF001] - this storage directs the other one
+    def _rescue(self, state: DurableState) -> str:
+        """Write *state* to a new directory; return what the operator should do."""
+        directory = rescue_directory(self.directory, self.identity.uid)
+        try:
+            if self.files.exists(directory):
+                self.files.rename(directory, Path(f"{directory}-{os.urandom(4).hex()}"))
+            with closing(self._like_this(type(self), directory)) as copy:
+                copy.identity, copy._saves = self.identity, self._saves - 1
+                copy.save(Save(state=state))
+        except (OSError, StorageError) as error:
+            return f"Its state could not be rescued: {reason(error)}"
+        return f"Its state was rescued. {self._bring_back()}"
+
     def _convert(self, old: "FileStorage", place: Place) -> None:
         """Write the state of *old* to our file, and only then give its file another name."""
         try:
@@ -252,8 +321,8 @@ class FileStorage(ABC):
         assert old._state is not None
         self._go_on_from(old._state, old._saves, history)
         try:
-            self.files.rename(old.path, old.path.with_name(old.path.name + ".old"))
-            self.files.sync_directory(self.path.parent)
+            self.files.rename(old.named_path, Path(f"{old.named_path}.old"))
+            self.files.sync_directory(self.directory)
         except OSError as error:
             raise self._cannot_save(error) from error
 
@@ -288,6 +357,7 @@ class FileStorage(ABC):
 
     def _read_or_refuse(self) -> Contents | None:
         try:
+            self.path = self.files.locate(self.named_path)
             return self._read()
         except (DamagedError, MalformedDatagramError) as error:
             uid = self.identity.uid
@@ -303,8 +373,10 @@ class FileStorage(ABC):
 
     def _take(self, contents: Contents | None, place: Place) -> None:
         if contents is None:
+            if place.noted:
+                self._report_missing(place)
             return
-        noted = place.saves_noted(contents.identity.file)
+        noted = place.noted.get(contents.identity.file, 0)
         is_old = noted > contents.saves
         if contents.state.is_blank and not is_old and self._is_of_another_start(contents.identity):
             self._begin_anew(contents.state.birth)
@@ -314,11 +386,32 @@ class FileStorage(ABC):
             uid = self.identity.uid
             raise StorageError(
                 f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
-                f"state of {uid} {noted} times ({self.why_old}). Put the newest state back. "
+                f"state of {uid} {noted} times ({self.why_old}). {self._bring_back()}. "
                 f"{_move_away(uid)}"
+            )
+        if place.noted and not noted:
+            self.tell(
+                f"{self.path} is not the state that {self.identity.uid} used last, according to "
+                f"{place.lock_path.name}: if it is an old copy, stop the server and move it away"
             )
         self.identity = contents.identity
         self._go_on_from(contents.state, contents.saves, None)
+
+    def _report_missing(self, place: Place) -> None:
+        uid = self.identity.uid
+        missing = f"{self.path} is missing, although {uid} has saved its state there before"
+        if self.is_only_copy:
+            raise StorageError(
+                f"{missing}, and no other server has a copy. {self._bring_back()}. To begin anew "
+                f"without any data, move {place.lock_path.with_suffix('.*')} away"
+            )
+        self.tell(f"{missing}: {uid} starts without state, and learns it from the others")
+
+    def _bring_back(self) -> str:
+        rescued = rescue_directory(self.directory, self.identity.uid)
+        if self.files.exists(rescued):
+            return f"Replace this server's files in {self.directory} with those in {rescued}"
+        return "Put the newest state back"
 
     def _is_of_another_start(self, found: Identity) -> bool:
         kept = replace(self.identity, format=found.format, file=found.file)

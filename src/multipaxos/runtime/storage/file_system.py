@@ -1,17 +1,16 @@
 """
-The file system port used by storage, its real implementation, and the locked state directory.
+The file system port used by storage, and its real implementation.
 
 The simulator runs the same storage code on a file system that loses unsynced data in a power cut.
 """
 
-import fcntl
+import errno
 import os
-import re
 import stat
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, Protocol
+from typing import BinaryIO, NamedTuple, Protocol
 
 from multipaxos.runtime.forking import let_go, tell_after_fork
 from multipaxos.runtime.ports import StorageError
@@ -19,11 +18,22 @@ from multipaxos.runtime.ports import StorageError
 LOCK_BYTES_MAX = 200
 BLOCK_BYTES = 2**20
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
-_FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
+NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
+
+_FULL_SYNC: int | None = None
 """On macOS, fsync leaves data in the drive's cache; this does not."""
+with suppress(ImportError):  # Windows runs no servers, but the simulator imports this module.
+    import fcntl
+
+    _FULL_SYNC = getattr(fcntl, "F_FULLFSYNC", None)
 
 
-_LOCK_TEXT = re.compile(rb"\s*(?P<pid>\d+) (?P<file>[0-9a-f]+) +(?P<saves>\d+)\n")
+class Stamp(NamedTuple):
+    """Which *file* a path leads to (its device and inode), and its size and modification time."""
+
+    file: tuple[int, int]
+    size: int
+    modified_ns: int
 
 
 class NewFile(Protocol):
@@ -45,6 +55,12 @@ class LogFile(Protocol):
     def sync(self) -> None:
         """Make what was written durable: the content, not the name."""
 
+    def holds(self, offset: int, text: bytes) -> bool:
+        """Return whether the file still has *text* at *offset*."""
+
+    def is_at(self, path: Path) -> bool:
+        """Return whether *path* leads to this file."""
+
     def close(self) -> None:
         """Release the file, without a sync. Never raises."""
 
@@ -61,6 +77,12 @@ class LockFile(Protocol):
     def write(self, text: bytes) -> None:
         """Write *text* over the beginning of the note."""
 
+    def is_at(self, path: Path) -> bool:
+        """Return whether *path* leads to this file."""
+
+    def is_deleted(self) -> bool:
+        """Return whether the file has no name any more."""
+
     def close(self) -> None:
         """Release the lock."""
 
@@ -75,7 +97,13 @@ class FileSystem(Protocol):
         """Lock the file at *path*, creating it if necessary. Raises HeldError."""
 
     def exists(self, path: Path) -> bool:
-        """Return whether there is a file at *path*."""
+        """Return whether anything is at *path*, even a symbolic link that leads nowhere."""
+
+    def locate(self, path: Path) -> Path:
+        """Return the file that *path* links to, or else *path*. It must be regular, or absent."""
+
+    def stamp(self, path: Path) -> Stamp | None:
+        """Return the stamp of the file that *path* leads to; None if there is none within reach."""
 
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
@@ -120,6 +148,7 @@ class RealFileSystem:
         """Create *directory* and its parents for their owner only, and check its permissions."""
         missing = [path for path in (directory, *directory.parents) if not path.exists()]
         for path in reversed(missing):
+            _refuse_broken_link(path)
             path.mkdir(mode=0o700, exist_ok=True)
             self.sync_directory(path.parent)
         _check_owner(directory)
@@ -140,7 +169,26 @@ class RealFileSystem:
 
     def exists(self, path: Path) -> bool:
         """Return whether *path* exists."""
-        return path.exists()
+        return os.path.lexists(path)
+
+    def locate(self, path: Path) -> Path:
+        """Follow a symbolic link at *path*, so that a new file replaces its target and not it."""
+        _refuse_broken_link(path)
+        if path.exists() and not path.is_file():
+            raise OSError(errno.EINVAL, "it is not a regular file")
+        if not path.is_symlink():
+            return path
+        target = path.resolve()
+        _check_owner(target.parent)
+        return target
+
+    def stamp(self, path: Path) -> Stamp | None:
+        """Return the stamp of *path*."""
+        try:
+            status = path.stat()
+        except OSError:
+            return None
+        return Stamp((status.st_dev, status.st_ino), status.st_size, status.st_mtime_ns)
 
     def read(self, path: Path) -> bytes:
         """Return the contents of *path*."""
@@ -151,12 +199,15 @@ class RealFileSystem:
         return path.open("rb")
 
     def remove(self, path: Path) -> None:
-        """Unlink *path*."""
-        path.unlink()
+        """Remove the file or empty directory at *path*."""
+        if path.is_dir() and not path.is_symlink():
+            path.rmdir()
+        else:
+            path.unlink()
 
     def create_log(self, path: Path) -> LogFile:
         """Make a file that only its owner may read."""
-        return _RealLogFile(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        return _RealLogFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
 
     @contextmanager
     def create(self, path: Path) -> Iterator[NewFile]:
@@ -206,10 +257,16 @@ REAL_FILES = RealFileSystem()
 
 def sync_file(descriptor: int) -> None:
     """Flush the open file to disk, or raise OSError."""
-    if _FULL_SYNC is None:
-        os.fsync(descriptor)
-    else:
-        fcntl.fcntl(descriptor, _FULL_SYNC)
+    if _FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, _FULL_SYNC)
+        except OSError as error:
+            # Network shares and some other file systems lack it. Any other error is a failed sync.
+            if error.errno not in NOT_SUPPORTED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
 
 
 class _RealNewFile:
@@ -226,11 +283,28 @@ class _RealNewFile:
         sync_file(self._file.fileno())
 
 
-class _RealLogFile:
-    """An open file."""
+class _OpenFile:
+    """A file that stays open, while other programs may move, replace or delete it."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
+        self._status = os.fstat(descriptor)
+
+    def is_at(self, path: Path) -> bool:
+        try:
+            return os.path.samestat(path.stat(), self._status)
+        except OSError:
+            return False
+
+    def is_deleted(self) -> bool:
+        return os.fstat(self._descriptor).st_nlink == 0
+
+
+class _RealLogFile(_OpenFile):
+    """An open log."""
+
+    def holds(self, offset: int, text: bytes) -> bool:
+        return os.pread(self._descriptor, len(text), offset) == text
 
     def write(self, offset: int, parts: Sequence[bytes]) -> None:
         written = os.pwritev(self._descriptor, parts, offset)
@@ -250,11 +324,11 @@ class _RealLogFile:
             os.close(self._descriptor)
 
 
-class _RealLockFile:
+class _RealLockFile(_OpenFile):
     """An open file with an advisory lock, held until the last copy of its descriptor is closed."""
 
     def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
+        super().__init__(descriptor)
         tell_after_fork(self)
 
     def after_fork(self) -> None:
@@ -272,6 +346,13 @@ class _RealLockFile:
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
         os.close(descriptor)
+
+
+def _refuse_broken_link(path: Path) -> None:
+    if path.is_symlink() and not path.exists():
+        raise FileNotFoundError(
+            errno.ENOENT, f"{path} is a link to {path.readlink()}, which is out of reach"
+        )
 
 
 def _check_owner(directory: Path) -> None:
@@ -305,61 +386,3 @@ def _is_given_to_group(status: os.stat_result) -> bool:
         and status.st_mode & WRITABLE_BY_OTHERS == stat.S_IWGRP
         and status.st_gid in {os.getegid(), *os.getgroups()}
     )
-
-
-class Place:
-    """
-    A state directory, locked for one server from construction until :meth:`close`.
-
-    State: the open lock file. It records the holder's process id and, after each save, the state
-    file's id and save count. The record is not synced, but it is never ahead of the state, and it
-    survives a process crash. So a state with fewer saves than recorded is an old copy.
-    """
-
-    def __init__(self, directory: Path, uid: str, files: FileSystem) -> None:
-        """Create *directory* if necessary and lock *uid*'s state in it, or raise StorageError."""
-        try:
-            files.prepare(directory)
-            self._lock = _take_lock(directory / f"{uid}.lock", files)
-        except OSError as error:
-            raise StorageError(
-                f"cannot keep state in {directory}: {error.strerror}. If {uid} has run there "
-                "before, fix the cause: in another directory it would start without its state. "
-                "Only a new server may use another directory, with --state-dir"
-            ) from error
-        self._noted = _LOCK_TEXT.fullmatch(self._lock.read())
-        with suppress(OSError):
-            self._lock.clear()
-        file, saves = ("0", 0) if self._noted is None else _file_and_saves(self._noted)
-        self.note(file, saves)
-
-    def saves_noted(self, file: str) -> int:
-        """Return the recorded save count of *file*, or zero if the record is for another file."""
-        noted_file, saves = ("", 0) if self._noted is None else _file_and_saves(self._noted)
-        return saves if noted_file == file else 0
-
-    def note(self, file: str, saves: int) -> None:
-        """Note that *file* was saved *saves* times."""
-        try:
-            self._lock.write(b"%10d %s %20d\n" % (os.getpid(), file.encode(), saves))
-        except OSError:
-            return  # A stale record only weakens the check.
-
-    def close(self) -> None:
-        """Release the lock."""
-        self._lock.close()
-
-
-def _file_and_saves(noted: re.Match[bytes]) -> tuple[str, int]:
-    return noted["file"].decode(), int(noted["saves"])
-
-
-def _take_lock(path: Path, files: FileSystem) -> LockFile:
-    try:
-        return files.lock(path)
-    except HeldError as held:
-        holder = _LOCK_TEXT.fullmatch(held.note)
-        by = "another process" if holder is None else f"process {int(holder['pid'])}"
-        raise StorageError(
-            f"{path} is held by {by}: the same server is already running. Stop it first"
-        ) from None

@@ -20,6 +20,7 @@ from multipaxos.runtime.storage.base import (
     checksum,
     refuse_other_format,
 )
+from multipaxos.runtime.storage.file_system import Stamp
 from multipaxos.runtime.storage.kept_links import KeptLinks
 
 
@@ -47,7 +48,8 @@ class JsonStorage(FileStorage):
     """
     Each save writes ``<uid>.json.new``, syncs it, renames it to ``<uid>.json`` and syncs the name.
 
-    ``<uid>.json`` always holds a complete state, old or new. Additional state: the history.
+    ``<uid>.json`` always holds a complete state, old or new. Additional state: the history,
+    and the stamp of the file as it was written.
     """
 
     kind = "json"
@@ -55,6 +57,7 @@ class JsonStorage(FileStorage):
     def __init__(self, directory: Path, **arguments: Any) -> None:
         super().__init__(directory, **arguments)
         self._history = KeptLinks(self.history_max)
+        self._stamp: Stamp | None = None
 
     @override
     def _read(self) -> Contents | None:
@@ -119,8 +122,13 @@ class JsonStorage(FileStorage):
         with self.files.create(new) as file:
             file.write(text)
             file.sync()
+        self._stamp = self.files.stamp(new)
         self.files.rename(new, self.path)
         self.files.sync_directory(self.path.parent)
+
+    @override
+    def _is_in_place(self) -> bool:
+        return self.files.stamp(self.named_path) == self._stamp
 
     @override
     def _newest_links(self, count: int) -> list[DecidedLink]:

@@ -14,9 +14,11 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Updates
 from multipaxos.runtime.codec import encode_link
 from multipaxos.runtime.storage.base import Contents, FileStorage, only_links_lead_to
+from multipaxos.runtime.storage.downgrade import block_older_versions
 from multipaxos.runtime.storage.json_storage import JsonStorage
 from multipaxos.runtime.storage.kept_links import KeptLinks
 from multipaxos.runtime.storage.log_format import SAVE, checkpoint_records, read_log, save_text
+from multipaxos.runtime.storage.place import Place
 from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
 from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
 
@@ -82,7 +84,6 @@ class LogStorage(FileStorage):
 
     def __init__(self, directory: Path, **arguments: Any) -> None:
         super().__init__(directory, **arguments)
-        self._new_path = self.path.with_name(self.path.name + ".new")
         # All servers apply the same links. They should not write their checkpoints together.
         self._spread = 1 + crc32(self.identity.uid.encode()) % 1000 / 2000
         self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
@@ -90,15 +91,34 @@ class LogStorage(FileStorage):
         self._next: _NextFile | None = None
         self._checkpoint_size = 0
         self._words = 0
+        self._torn_bytes = 0
+
+    @property
+    def _new_path(self) -> Path:
+        return self.path.with_name(self.path.name + ".new")
+
+    @override
+    def _open(self) -> Place:
+        place = super()._open()
+        try:
+            block_older_versions(self.named_path, self.files)
+        except OSError as error:
+            self.close()
+            raise self._cannot_save(error) from error
+        return place
 
     @override
     def _read(self) -> Contents | None:
         self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
         try:
             with self.files.open_to_read(self.path) as file:
-                return read_log(read_records(file), self.path, self.machine, self._history)
+                records = read_records(file, self._note_torn)
+                return read_log(records, self.path, self.machine, self._history)
         except FileNotFoundError:
             return None
+
+    def _note_torn(self, size: int) -> None:
+        self._torn_bytes = size
 
     @override
     def _adopt(
@@ -111,6 +131,17 @@ class LogStorage(FileStorage):
             for decided in history:
                 self._history.add(decided.number, encode_link(decided.link))
         self._write_whole(state, saves)
+        if self._torn_bytes:
+            self.tell(
+                f"dropped the last {self._torn_bytes:,} bytes of {self.path}: an incomplete save, "
+                "as a crash or a full disk leaves it. Nothing is acknowledged before it is saved"
+            )
+            self._torn_bytes = 0
+
+    @override
+    def _is_in_place(self) -> bool:
+        writer = self._writer
+        return writer is None or (writer.file.is_at(self.named_path) and writer.is_as_written())
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:

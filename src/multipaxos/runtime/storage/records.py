@@ -12,7 +12,7 @@ The checksum is a CRC-32 that continues the one before it, so a record is valid 
 import os
 import re
 from binascii import crc32
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import BinaryIO, TypeAlias
 
 from multipaxos.runtime.storage.base import DamagedError
@@ -39,7 +39,8 @@ class RecordWriter:
     """
     Appends records to a new *file*.
 
-    State: the *size* of the records so far, the last checksum, and where the zeros end.
+    State: the *size* of the records so far; the last record's checksum, offset and head; and where
+    the zeros end.
     """
 
     def __init__(self, file: LogFile) -> None:
@@ -47,6 +48,7 @@ class RecordWriter:
         self.file = file
         self.size = 0
         self._checksum = 0
+        self._last = (0, b"")
         self._reserved = 0
 
     def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
@@ -59,10 +61,21 @@ class RecordWriter:
             parts.append(bytes(min(self.size, RESERVE_BYTES)))
             self._reserved = self.size + len(parts[-1])
         self.file.write(offset, parts)
+        self._last = (offset, parts[0])
+
+    def is_as_written(self) -> bool:
+        """Return whether the last record is still there, which an older copy of the file lacks."""
+        return self.file.holds(*self._last)
 
 
-def read_records(file: BinaryIO) -> Iterator[Record]:
-    """Yield the records of *file*, except a last one that is torn. Raises DamagedError."""
+def read_records(
+    file: BinaryIO, on_torn: Callable[[int], None] = lambda _: None
+) -> Iterator[Record]:
+    """
+    Yield the records of *file*, or raise DamagedError.
+
+    A last record that is torn is left out, and *on_torn* receives its size.
+    """
     size = file.seek(0, os.SEEK_END)
     offset = checksum = file.seek(0)
     while head := _HEAD.fullmatch(file.read(HEAD_BYTES)):
@@ -74,8 +87,11 @@ def read_records(file: BinaryIO) -> Iterator[Record]:
         yield kind, text
         offset = file.tell()
     file.seek(offset)
-    if not _is_torn(file.read().rstrip(b"\0")):
+    rest = file.read().rstrip(b"\0")
+    if not _is_torn(rest):
         raise DamagedError(f"the record at byte {offset} is not as it was written")
+    if rest:
+        on_torn(len(rest))
 
 
 def _is_torn(rest: bytes) -> bool:

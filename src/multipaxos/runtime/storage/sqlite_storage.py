@@ -31,6 +31,8 @@ from multipaxos.runtime.storage.base import (
     refuse_other_format,
 )
 from multipaxos.runtime.storage.blocks import Blocks, entries_of, keys_named
+from multipaxos.runtime.storage.downgrade import remove_notice
+from multipaxos.runtime.storage.file_system import Stamp
 from multipaxos.runtime.storage.link_rows import Checkpoint, LinkRows, seal, unseal
 
 SCHEMA = """
@@ -92,6 +94,7 @@ class SqliteStorage(FileStorage):
     def __init__(self, directory: Path, **arguments: Any) -> None:
         super().__init__(directory, **arguments)
         self._database: sqlite3.Connection | None = None
+        self._stamps: list[Stamp | None] = []
         self._begin()
 
     def _begin(self) -> None:
@@ -107,6 +110,7 @@ class SqliteStorage(FileStorage):
 
     @override
     def _read(self) -> Contents | None:
+        remove_notice(self.named_path, self.files)
         if not self.path.exists():
             self._refuse_remains()
             return None
@@ -122,6 +126,7 @@ class SqliteStorage(FileStorage):
             if error.sqlite_errorcode & 0xFF in DAMAGE:
                 raise DamagedError(str(error)) from error
             raise
+        self._stamps = self._stamp_files()
         return contents
 
     def _sync_all_files(self) -> None:
@@ -139,7 +144,7 @@ class SqliteStorage(FileStorage):
     def _refuse_remains(self) -> None:
         for companion in COMPANIONS:
             remains = self.path.with_name(self.path.name + companion)
-            if remains.exists():
+            if self.files.exists(remains):
                 raise DamagedError(
                     f"it is missing, while {remains.name}, which belongs to it, is there (move "
                     "that away, too)"
@@ -217,8 +222,22 @@ class SqliteStorage(FileStorage):
             self._create(save, saves)
             self._database = _connect(self.path)
             self._make_durable(self._database)
+            self._stamps = self._stamp_files()
         else:
             self._write_changes(self._database, save, before, saves)
+            # A file that was replaced during the commit keeps its old stamp, and fails the check.
+            self._stamps = [
+                new if old is None or (new is not None and new.file == old.file) else old
+                for old, new in zip(self._stamps, self._stamp_files(), strict=True)
+            ]
+
+    @override
+    def _is_in_place(self) -> bool:
+        return self._stamp_files() == self._stamps
+
+    def _stamp_files(self) -> list[Stamp | None]:
+        log = self.path.with_name(self.path.name + "-wal")
+        return [self.files.stamp(self.named_path), self.files.stamp(log)]
 
     def _create(self, save: Save, saves: int) -> None:
         self._begin()
@@ -317,6 +336,7 @@ class SqliteStorage(FileStorage):
         # Some builds, such as Debian's, would write each deleted link twice more, as zeros.
         database.execute("PRAGMA secure_delete = FAST")
         database.execute(f"PRAGMA journal_size_limit = {LOG_BYTES_MAX}")
+        database.execute("SELECT format FROM identity").fetchall()  # The first read opens the log.
 
     @override
     def _close_file(self) -> None:

@@ -1,0 +1,78 @@
+"""A server's state directory: its lock file, and what that file says about the state."""
+
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage.file_system import FileSystem, HeldError, LockFile
+
+_NOTE = re.compile(rb"\s*(?P<pid>\d+) (?P<file>[0-9a-f]+) +(?P<saves>\d+)\n")
+
+
+class Place:
+    """
+    A state directory, locked for one server from construction until :meth:`close`.
+
+    *lock* is the open lock file. It notes the holder's process id and, after each save, the state
+    file's id and save count. The note is not synced, but it is never ahead of the state, and it
+    survives a process crash. So a state with fewer saves than noted is an old copy.
+
+    *noted* holds the save counts that were noted at the start, by state file. They include the
+    count of a rescued state.
+    """
+
+    def __init__(self, directory: Path, uid: str, files: FileSystem) -> None:
+        """Create *directory* if necessary and lock *uid*'s state in it, or raise StorageError."""
+        self.lock_path = directory / f"{uid}.lock"
+        try:
+            files.prepare(directory)
+            self.lock = _take_lock(self.lock_path, files)
+        except OSError as error:
+            raise StorageError(
+                f"cannot keep state in {directory}: {error.strerror}. If {uid} has run there "
+                "before, fix the cause: in another directory it would start without its state. "
+                "Only a new server may use another directory, with --state-dir"
+            ) from error
+        file, saves = _read_note(self.lock.read())
+        with suppress(OSError):
+            self.lock.clear()
+        self.note(file, saves)
+        self.noted = {file: saves} if saves else {}
+        with suppress(OSError):
+            file, saves = _read_note(files.read(rescue_directory(directory, uid) / f"{uid}.lock"))
+            if saves > self.noted.get(file, 0):
+                self.noted[file] = saves
+
+    def note(self, file: str, saves: int) -> None:
+        """Note that *file* was saved *saves* times."""
+        try:
+            self.lock.write(b"%10d %s %20d\n" % (os.getpid(), file.encode(), saves))
+        except OSError:
+            return  # A stale note only weakens the check.
+
+    def close(self) -> None:
+        """Release the lock."""
+        self.lock.close()
+
+
+def rescue_directory(directory: Path, uid: str) -> Path:
+    """Return where server *uid* writes its state if it loses its file in *directory*."""
+    return directory / f"{uid}.rescued"
+
+
+def _read_note(text: bytes) -> tuple[str, int]:
+    note = _NOTE.fullmatch(text)
+    return ("0", 0) if note is None else (note["file"].decode(), int(note["saves"]))
+
+
+def _take_lock(path: Path, files: FileSystem) -> LockFile:
+    try:
+        return files.lock(path)
+    except HeldError as held:
+        holder = _NOTE.fullmatch(held.note)
+        by = "another process" if holder is None else f"process {int(holder['pid'])}"
+        raise StorageError(
+            f"{path} is held by {by}: the same server is already running. Stop it first"
+        ) from None

@@ -1,0 +1,292 @@
+"""State files that are missing, moved, linked or replaced, before or after a server starts."""
+
+import errno
+import fcntl
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext, suppress
+from pathlib import Path
+
+import pytest
+from tests.runtime.test_storage import KINDS, STATE, Disk, decided
+
+from multipaxos.chain.effects import Save
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, file_system
+from multipaxos.runtime.storage.base import FileStorage
+
+NEWEST = decided(6)
+
+
+@pytest.fixture(params=KINDS, ids=lambda kind: kind.kind)
+def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Disk]:
+    """Return a directory that holds a state, for each kind of storage."""
+    disk = Disk(request.param, tmp_path / "data")
+    disk.fill()
+    shutil.copytree(disk.directory, tmp_path / "old")
+    yield disk
+    disk.close()
+
+
+def running(disk: Disk, told: list[str] | None = None) -> FileStorage:
+    """Return a storage that has saved NEWEST, and appends its warnings to *told*."""
+    disk.open().save(decided(5))
+    disk.close()
+    storage = disk.open(tell=([] if told is None else told).append)
+    storage.save(NEWEST)
+    return storage
+
+
+def is_newest(disk: Disk) -> bool:
+    """Return whether a restart finds NEWEST."""
+    state = disk.reload(is_only_copy=True)
+    return state is not None and state.instance == NEWEST.state.instance
+
+
+# --------------------------------------------------------------------------------------- at a start
+
+
+def test_a_missing_state_is_reported(disk: Disk) -> None:
+    """The server may learn it again from the others."""
+    told: list[str] = []
+    disk.path.unlink()
+
+    assert disk.reload(tell=told.append) is None
+    assert [f"{disk.path} is missing" in each for each in told] == [True]
+
+
+def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> None:
+    """A second attempt does not get through either."""
+    disk.path.unlink()
+
+    for _ in range(2):
+        with pytest.raises(StorageError, match=r"is missing.*no other server has a copy"):
+            disk.reload(is_only_copy=True)
+
+    (disk.directory / "A.lock").unlink()
+    assert disk.reload(is_only_copy=True) is None
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("target", ["unmounted/state", None])
+def test_a_link_that_leads_nowhere_is_not_a_missing_state(
+    disk: Disk, kind: type[FileStorage], target: str | None
+) -> None:
+    """Its volume may be unmounted, or the link may be a loop. No format starts beside it."""
+    disk.path.unlink()
+    disk.path.symlink_to(target or disk.path)
+
+    with pytest.raises(StorageError, match=r"is out of reach|the state of A is in"):
+        disk.open(kind).load()
+
+    assert disk.path.is_symlink()
+
+
+def test_a_link_to_a_missing_directory_is_refused(disk: Disk, tmp_path: Path) -> None:
+    """That holds for a parent of the state directory, too."""
+    (tmp_path / "link").symlink_to("unmounted")
+
+    for disk.directory in (tmp_path / "link", tmp_path / "link/data"):
+        with pytest.raises(StorageError, match="is a link to unmounted, which is out of reach"):
+            disk.reload()
+
+
+def test_a_pipe_in_place_of_the_state_is_refused(disk: Disk) -> None:
+    """Reading it would block for ever."""
+    disk.path.unlink()
+    os.mkfifo(disk.path)
+
+    with pytest.raises(StorageError, match="not a regular file"):
+        disk.reload()
+
+
+def test_a_linked_state_stays_where_the_link_leads(disk: Disk, tmp_path: Path) -> None:
+    """Replacing the link would move the state to another disk, and leave an old copy behind."""
+    (tmp_path / "volume").mkdir(mode=0o700)
+    target = disk.path.rename(tmp_path / "volume" / disk.path.name)
+    disk.path.symlink_to(target)
+
+    running(disk)
+    disk.close()
+
+    assert disk.path.readlink() == target
+    disk.directory = target.parent
+    assert is_newest(disk)
+
+
+def test_the_state_of_an_earlier_life_is_reported(disk: Disk, tmp_path: Path) -> None:
+    """The lock file notes another file, so the save counts cannot be compared."""
+    told: list[str] = []
+    disk.path.unlink()
+    disk.fill()
+    shutil.copy(tmp_path / "old" / disk.path.name, disk.path)
+
+    assert disk.reload(tell=told.append) == STATE
+    assert ["is not the state that A used last" in each for each in told] == [True]
+
+
+def test_a_dropped_tail_is_reported_once(tmp_path: Path) -> None:
+    """The zeros that a log reserves are no tail."""
+    told: list[str] = []
+    disk = Disk(LogStorage, tmp_path)
+    running(disk)
+    disk.close()
+    disk.path.write_bytes(disk.path.read_bytes().rstrip(b"\0") + b"\x1e1234" + bytes(99))
+
+    for _ in range(2):
+        disk.reload(tell=told.append)
+        disk.opened[0].save(Save(state=STATE))
+    disk.close()
+
+    assert [each.partition(":")[0] for each in told] == [f"dropped the last 5 bytes of {disk.path}"]
+
+
+# ------------------------------------------------------------------------------ while a server runs
+
+
+def _swap_directory(state: Path, old: Path) -> None:
+    shutil.rmtree(state.parent)
+    old.parent.rename(state.parent)
+
+
+LOSSES: dict[str, Callable[[Path, Path], object]] = {
+    "file deleted": lambda state, _: state.unlink(),
+    "file moved": lambda state, old: state.rename(old),
+    "file replaced": lambda state, old: old.replace(state),
+    "file overwritten": lambda state, old: shutil.copy2(old, state),
+    "file emptied": lambda state, _: os.truncate(state, 0),
+    "directory deleted": lambda state, _: shutil.rmtree(state.parent),
+    "directory replaced": _swap_directory,
+}
+
+
+@pytest.mark.parametrize("loss", LOSSES)
+def test_a_lost_state_is_rescued_and_nothing_more_is_saved(
+    disk: Disk, tmp_path: Path, loss: str
+) -> None:
+    """A restart never gets an older state, and the rescued files hold every save."""
+    storage = running(disk)
+    LOSSES[loss](disk.path, tmp_path / "old" / disk.path.name)
+
+    with pytest.raises(StorageError, match=r"by another program.*was rescued"):
+        storage.save(decided(7))
+    with pytest.raises(StorageError, match="nothing more is saved"):
+        storage.save(decided(7))
+    with suppress(StorageError):
+        assert is_newest(disk), "an older state was accepted"
+
+    disk.close()
+    rescued = (disk.directory / "A.rescued").rename(tmp_path / "rescued")
+    shutil.rmtree(disk.directory)
+    rescued.rename(disk.directory)
+    assert is_newest(disk)
+
+
+def test_an_idle_server_rescues_its_state_when_it_stops(disk: Disk) -> None:
+    """No save has noticed the loss."""
+    told: list[str] = []
+    running(disk, told)
+    shutil.rmtree(disk.directory)
+
+    disk.close()
+
+    assert ["was rescued" in each for each in told] == [True]
+    disk.directory /= "A.rescued"
+    assert is_newest(disk)
+
+
+def test_a_moved_directory_keeps_the_only_state(disk: Disk, tmp_path: Path) -> None:
+    """Nothing appears in the old place, so the directory can simply be moved back."""
+    storage = running(disk)
+    disk.directory.rename(tmp_path / "moved")
+
+    with pytest.raises(StorageError, match="name its new place"):
+        storage.save(decided(7))
+
+    assert not disk.directory.exists()
+    disk.directory = tmp_path / "moved"
+    assert is_newest(disk)
+
+
+def test_a_server_stops_without_its_lock_file(disk: Disk) -> None:
+    """A second process could open the same state."""
+    storage = running(disk)
+    (disk.directory / "A.lock").unlink()
+
+    with pytest.raises(StorageError, match=r"A\.lock was deleted.*The state is intact"):
+        storage.check()
+
+    assert is_newest(disk)
+
+
+def test_sqlite_stops_without_its_write_ahead_log(tmp_path: Path) -> None:
+    """Commits would go to a file without a name."""
+    disk = Disk(SqliteStorage, tmp_path)
+    storage = disk.open()
+    storage.save(NEWEST)
+    (tmp_path / "A.sqlite3-wal").unlink()
+
+    with pytest.raises(StorageError, match="was rescued"):
+        storage.save(decided(7))
+
+    disk.close()
+
+
+def test_copies_and_a_change_of_directory_do_no_harm(
+    disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Backup tools read files and make hard links, and embedding programs change directory."""
+    monkeypatch.chdir(tmp_path)
+    disk.directory = Path("data")
+    storage = running(disk)
+    shutil.copytree("data", "linked", copy_function=os.link)
+    monkeypatch.chdir("linked")
+
+    storage.save(decided(7))
+
+    storage.check()
+
+
+# ------------------------------------------------------------------- older versions, other systems
+
+
+@pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
+def test_a_log_blocks_older_versions_until_it_is_gone(
+    tmp_path: Path, kind: type[FileStorage]
+) -> None:
+    """They refuse a journal without its database, and cannot unlink a directory to save JSON."""
+    disk = Disk(JsonStorage, tmp_path)
+    disk.fill()
+    disk.kind = LogStorage
+
+    assert disk.reload() == STATE
+    assert (tmp_path / "A.sqlite3-journal").is_file()
+    assert (tmp_path / "A.json.new").is_dir()
+
+    disk.close()
+    disk.path.unlink()
+    disk.kind = kind
+    disk.fill()
+    assert disk.reload() == STATE
+    disk.close()
+
+
+@pytest.mark.parametrize("number", [errno.ENOTSUP, errno.EINVAL, errno.ENOTTY, errno.EIO])
+def test_a_file_system_without_full_sync_gets_an_ordinary_one(
+    monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    """On macOS, network shares lack F_FULLFSYNC. A sync that fails is never tried again."""
+    synced: list[int] = []
+
+    def fail(*_: int) -> None:
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(file_system, "_FULL_SYNC", 51)
+    monkeypatch.setattr(fcntl, "fcntl", fail)
+    monkeypatch.setattr(os, "fsync", synced.append)
+
+    with pytest.raises(OSError, match="Input/output") if number == errno.EIO else nullcontext():
+        file_system.sync_file(7)
+
+    assert synced == ([] if number == errno.EIO else [7])
