@@ -7,7 +7,7 @@ from tests.chain.support import CHARTER, FOUNDING, MASTER_B, link_of, read, requ
 from typing_extensions import override
 
 from multipaxos.chain.history import replay
-from multipaxos.chain.ledger import TOO_LARGE, apply_link, outcome_so_far
+from multipaxos.chain.ledger import apply_link, outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
     Chosen,
@@ -26,6 +26,7 @@ from multipaxos.machines.charter import Charter
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import Pipelining, pack
 from multipaxos.machines.register import Register
+from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of
 
 Outcomes = tuple[tuple[RequestID, Outcome], ...]

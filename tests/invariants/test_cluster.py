@@ -16,7 +16,7 @@ from composable_paxos import (
     Quorums,
 )
 from multipaxos.chain.effects import Answer, Outbox, Save
-from multipaxos.chain.ledger import RESULT_CHARACTERS_MAX, TOO_LARGE
+from multipaxos.chain.ledger import RESULT_CHARACTERS_MAX
 from multipaxos.chain.links import (
     Chosen,
     DecidedLink,
@@ -39,6 +39,7 @@ from multipaxos.instruments.invariants.cluster import (
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
+from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, StateMachine
 
 FOUNDING = Founding(chain_id="c", machine_kind="register", founders=())

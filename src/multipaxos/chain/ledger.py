@@ -19,15 +19,14 @@ from multipaxos.chain.links import (
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, amend
 from multipaxos.machines.pipelines import PIPELINE
+from multipaxos.machines.sizes import TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import (
     Command,
-    Failure,
     Result,
     StateMachine,
     apply_safely,
     digest_after,
 )
-from multipaxos.machines.values import characters_of
 
 RESULT_CHARACTERS_MAX = 1024
 """A longer text is not remembered as a result: sessions must stay small beside the state."""
@@ -35,8 +34,6 @@ SHARED_CHARACTERS_MAX = 64
 """The limit for each result of a pipeline whose results are too long together."""
 SHARED_RESULTS_MAX = 128
 """A pipeline with more results than this is not remembered one by one."""
-
-TOO_LARGE = Failure("ERR this was done before, and its result was too large to be remembered")
 
 
 @dataclass(frozen=True, slots=True)

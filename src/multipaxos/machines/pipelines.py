@@ -6,13 +6,14 @@ pipeline. Its commands share the overhead of an update: a place in the queue, an
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, takewhile
+from itertools import chain, filterfalse, takewhile
 from operator import itemgetter
 
 from typing_extensions import override
 
 from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.moments import NOW, with_duration
+from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO_LONG, characters_of
 from multipaxos.machines.state_machine import (
     THIRD_VERSION,
     Change,
@@ -39,6 +40,9 @@ PIPELINE_COMMANDS_MAX = 128
 """The maximum number of commands in one update."""
 PIPELINE_CHARACTERS_MAX = 16 * 1024
 """The approximate limit on their characters, not counting the first command."""
+
+MEASURED_TOGETHER = 16
+"""A transaction with more commands than a pipeline measures its results after each so many."""
 
 TOGETHER = "TOGETHER"
 """The subcommand with which a client batches the commands of many callers."""
@@ -254,7 +258,25 @@ class Pipelining(StateMachine):
             if not all(self._holds(condition, state) for condition in _conditions_of(command)):
                 return state, None
             commands = commands_of(command)
-        return self.machine.apply_all(state, commands)
+        if len(commands) <= PIPELINE_COMMANDS_MAX:
+            return self.machine.apply_all(state, commands)
+        return self._apply_many(state, commands, TOO_LONG if command[0] == READS else TOO_LARGE)
+
+    def _apply_many(
+        self, state: State, commands: Sequence[Command], too_much: Failure
+    ) -> tuple[State, Result]:
+        """Apply *commands*; once their results exceed the limit, drop them, and skip all reads."""
+        results: list[Result] = []
+        room = REPLY_CHARACTERS_MAX
+        for begin in range(0, len(commands), MEASURED_TOGETHER):
+            some = commands[begin : begin + MEASURED_TOGETHER]
+            if room < 0:
+                state, _ = self.machine.apply_all(state, filterfalse(self.machine.is_read, some))
+                continue
+            state, found = self.machine.apply_all(state, some)
+            room -= characters_of(found)
+            results += found
+        return state, too_much if room < 0 else tuple(results)
 
     @override
     def apply_all(

@@ -15,6 +15,12 @@ from typing import NamedTuple, TypeAlias
 from immutables import Map
 
 from multipaxos.machines.patterns import matcher
+from multipaxos.machines.sizes import (
+    ESCAPE_BYTES_MAX,
+    REPLY_CHARACTERS_MAX,
+    TOO_LONG,
+    bytes_in_message,
+)
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result
 from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.machines.usage import form_of
@@ -40,11 +46,6 @@ NO_INTEGER = Failure("ERR value is not an integer or out of range")
 NO_FLOAT = Failure("ERR value is not a valid float")
 OVERFLOW = Failure("ERR increment or decrement would overflow")
 SYNTAX = "ERR syntax error"
-
-SHORT_ESCAPES = b'"\\\b\f\n\r\t'
-"""The characters that JSON escapes with one extra character."""
-LONG_ESCAPES = bytes(set(range(32)) - set(SHORT_ESCAPES))
-"""Those that it escapes with five."""
 
 Texts: TypeAlias = Map[str, str]
 _Applied: TypeAlias = tuple[Texts, Result]
@@ -163,21 +164,13 @@ def _fault_of_size(whole: str, *bound: str) -> Failure | None:
     bytes_max = integer(bound[0])
     if bytes_max is None:
         return NO_INTEGER
-    encoded = whole.encode()
-    size = _bytes_in_message(encoded) if len(encoded) * 6 + 2 > bytes_max else 0
+    size = bytes_in_message(whole) if ESCAPE_BYTES_MAX * len(whole) + 2 > bytes_max else 0
     if size <= bytes_max:
         return None
     return Failure(
         f"ERR the text would be too large: it would take {size} bytes in a message, and "
         f"{bytes_max} is the most"
     )
-
-
-def _bytes_in_message(encoded: bytes) -> int:
-    """Return how many bytes a text, *encoded* in UTF-8, takes as JSON: with quotes and escapes."""
-    short = len(encoded) - len(encoded.translate(None, SHORT_ESCAPES))
-    long = len(encoded) - len(encoded.translate(None, LONG_ESCAPES))
-    return len(encoded) + short + 5 * long + 2
 
 
 # ---------------------------------------------------------------------------------------- many keys
@@ -205,7 +198,8 @@ def _set_many_new(state: Texts, arguments: Command) -> _Applied:
 
 
 def _get_many(state: Texts, arguments: Command) -> _Applied:
-    return state, tuple(state.get(key) for key in arguments)
+    texts = tuple(map(state.get, arguments))
+    return state, texts if sum(map(len, filter(None, texts))) <= REPLY_CHARACTERS_MAX else TOO_LONG
 
 
 def _rename(state: Texts, arguments: Command) -> _Applied:

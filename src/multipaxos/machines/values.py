@@ -36,19 +36,6 @@ def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Resul
             raise ValueError(f"a {type(value).__name__} at this depth is not a valid result")
 
 
-def characters_of(result: Result) -> int:
-    """Return about how many characters *result* has."""
-    if type(result) is tuple and {*map(type, result)} <= {bool}:
-        return 2 * len(result)
-    match result:
-        case str(text) | Failure(text=text):
-            return len(text)
-        case tuple():
-            return sum(map(characters_of, result)) + len(result)
-        case _:
-            return 0
-
-
 def freeze(value: Any) -> State:
     """Convert the JSON *value* to a state: lists become tuples, and objects become Maps."""
     if isinstance(value, list | tuple):

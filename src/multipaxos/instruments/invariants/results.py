@@ -1,6 +1,7 @@
 """Results of commands, as the checkers compare them."""
 
-from multipaxos.chain.ledger import RESULT_CHARACTERS_MAX, TOO_LARGE
+from multipaxos.chain.ledger import RESULT_CHARACTERS_MAX
+from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Failure, Result
 
 

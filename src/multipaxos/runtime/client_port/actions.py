@@ -27,6 +27,7 @@ class Session:
     local addresses. A client *is trusted* once it has authenticated, or if there is no password.
     Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets *is_spoilt*.
     *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
+    *transaction_bytes* is the size of the conditions and the queue.
     """
 
     number: int = 0
@@ -37,6 +38,7 @@ class Session:
     queued: "Queued | None" = None
     is_spoilt: bool = False
     watched: Mapping[str, Command] | None = field(default_factory=dict)
+    transaction_bytes: int = 0
     name: str = ""
     library_name: str = ""
     library_version: str = ""
@@ -54,7 +56,7 @@ class Session:
 
     def without_transaction(self) -> "Session":
         """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
-        return replace(self, queued=None, is_spoilt=False, watched={})
+        return replace(self, queued=None, is_spoilt=False, watched={}, transaction_bytes=0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,16 +3,24 @@
 from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 from immutables import Map
 
+from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.state_machine import Command, State
 from multipaxos.runtime.backup_file import FORMAT, Header, entry_lines, header_line
+from multipaxos.runtime.client_port import resp
+from multipaxos.runtime.client_port.replies import not_done
 from multipaxos.runtime.clock import wall_milliseconds
+from multipaxos.runtime.reactor import DelayedCall
 from multipaxos.speed.transfer import characters_of_state
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.client_port.port import ClientPort
 
 BACKUPS_MAX = 4
 """The limit on concurrent backups per server: each holds a state in memory."""
@@ -20,6 +28,8 @@ PART_CHARACTERS = 2**17
 """The approximate size of a part. Building one blocks other clients for a few milliseconds."""
 BACKUP_SECONDS_MAX = 300.0
 """A backup is dropped if its client does not ask for the next part within this time."""
+
+TOO_MANY_BACKUPS = resp.error(f"REFUSED busy: {BACKUPS_MAX} backups are being taken")
 
 LOOK: Command = pipelines.pack((), reads=True)
 """An empty read. Its answer names a link that covers every write acknowledged before it."""
@@ -46,6 +56,50 @@ class OutgoingBackup:
                 return None
             self._parts = parts_of(self._replica)
         return next(self._parts, b"")
+
+
+class BackupSender:
+    """
+    Answers one connection's BACKUP requests.
+
+    State: the *backup* in progress, if any, and the timer that drops it.
+    """
+
+    def __init__(self, port: "ClientPort") -> None:
+        """Begin without a backup."""
+        self.backup: OutgoingBackup | None = None
+        self._port = port
+        self._dropping: DelayedCall | None = None
+
+    def begin(self, outcome: Outcome) -> resp.Reply:
+        """Begin a backup, given the *outcome* of a :data:`LOOK`; return the reply."""
+        if not isinstance(outcome, Chosen):
+            return not_done(outcome)
+        # Others may have begun theirs while this client waited.
+        if self.backup is None and self._port.backups >= BACKUPS_MAX:
+            return TOO_MANY_BACKUPS
+        self._keep(OutgoingBackup(self._port.service.replica, outcome.link))
+        return resp.integer(outcome.link)
+
+    def next_part(self, encoding: resp.Encoding) -> resp.Reply:
+        """Return the reply to ``BACKUP NEXT``."""
+        if self.backup is None:
+            return resp.error("ERR no backup was begun on this connection")
+        part = self.backup.next_part()
+        self._keep(None if part == b"" else self.backup)
+        return encoding.null if part is None else resp.bulk(part)
+
+    def drop(self) -> None:
+        """Release the backup's state."""
+        self._keep(None)
+
+    def _keep(self, backup: OutgoingBackup | None) -> None:
+        """Keep *backup* until the client asks for the next part or times out."""
+        self.backup = backup
+        if self._dropping is not None and self._dropping.active():
+            self._dropping.cancel()
+        if backup is not None:
+            self._dropping = self._port.clock.callLater(BACKUP_SECONDS_MAX, self.drop)
 
 
 def parts_of(

@@ -19,9 +19,9 @@ from multipaxos.machines.pipelines import (
     Pipelining,
     knows_transactions,
 )
+from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, CommandForm, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, text_of
-from multipaxos.machines.values import characters_of
 from multipaxos.runtime.address import ConfigError, parse_address
 from multipaxos.runtime.change_log import Position
 from multipaxos.runtime.client_port.actions import (
@@ -266,7 +266,7 @@ MULTIPAXOS = Container(
 
 # -- the commands of many callers of one program, under one id -------------------------------------
 
-REPLY_CHARACTERS_MAX = 64 * 1024
+BATCH_CHARACTERS_MAX = 64 * 1024
 """The approximate size limit of a batch of read results; the remaining reads are retried alone."""
 
 _commands = msgspec.json.Decoder(list[tuple[str, ...]])
@@ -304,7 +304,7 @@ def within_bounds(command: Command, result: Result) -> Result:
     """Return the *result* of *command*, cut to the size limit if it is a batch of reads."""
     if command[0] != READS or not isinstance(result, tuple):
         return result
-    room, kept = REPLY_CHARACTERS_MAX, []
+    room, kept = BATCH_CHARACTERS_MAX, []
     for one in result:
         kept.append(one if room > 0 else ALONE)
         room -= characters_of(one)

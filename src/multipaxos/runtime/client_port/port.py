@@ -15,8 +15,10 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import Rules
+from multipaxos.runtime.client_port.budget import Budget
 from multipaxos.runtime.client_port.connection import ClientConnection
 from multipaxos.runtime.client_port.replies import Info
+from multipaxos.runtime.memory import CLIENTS_SHARE, memory_bytes
 from multipaxos.runtime.reactor import Scheduler, TcpTransport
 from multipaxos.runtime.slices import Slices
 
@@ -41,8 +43,8 @@ class ClientPort(Factory):
     """
     Creates and tracks client connections.
 
-    State: the open *connections*; the queue of watchers to notify; whether the majority was ever
-    lost (only then do requests check for it); and counters for INFO.
+    State: the open *connections*; the *budget* for their memory; the queue of watchers to notify;
+    whether the majority was ever lost (only then do requests check for it); and counters for INFO.
     """
 
     noisy = False
@@ -70,6 +72,7 @@ class ClientPort(Factory):
         self._telling = Slices(clock)
         self._to_be_told: deque[Callable[[], None]] = deque()
         self.connections: set[ClientConnection] = set()
+        self.budget = Budget(int(CLIENTS_SHARE * memory_bytes()), ClientConnection.evict)
         self.loans: Loans | None = None
         self._opened = 0
         self._turned_away = 0
@@ -84,7 +87,7 @@ class ClientPort(Factory):
     @property
     def backups(self) -> int:
         """The number of backups in progress."""
-        return sum(each.backup is not None for each in self.connections)
+        return sum(each.backups.backup is not None for each in self.connections)
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
@@ -103,6 +106,7 @@ class ClientPort(Factory):
     def closed(self, connection: ClientConnection) -> None:
         """Unregister *connection*."""
         self.connections.discard(connection)
+        self.budget.hold(connection, 0)
 
     def tell_soon(self, tell: Callable[[], None]) -> None:
         """Queue a call to *tell*: thousands of clients may be watching a busy key."""
@@ -120,13 +124,13 @@ class ClientPort(Factory):
         """Fail all pending requests that have no client-supplied id."""
         self.has_lost_majority = True
         for connection in tuple(self.connections):
-            connection.majority_lost()
+            connection.proposals.majority_lost()
         if self.loans is not None:
             self.loans.majority_lost()
 
     def info(self) -> Info:
         """Return the INFO sections on the server, its clients and their requests."""
-        blocked = sum(each.in_protocol is not None for each in self.connections)
+        blocked = sum(each.proposals.pending is not None for each in self.connections)
         return {
             **self.service.info(),
             "Clients": {
@@ -137,6 +141,7 @@ class ClientPort(Factory):
             "Stats": {
                 "total_connections_received": self._opened,
                 "rejected_connections": self._turned_away,
+                "evicted_clients": self.budget.evicted,
                 "total_commands_processed": self.requests,
             },
         }

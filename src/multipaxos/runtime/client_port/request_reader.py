@@ -248,7 +248,9 @@ class RequestReader:
         parser.feed(self._stream, self._begin, end - self._begin)
         request = parser.gets() if self._headers.arguments else []
         assert isinstance(request, list), "the parser agrees with the headers"
-        self._begin = end
+        # Release the bytes now: the client may send nothing more for minutes.
+        del self._stream[:end]
+        self._begin = 0
         self._headers = _Headers()
         self._restart_parser()
         return request

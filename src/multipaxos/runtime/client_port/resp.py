@@ -4,22 +4,26 @@ Encodes replies in the Redis protocols RESP2 and RESP3.
 Requests are parsed by :mod:`multipaxos.runtime.client_port.request_reader`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias, assert_never
 
 import msgspec
 from typing_extensions import override
 
+from multipaxos.machines.sizes import TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.values import result_to_plain
-from multipaxos.machines.walks import Steps
 
 Reply: TypeAlias = bytes
+Pieces: TypeAlias = Iterator[bytes]
+"""A reply that is encoded as it is written. An empty piece lets other work go first."""
 
 ITEMS_TOGETHER = 1000
-"""Long lists are encoded in steps of this many items."""
+"""Long lists are encoded in pieces of at most this many items, ..."""
+PIECE_CHARACTERS = 64 * 1024
+"""... and of about this many characters, unless one item has more."""
 
 VERSIONS = (2, 3)
 NEWER_VERSION = 3
@@ -48,6 +52,11 @@ def bulk(content: str | bytes) -> Reply:
     return b"$%d\r\n%b\r\n" % (len(content), content)
 
 
+def array_header(count: int) -> Reply:
+    """Encode the beginning of an array, which *count* replies must follow."""
+    return b"*%d\r\n" % count
+
+
 def array(replies: Sequence[Reply]) -> Reply:
     """Combine encoded *replies* into an array."""
     return b"*%d\r\n%b" % (len(replies), b"".join(replies))
@@ -58,6 +67,8 @@ NO_ARRAY = b"*-1\r\n"
 """RESP2's null array: the reply of an aborted EXEC."""
 NOTHING = b"_\r\n"
 """RESP3's null."""
+RESULT_LOST = error("UNKNOWN it was applied, but its result was too large to be kept")
+"""Replaces the error that stands for such a result, because ERR says that nothing changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,11 +112,21 @@ class Encoding:
             case None:
                 return self.null
             case Failure(text=text):
-                return error(text)
+                return RESULT_LOST if told == TOO_LARGE else error(text)
             case tuple():
                 return b"*%d\r\n%b" % (len(told), self.items(told))
             case _:
                 assert_never(told)
+
+    def pieces(self, told: Result) -> Pieces:
+        """Encode a result of any size."""
+        if not isinstance(told, tuple) or is_short(told):
+            yield self.result(told)
+            return
+        yield b""
+        yield array_header(len(told))
+        for run in _runs_of(told):
+            yield from self.pieces(run[0]) if len(run) == 1 else (self.items(run), b"")
 
     def items(self, told: tuple[Result, ...]) -> bytes:
         """Encode the items of a list, without its header."""
@@ -132,23 +153,49 @@ def link_and_result(link: int, result: Result) -> Reply:
     return array([integer(link), bulk(msgspec.json.encode(result_to_plain(result)))])
 
 
-def list_in_steps(link: int, items: tuple[Result, ...], encoding: Encoding | None) -> Steps[Reply]:
-    """
-    Encode a list of many *items* in steps, and return the reply.
+def link_and_pieces(link: int, result: Result) -> Reply | Pieces:
+    """Encode a result of any size as :func:`link_and_result` does."""
+    return link_and_result(link, result) if is_short(result) else _link_and_pieces(link, result)
 
-    If *encoding* is None, use the format of :func:`link_and_result`.
-    """
-    parts = [b"*%d\r\n" % len(items)]
-    for begin in range(0, len(items), ITEMS_TOGETHER):
-        some = items[begin : begin + ITEMS_TOGETHER]
-        if encoding is None:
-            json = msgspec.json.encode(result_to_plain(some))
-            parts.append(b",%b" % json[1:-1] if begin else json[:-1])
+
+def is_short(result: Result) -> bool:
+    """Tell whether *result* is encoded in one piece."""
+    if type(result) is not tuple:
+        return True
+    return len(result) <= ITEMS_TOGETHER and characters_of(result) <= PIECE_CHARACTERS
+
+
+def _link_and_pieces(link: int, result: Result) -> Pieces:
+    # The length comes first. To encode twice takes less memory than to keep the text.
+    size = 0
+    for piece in _json_pieces(result):
+        size += len(piece)
+        yield b""
+    yield b"*2\r\n%b$%d\r\n" % (integer(link), size)
+    yield from _json_pieces(result)
+    yield b"\r\n"
+
+
+def _json_pieces(result: Result) -> Pieces:
+    if not isinstance(result, tuple) or is_short(result):
+        yield msgspec.json.encode(result_to_plain(result))
+        return
+    for place, run in enumerate(_runs_of(result)):
+        yield b"," if place else b"["
+        if len(run) == 1:
+            yield from _json_pieces(run[0])
         else:
-            parts.append(encoding.items(some))
-        yield
-    if encoding is None:
-        size = sum(map(len, parts[1:])) + 1
-        parts[0] = b"*2\r\n%b$%d\r\n" % (integer(link), size)
-        parts.append(b"]\r\n")
-    return b"".join(parts)
+            are_texts = {*map(type, run)} == {str}
+            yield msgspec.json.encode(run if are_texts else result_to_plain(run))[1:-1]
+    yield b"]"
+
+
+def _runs_of(items: tuple[Result, ...]) -> Iterator[tuple[Result, ...]]:
+    """Yield *items* in runs that are short, or have only one item."""
+    for begin in range(0, len(items), ITEMS_TOGETHER):
+        run = items[begin : begin + ITEMS_TOGETHER]
+        if len(run) == 1 or is_short(run):
+            yield run
+        else:
+            yield from _runs_of(run[: len(run) // 2])
+            yield from _runs_of(run[len(run) // 2 :])

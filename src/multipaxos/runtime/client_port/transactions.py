@@ -7,12 +7,10 @@ the client, so the transaction fails if the client could have seen a different v
 briefly.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
-from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, StateMachine
+from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     Action,
@@ -24,8 +22,8 @@ from multipaxos.runtime.client_port.actions import (
     Propose,
     Queued,
     Quit,
+    ReadStale,
     RefusedError,
-    Rules,
     Say,
     Session,
     TellBackup,
@@ -42,6 +40,16 @@ SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED")
 AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 """Commands that are never queued."""
 
+WATCHED_KEYS_MAX = 16 * 1024
+"""The limit on a connection's watched keys. Each of its commands looks at all of them."""
+COMMAND_OVERHEAD_BYTES = 200
+"""About how much memory a queued command takes beside its words."""
+
+QUEUED = resp.simple("QUEUED")
+TOO_MUCH_QUEUED = resp.error(
+    f"REFUSED the transaction is too large: at most {COMMAND_BYTES_MAX} bytes fit, so EXEC will "
+    "do nothing"
+)
 
 _ALONE = (
     Become,
@@ -69,11 +77,31 @@ def queue(action: Action, session: Session) -> Action:
         or (isinstance(action, TellMembers) and action.asks_around)
     ):
         fault = resp.error("ERR this is not allowed in a transaction")
-    if fault is not None:
-        return Become(session=replace(session, is_spoilt=True), reply=fault)
+    size = session.transaction_bytes + _size_of(action)
+    if size > COMMAND_BYTES_MAX:
+        fault = TOO_MUCH_QUEUED
+    if fault is not None or session.is_spoilt:
+        # EXEC will do nothing, so nothing is kept.
+        spoilt = replace(session.without_transaction(), queued=(), is_spoilt=True)
+        return Become(session=spoilt, reply=fault or QUEUED)
     assert session.queued is not None, "a transaction has begun"
     queued: Queued = (session.queued, action)
-    return Become(session=replace(session, queued=queued), reply=resp.simple("QUEUED"))
+    return Become(session=replace(session, queued=queued, transaction_bytes=size), reply=QUEUED)
+
+
+def size_in_transaction(command: Command) -> int:
+    """Return what *command* counts towards the limit of a transaction."""
+    return COMMAND_OVERHEAD_BYTES + len(command) + sum(map(value_bytes, command))
+
+
+def _size_of(action: Action) -> int:
+    match action:
+        case Propose(command=command) | ReadStale(command=command):
+            return size_in_transaction(command)
+        case Say(reply=reply):
+            return COMMAND_OVERHEAD_BYTES + len(reply)
+        case _:
+            return COMMAND_OVERHEAD_BYTES + len(repr(action))
 
 
 def _actions(queued: Queued) -> tuple[Action, ...]:
@@ -82,73 +110,6 @@ def _actions(queued: Queued) -> tuple[Action, ...]:
         queued, action = queued
         newest_first.append(action)
     return tuple(reversed(newest_first))
-
-
-# -------------------------------------------------------------------------------------- the replies
-
-
-def command_of(execute: Execute, session: Session, rules: Rules) -> Command | None:
-    """Return the command to propose for *execute*, or None if there is none."""
-    commands = [action.command for action in execute.actions if isinstance(action, Propose)]
-    if session.watched:
-        return pipelines.pack_conditional(session.watched.values(), commands)
-    if not commands:
-        return None
-    return pipelines.pack(commands, reads=all(map(rules.machine.is_read, commands)))
-
-
-def reply_to(
-    execute: Execute,
-    result: Result,
-    session: Session,
-    reply_at_once: Callable[[Action], resp.Reply],
-) -> resp.Reply:
-    """Return the reply to EXEC, given the *result* of its commands."""
-    if isinstance(result, Failure):
-        return resp.error(result.text)
-    if not isinstance(result, tuple):
-        return resp.NO_ARRAY if session.encoding.version < resp.NEWER_VERSION else resp.NOTHING
-    return resp.array([*_replies(execute.actions, iter(result), reply_at_once)])
-
-
-def _replies(
-    actions: Sequence[Action],
-    results: Iterator[Result],
-    reply_at_once: Callable[[Action], resp.Reply],
-) -> Iterator[resp.Reply]:
-    for action in actions:
-        if isinstance(action, Propose):
-            assert action.encoding is not None, "only requests without an id are queued"
-            yield action.encoding.result(next(results))
-        else:
-            yield reply_at_once(action)
-
-
-# ------------------------------------------------------------------------------------- watched keys
-
-
-def watching(session: Session, keys: Sequence[str], machine: StateMachine) -> Command:
-    """Return the command that looks at *keys* and at all keys that are already watched."""
-    # Until all members are upgraded, the chain can only compare values.
-    name = "FINGERPRINT" if pipelines.knows_fingerprints(machine) else "MGET"
-    return (name, *dict.fromkeys((*(session.watched or {}), *keys)))
-
-
-def noted(session: Session, command: Command, outcome: Outcome) -> Session:
-    """Return *session* updated with the *outcome* of a *command* from :func:`watching`."""
-    held: Mapping[str, Command] | None = None
-    if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
-        found = zip(command[1:], outcome.result, strict=True)
-        held = {key: _condition(command[0], key, result) for key, result in found}
-    before = session.watched
-    is_same = held is not None and before is not None and before.items() <= held.items()
-    return replace(session, watched=held if is_same else None)
-
-
-def _condition(name: str, key: str, result: Result) -> Command:
-    if name == "FINGERPRINT":
-        return pipelines.expect((name, key), (result,))
-    return pipelines.expect_value(key, result if isinstance(result, str) else None)
 
 
 # ----------------------------------------------------------------------------------------- commands
@@ -164,14 +125,9 @@ def _exec(request: Request) -> Action:
     session = request.session
     if session.queued is None:
         raise RefusedError("ERR EXEC without MULTI")
-    actions = _actions(session.queued)
-    proposed = [action.command for action in actions if isinstance(action, Propose)]
-    if session.is_spoilt:
-        reply = resp.error("EXECABORT Transaction discarded because of previous errors.")
-    elif sum(value_bytes(word) for command in proposed for word in command) > COMMAND_BYTES_MAX:
-        reply = resp.error("REFUSED the transaction is too large: nothing was done")
-    else:
-        return Execute(actions=actions)
+    if not session.is_spoilt:
+        return Execute(actions=_actions(session.queued))
+    reply = resp.error("EXECABORT Transaction discarded because of previous errors.")
     return Become(session=session.without_transaction(), reply=reply)
 
 
@@ -186,13 +142,16 @@ def _watch(request: Request) -> Action:
         raise RefusedError("ERR WATCH inside MULTI is not allowed")
     if not pipelines.knows_transactions(request.rules.machine):
         raise RefusedError("ERR this state machine has no keys to watch")
-    return WatchKeys(keys=values(request.arguments, request.rules.value_bytes_max))
+    keys = values(request.arguments, request.rules.value_bytes_max)
+    if len({*keys, *(request.session.watched or ())}) > WATCHED_KEYS_MAX:
+        raise RefusedError(f"REFUSED a connection watches at most {WATCHED_KEYS_MAX} keys")
+    return WatchKeys(keys=keys)
 
 
 def _unwatch(request: Request) -> Action:
     if request.session.queued is not None:
         return Say(reply=resp.OK)
-    return Become(session=replace(request.session, watched={}), reply=resp.OK)
+    return Become(session=request.session.without_transaction(), reply=resp.OK)
 
 
 TRANSACTION_COMMANDS: Table = {

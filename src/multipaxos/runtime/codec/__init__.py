@@ -33,6 +33,7 @@ import re
 import msgspec
 
 from multipaxos.chain.links import DurableState, Snapshot
+from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import parts, wire
 from multipaxos.runtime.codec.envelopes import decode_envelope, encode_envelope
 from multipaxos.runtime.codec.parts import (
@@ -69,8 +70,6 @@ VALUE_BYTES_MAX = 64 * 2**20
 """The highest configurable limit on the :func:`value_bytes` of a client's value."""
 VALUE_BYTES_DEFAULT = 2 * 2**20
 """The default limit; a larger value is refused."""
-COMMAND_BYTES_MAX = 72 * 2**20
-"""The limit on a command's arguments in total, which leaves room for the rest of its message."""
 
 
 class _State(wire.Part):

@@ -1,0 +1,74 @@
+"""How large commands and results are in a message, and the limits on both."""
+
+from multipaxos.machines.state_machine import Failure, Result
+
+COMMAND_BYTES_MAX = 72 * 2**20
+"""The limit on a command's arguments in total, which leaves room for the rest of its message."""
+REPLY_CHARACTERS_MAX = 128 * 2**20
+"""The limit on the result of an MGET, and on that of a long transaction."""
+
+TOO_LONG = Failure(
+    f"REFUSED the reply would have more than {REPLY_CHARACTERS_MAX} characters: ask for less"
+)
+"""The result of a read that exceeds that limit."""
+TOO_LARGE = Failure("ERR this was done before, and its result was too large to be remembered")
+"""Stands for a result that was dropped, although its command was applied. Sessions store it."""
+
+ESCAPE_BYTES_MAX = 6
+"""The most bytes that one character takes as JSON: a control character does."""
+SHORT_ESCAPES = b'"\\\b\f\n\r\t'
+"""The characters that JSON escapes with one extra character."""
+LONG_ESCAPES = bytes(set(range(32)) - set(SHORT_ESCAPES))
+"""Those that it escapes with five."""
+ITEM_BYTES_MAX = 24
+"""The most bytes that a number takes as JSON, or the punctuation around a text."""
+
+
+def bytes_in_message(text: str) -> int:
+    r"""
+    Return how many bytes *text* takes as JSON, with quotes and escapes.
+
+    >>> bytes_in_message("é\n")
+    6
+    """
+    encoded = text.encode(errors="surrogatepass")
+    short = len(encoded) - len(encoded.translate(None, SHORT_ESCAPES))
+    long = len(encoded) - len(encoded.translate(None, LONG_ESCAPES))
+    return len(encoded) + short + 5 * long + 2
+
+
+def fits_message(content: Result, bytes_max: int) -> bool:
+    """Tell whether *content*, a command or a result, takes at most *bytes_max* as JSON."""
+    characters = characters_of(content)
+    if characters > bytes_max:
+        return False
+    # Each item of a list counts as a character, so nearly all contents need no closer look.
+    return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or _bytes_of(content) <= bytes_max
+
+
+def _bytes_of(content: Result) -> int:
+    match content:
+        case str():
+            return bytes_in_message(content)
+        case Failure(text=text):
+            return bytes_in_message(text) + len('{"error":}')
+        case tuple():
+            return sum(map(_bytes_of, content)) + max(1, len(content)) + 1
+        case _:
+            return len(str(content))
+
+
+def characters_of(result: Result) -> int:
+    """Return about how many characters *result* has, or would have had."""
+    match result:
+        case str():
+            return len(result)
+        case tuple():
+            kinds = {*map(type, result)}
+            if kinds <= {bool}:
+                return 2 * len(result)
+            return sum(map(len if kinds == {str} else characters_of, result)) + len(result)  # type: ignore[arg-type]
+        case Failure(text=text):
+            return REPLY_CHARACTERS_MAX if result is TOO_LONG else len(text)
+        case _:
+            return 0

@@ -1,0 +1,76 @@
+"""Sizes in a message, and the limit on results."""
+
+import json
+from collections.abc import Sequence
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from immutables import Map
+from tests.chain.support import CHARTER, link_of, request
+
+from multipaxos.chain.ledger import apply_link
+from multipaxos.chain.links import Snapshot, Update
+from multipaxos.machines import find_machine
+from multipaxos.machines.pipelines import pack
+from multipaxos.machines.sizes import TOO_LARGE, TOO_LONG, fits_message
+from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.machines.values import result_to_plain
+
+MACHINE = find_machine("dictionary")
+STATE = Map({"k": "x" * 2**20, "short": "y" * 100})
+
+results = st.recursive(
+    st.none()
+    | st.booleans()
+    | st.integers(-(2**63), 2**63)
+    | st.text()
+    | st.builds(Failure, st.text()),
+    lambda items: st.lists(items).map(tuple),
+    max_leaves=8,
+)
+
+
+@given(results)
+def test_a_result_fits_exactly_if_its_json_does(result: Result) -> None:
+    """Escapes, numbers and punctuation all count."""
+    text = json.dumps(result_to_plain(result), ensure_ascii=False, separators=(",", ":"))
+
+    assert fits_message(result, len(text.encode()))
+    assert not fits_message(result, len(text.encode()) - 1)
+
+
+def test_mget_is_refused_if_its_reply_would_be_too_long() -> None:
+    """A short request can name one large value many times."""
+    assert MACHINE.apply(STATE, ("MGET", *"k" * 128))[1] == (STATE["k"],) * 128
+    assert MACHINE.apply(STATE, ("MGET", *"k" * 129))[1] == TOO_LONG
+
+
+def test_a_long_transaction_drops_its_results_but_applies_its_writes() -> None:
+    """If it has only reads, it is refused."""
+    reads: list[Command] = [("GET", "k")] * 200
+
+    state, result = MACHINE.apply(STATE, pack([*reads, ("INCR", "n")], reads=False))
+
+    assert (state["n"], result) == ("1", TOO_LARGE)
+    assert MACHINE.apply(STATE, pack(reads, reads=True))[1] == TOO_LONG
+    assert MACHINE.apply(STATE, pack([("INCR", "n")] * 200, reads=False))[1] == (*range(1, 201),)
+
+
+@pytest.mark.parametrize(
+    "commands, remembered",
+    [
+        ([("MGET", *"k" * 129), ("GET", "short"), ("INCR", "n")], (TOO_LARGE, TOO_LARGE, 1)),
+        ([*[("GET", "k")] * 200, ("INCR", "n")], TOO_LARGE),
+    ],
+)
+def test_sessions_remember_what_they_did_before_results_had_a_limit(
+    commands: Sequence[Command], remembered: Result
+) -> None:
+    """So old links lead to the same state."""
+    update = Update(request_id=request(), command=pack(commands, reads=False), since=1)
+    before = Snapshot(value=STATE, charter=CHARTER)
+
+    after = apply_link(before, 1, link_of(update), machine=MACHINE, sessions_max=9).snapshot
+
+    assert after.sessions["client"].result == remembered

@@ -1,0 +1,201 @@
+"""What a client can make the server hold is bounded: transactions, replies, and their sum."""
+
+from pathlib import Path
+
+import pytest
+from tests.runtime.clients import Service, Transport, request
+
+from multipaxos.chain.links import Chosen
+from multipaxos.machines.sizes import TOO_LARGE
+from multipaxos.machines.state_machine import Result
+from multipaxos.runtime.client_port import resp, transactions
+from multipaxos.runtime.client_port.connection import ClientConnection
+from multipaxos.runtime.memory import memory_bytes
+
+LARGE = "x" * 100_000
+MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")
+
+
+def read_slowly(service: Service, connection: ClientConnection, transport: Transport) -> None:
+    """Let each write to *transport* fill its buffer."""
+    write = transport.write
+
+    def fill(data: bytes) -> None:
+        write(data)
+        connection.pauseProducing()
+
+    transport.write = fill  # type: ignore[method-assign]
+    service.clock.advance(0)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("SET", "k", "v" * 90),
+        ("GET", "k"),
+        ("ECHO", "v" * 90),
+        ("INFO",),
+        ("MULTIPAXOS", "STALE", "GET"),
+    ],
+)
+def test_a_transaction_is_dropped_as_soon_as_it_is_too_large(
+    words: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whatever it consists of. The connection stays usable."""
+    monkeypatch.setattr(transactions, "COMMAND_BYTES_MAX", 2000)
+    service = Service()
+    connection, transport = service.connect()
+
+    connection.dataReceived(MULTI + request(*words) * 50)
+    assert transport.take().count(transactions.TOO_MUCH_QUEUED) == 1
+    assert connection.intake.session.queued == ()
+    connection.dataReceived(EXEC + GET)
+
+    assert transport.take().startswith(b"-EXECABORT")
+    assert service.commands() == [("GET",)]
+
+
+def test_a_connection_watches_a_limited_number_of_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keys that it watches already count once."""
+    monkeypatch.setattr(transactions, "WATCHED_KEYS_MAX", 2)
+    service = Service()
+    connection, transport = service.connect()
+    connection.dataReceived(request("WATCH", "a", "b"))
+    service.answer(Chosen(link=5, result=(None, None)))
+
+    connection.dataReceived(request("WATCH", "c") + request("WATCH", "a"))
+
+    assert transport.take() == b"+OK\r\n-REFUSED a connection watches at most 2 keys\r\n"
+    assert service.commands() == [("FINGERPRINT", "a", "b")]
+
+
+@pytest.mark.parametrize(
+    "asked, result",
+    [
+        (GET * 20, (LARGE,) * 20),
+        (MULTI + GET * 20 + EXEC, (LARGE,) * 20),
+        (request("MGET", *"k" * 20), (LARGE,) * 20),
+        (GET + request("MGET", *"k" * 20), (1, (LARGE, "é", None) * 7)),
+        (request("MULTIPAXOS", "PROPOSE", "c", "1", "0", "MGET", "k"), (LARGE, (7, LARGE)) * 10),
+    ],
+    ids=["pipeline", "transaction", "list", "nested", "JSON"],
+)
+def test_a_long_reply_is_encoded_as_the_client_reads_it(asked: bytes, result: Result) -> None:
+    """It is the same reply that a fast client gets, and the next one follows it."""
+    replies: list[bytes] = []
+    parts: list[bytes] = []
+    for is_slow in (False, True):
+        service = Service()
+        connection, transport = service.connect()
+        connection.dataReceived(asked + request("PING"))
+        transport.take()
+        if is_slow:
+            read_slowly(service, connection, transport)
+        service.answer(Chosen(link=5, result=result))
+        parts = []
+        while part := transport.take():
+            parts.append(part)
+            connection.resumeProducing()
+            service.clock.advance(0)
+        replies.append(b"".join(parts))
+
+    assert max(map(len, parts)) < 2 * len(LARGE)
+    assert replies[0] == replies[1]
+    assert replies[0].endswith(b"\r\n+PONG\r\n")
+
+
+@pytest.mark.parametrize("result", [(), (LARGE,), (LARGE, (None, (LARGE,) * 2), "é"), (1,) * 1001])
+def test_the_pieces_of_a_reply_add_up_to_the_whole(result: Result) -> None:
+    """In Redis' form and as JSON."""
+    as_json = resp.link_and_pieces(5, result)
+
+    assert b"".join(resp.Encoding().pieces(result)) == resp.Encoding().result(result)
+    assert resp.link_and_result(5, result) == (
+        as_json if isinstance(as_json, bytes) else b"".join(as_json)
+    )
+
+
+@pytest.mark.parametrize(
+    "asked, result",
+    [
+        (request("GETSET", "k", "v"), TOO_LARGE),
+        (GET + request("SET", "v"), (TOO_LARGE, True)),
+        (MULTI + request("SET", "v") + EXEC, TOO_LARGE),
+        (MULTI + request("SET", "v") + GET + EXEC, (True, TOO_LARGE)),
+    ],
+)
+def test_a_write_whose_result_was_lost_is_not_answered_with_err(
+    asked: bytes, result: Result
+) -> None:
+    """ERR promises that nothing changed."""
+    service = Service()
+    service.port.observer = None
+    connection, transport = service.connect()
+
+    connection.dataReceived(asked)
+    service.answer(Chosen(link=5, result=result))
+
+    reply = transport.take()
+    assert b"-UNKNOWN it was applied" in reply
+    assert b"-ERR" not in reply
+
+
+@pytest.mark.parametrize(
+    "holding",
+    [
+        request("SET", "k", LARGE * 3)[:-10],
+        request("SET", "k", LARGE * 3),
+        MULTI + request("SET", "k", LARGE) * 3,
+    ],
+    ids=["incomplete", "pending", "queued"],
+)
+def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) -> None:
+    """The others go on."""
+    service = Service(value_bytes_max=2**20)
+    service.port.budget.bytes_max = 450_000
+    (largest, its_transport), (other, other_transport) = service.connect(), service.connect()
+
+    largest.dataReceived(holding)
+    assert its_transport.is_open()
+    other.dataReceived(request("SET", "k", LARGE * 2))
+    service.clock.advance(0)
+
+    assert its_transport.closed == "at once"
+    assert other_transport.is_open()
+    assert service.port.info()["Stats"]["evicted_clients"] == 1
+
+
+def test_unread_replies_count_until_they_are_read() -> None:
+    """An idle client counts for nothing, however much it has sent."""
+    service = Service(value_bytes_max=2**20)
+    connection, transport = service.connect()
+    read_slowly(service, connection, transport)
+
+    connection.dataReceived(request("SET", LARGE * 2))
+    service.answer(Chosen(link=5, result=LARGE))
+    assert service.port.budget.used_bytes == len(transport.take())
+    connection.resumeProducing()
+
+    assert service.port.budget.used_bytes == 0
+
+
+@pytest.mark.parametrize(
+    "groups, files",
+    [
+        ("0::/a/b\n", {"a/b/memory.max": "max\n", "a/memory.max": "5000\n"}),
+        ("0::/\n", {"memory.max": "5000\n"}),
+        ("5:cpu,cpuacct:/a\n4:memory:/a\n", {"memory/a/memory.limit_in_bytes": "5000\n"}),
+    ],
+    ids=["systemd", "container", "version 1"],
+)
+def test_the_limit_of_a_control_group_counts(
+    groups: str, files: dict[str, str], tmp_path: Path
+) -> None:
+    """Without one, the machine's memory does."""
+    assert memory_bytes(tmp_path) > 2**20
+    texts = {"proc/self/cgroup": groups} | {f"sys/fs/cgroup/{k}": v for k, v in files.items()}
+    for name, text in texts.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+
+    assert memory_bytes(tmp_path) == 5000
