@@ -5,14 +5,18 @@ import subprocess
 import sys
 import threading
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.live.cluster import UIDS, LiveCluster
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
+from tests.runtime.clients import request
 from typing_extensions import override
 
 from multipaxos.client import Chosen, Client
+from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.runtime.client_port.connection import SIMPLE_IN_A_ROW
 from multipaxos.trace import check_trace, parse_line
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -89,6 +93,38 @@ def test_killed_servers_and_their_clients_keep_every_invariant(
     assert ":type :invoke, :f :read" in (tmp_path / "history.edn").read_text(encoding="ascii")
     again = conform(merged)
     assert again.returncode == 0, again.stdout
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="fronts need Linux")
+def test_a_traced_server_works_like_any_other(tmp_path: Path) -> None:
+    """It joins requests and reads at once for its front, and the trace shows both."""
+    cluster = TracedCluster(tmp_path, master=True)
+    with ExitStack() as stack:
+        stack.callback(cluster.end)
+        cluster.start(*UIDS)
+        cluster.propose("A", "first")
+        addresses = [server.client for server in cluster.config.servers.values()] * 4
+        clients = [
+            stack.enter_context(socket.create_connection((a.host, a.port))) for a in addresses
+        ]
+        replies = [stack.enter_context(client.makefile("rb")) for client in clients]
+
+        def is_traced(words: bytes) -> bool:
+            return any(words in cluster.trace(uid).read_bytes() for uid in UIDS)
+
+        def has_joined_and_read() -> bool:
+            for command in (("SET", "key", "value"), ("EXISTS", "key")) * SIMPLE_IN_A_ROW:
+                for client in clients:
+                    client.sendall(request(*command))
+                assert {each.readline() for each in replies} <= {b"+OK\r\n", b":1\r\n"}
+            return is_traced(b'"pipeline"') and is_traced(b'"reader-')
+
+        assert wait_until(has_joined_and_read, seconds=WAIT_SECONDS_MAX)
+
+    judged = conform(*map(cluster.trace, UIDS))
+
+    assert judged.returncode == 0, judged.stdout + judged.stderr
+    assert "I11 Linearizable          holds" in judged.stdout
 
 
 def test_pipelines_of_clients_are_judged_as_one_operation(tmp_path: Path) -> None:

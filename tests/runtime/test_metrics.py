@@ -117,10 +117,10 @@ def test_a_request_is_counted_by_its_outcome_and_measured_if_it_was_chosen(
 ) -> None:
     """A refusal is quick: it would make a server that refuses everything look fast."""
     server = Watched()
-    server.watching.called(RequestID("ann", 1), ("SET", "x"))
+    server.monitor.metrics.called(RequestID("ann", 1), ("SET", "x"))
     server.reactor.advance(0.25)
 
-    server.watching.returned(RequestID("ann", 1), ("SET", "x"), outcome)
+    server.monitor.metrics.returned(RequestID("ann", 1), ("SET", "x"), outcome)
 
     shown = server.samples()
     is_chosen = label == "chosen"
@@ -134,9 +134,9 @@ def test_reads_are_measured_apart_from_writes() -> None:
     """A master answers them without a round."""
     server = Watched()
     for name, seconds in (("GET", 0.001), ("CAS", 0.5)):
-        server.watching.called(RequestID("ann", 1), (name,))
+        server.monitor.metrics.called(RequestID("ann", 1), (name,))
         server.reactor.advance(seconds)
-        server.watching.returned(RequestID("ann", 1), (name,), Chosen(link=4, result=None))
+        server.monitor.metrics.returned(RequestID("ann", 1), (name,), Chosen(link=4, result=None))
 
     shown = server.samples()
 
@@ -148,13 +148,13 @@ def test_a_request_that_is_repeated_while_it_is_in_hand_is_measured_each_time() 
     """A client that has lost its connection asks the same on another one."""
     server = Watched()
     asked = RequestID("ann", 1), ("GET",)
-    server.watching.called(*asked)
+    server.monitor.metrics.called(*asked)
     server.reactor.advance(1)
-    server.watching.called(*asked)
+    server.monitor.metrics.called(*asked)
     server.reactor.advance(1)
 
-    server.watching.returned(*asked, Unknown(reason="the connection closed"))
-    server.watching.returned(*asked, Chosen(link=4, result="x"))
+    server.monitor.metrics.returned(*asked, Unknown(reason="the connection closed"))
+    server.monitor.metrics.returned(*asked, Chosen(link=4, result="x"))
 
     shown = server.samples()
     assert shown["requests_total{GET,unknown}"] == shown["requests_total{GET,chosen}"] == 1
@@ -166,16 +166,15 @@ def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once()
     server = Watched()
     mixed = pack([("SET", "x"), ("GET",), ("SET", "y")], reads=False)
     reads = pack([("GET",), ("GET",)], reads=True)
-    for number, (command, outcome) in enumerate(
-        (
-            (mixed, Chosen(link=4, result=(True, "x", True))),
-            (reads, Chosen(link=4, result=("y", "y"))),
-            (reads, Refused(reason="busy")),
-        )
-    ):
-        server.watching.called(RequestID("ann", number), command)
+    ended: list[tuple[tuple[str, ...], Outcome]] = [
+        (mixed, Chosen(link=4, result=(True, "x", True))),
+        (reads, Chosen(link=4, result=("y", "y"))),
+        (reads, Refused(reason="busy")),
+    ]
+    for number, (command, outcome) in enumerate(ended):
+        server.monitor.metrics.called(RequestID("ann", number), command)
         server.reactor.advance(0.25)
-        server.watching.returned(RequestID("ann", number), command, outcome)
+        server.monitor.metrics.returned(RequestID("ann", number), command, outcome)
 
     shown = server.samples()
 
@@ -191,8 +190,10 @@ def test_no_command_that_does_not_exist_becomes_a_label() -> None:
     """Every label stays in the memory, here and where the metrics are kept."""
     server = Watched()
     for number in range(3):
-        server.watching.called(RequestID("ann", number), (f"X{number}",))
-        server.watching.returned(RequestID("ann", number), (f"X{number}",), Refused(reason="none"))
+        server.monitor.metrics.called(RequestID("ann", number), (f"X{number}",))
+        server.monitor.metrics.returned(
+            RequestID("ann", number), (f"X{number}",), Refused(reason="none")
+        )
 
     shown = server.samples()
 
@@ -371,7 +372,7 @@ def test_trace_and_metrics_both_see_everything() -> None:
     watching = server.monitor.watching(trace)
 
     assert watching.timer_set == trace.timer_set
-    assert server.watching.called == server.monitor.metrics.called
+    assert watching.happened not in (trace.happened, server.monitor.metrics.happened)
 
 
 def test_without_an_address_nothing_stands_between_the_server_and_its_ports() -> None:

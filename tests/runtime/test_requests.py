@@ -31,9 +31,7 @@ def test_only_a_plain_server_gives_each_request_a_link(
         state=None,
         rng=Random(0),
     )
-    requests = Requests(
-        replica, reactor, Slices(reactor), ChangeLog(0), is_plain=is_plain, is_traced=False
-    )
+    requests = Requests(replica, reactor, Slices(reactor), ChangeLog(0), is_plain=is_plain)
     requests.driver = Driver(
         replica,
         storage=SimulatedDisk().open(),

@@ -81,7 +81,7 @@ class Watched:
         self._saves: Counter[bool] = Counter()
         self.vitals = Vitals(self.replica, self._saves, self.messenger.refused, clock.seconds)
         server: Any = self
-        self.port = ClientPort(server, clock=self.reactor, observer=self.watching)
+        self.port = ClientPort(server, clock=self.reactor, observer=self.monitor.call_observer)
         self.driver = Driver(
             self.replica,
             storage=self.disk.open(),

@@ -1,8 +1,6 @@
 """A master answers reads past a link in flight, also while it saves in the background."""
 
 from collections import Counter
-from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any
 
 import pytest
@@ -15,47 +13,16 @@ from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.pipelines import Pipelining, pack
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.quick_driver import QuickDriver
+from multipaxos.runtime.driver import SLOW_SECONDS, Driver
+from multipaxos.runtime.ports import Worker
 from multipaxos.speed.express import Express
 
 
-class SlowDiskDriver(QuickDriver):
-    """Is its own thread, in which each save takes 3 ms of virtual time."""
-
-    def __init__(self, replica: Any, **ports: Any) -> None:
-        thread: Any = type("Thread", (), {"submit": self.begin_save, "shutdown": lambda _: None})()
-        super().__init__(
-            replica,
-            thread=thread,
-            call_from_thread=lambda call: call(),
-            on_idle=lambda: None,
-            **ports,
-        )
-        self._done: list[Callable[[], None]] = []
-        self._call_from_thread = self._done.append
-
-    def begin_save(self, save: Callable[[Outbox], float], outbox: Outbox) -> Future[float]:
-        """Save later, unless the server crashes first."""
-        future: Future[float] = Future()
-
-        def complete() -> None:
-            try:
-                future.set_result(save(outbox))
-            except StorageError as error:
-                future.set_exception(error)
-            self._done.pop()()
-
-        self.clock.call_later(0.003, complete)
-        return future
-
-    @override
-    def _timed_save(self, outbox: Outbox) -> float:
-        return super()._timed_save(outbox) + 1
-
-    @override
-    def wait_for_save(self) -> None:
-        """Do not wait: the simulator stops a driver to crash it."""
+def with_slow_disks(run: RandomRun) -> RandomRun:
+    """Make the servers of *run* save in the background."""
+    for server in run.cluster.servers.values():
+        server.disk.save_seconds = SLOW_SECONDS * 1.1
+    return run
 
 
 def probed(seed: int, faults: str) -> Counter[str]:
@@ -63,7 +30,7 @@ def probed(seed: int, faults: str) -> Counter[str]:
     plan = RunPlan(
         seed=seed, faults=faults, master=True, state="dictionary", founded=True, seconds=4, rate=20
     )
-    run = RandomRun(plan, driver_class=SlowDiskDriver)
+    run = with_slow_disks(RandomRun(plan))
     cluster, seen = run.cluster, Counter[str]()
     step = cluster.time.step
 
@@ -109,7 +76,7 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
     """Heartbeats and scans look at the state during a save, and rely on the changes before it."""
     seen = Counter[str]()
 
-    class ReportingDriver(SlowDiskDriver):
+    class ReportingDriver(Driver):
         def __init__(self, replica: Any, **ports: Any) -> None:
             self.links: set[int] = set()
             super().__init__(replica, on_changes=self.take, **ports)
@@ -119,15 +86,14 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
             self.links.add(news.link)
 
         @override
-        def _write(self, outbox: Outbox, save: Callable[[Outbox], float]) -> bool:
-            is_done = super()._write(outbox, save)
-            if self._background is not None and outbox.changes:
+        def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
+            super()._save_in_background(outbox, worker)
+            if outbox.changes:
                 seen["in the background"] += 1
                 seen["unreported"] += outbox.changes[-1].link not in self.links
-            return is_done
 
     plan = RunPlan(seed=1, faults="none", master=True, founded=True, seconds=3, rate=100)
-    RandomRun(plan, driver_class=ReportingDriver).play()
+    with_slow_disks(RandomRun(plan, driver_class=ReportingDriver)).play()
 
     assert seen["in the background"]
     assert not seen["unreported"]

@@ -64,7 +64,7 @@ from multipaxos.runtime.address import Address
     type=click.IntRange(0, 32),
     default=0,
     help="Serve busy Redis clients in N more processes. Use it when the server fills one core and "
-    "N others are idle. Needs Linux and --quiet; not with TLS or --trace.",
+    "N others are idle. Needs Linux; not with TLS.",
 )
 @strategy_options
 @click.option(

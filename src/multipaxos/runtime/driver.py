@@ -4,7 +4,10 @@ The driver: it hands events to the protocol and performs their effects in a safe
 The same driver runs on a real server and, with simulated ports, in the simulator.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import Protocol, TypeVar, TypeVarTuple
 
 from multipaxos.chain.effects import (
@@ -16,15 +19,27 @@ from multipaxos.chain.effects import (
     Timer,
 )
 from multipaxos.chain.events import Event
-from multipaxos.chain.links import RequestID
+from multipaxos.chain.links import Chosen, RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.runtime.ports import Clock, Messenger, Storage, StorageError
+from multipaxos.runtime.ports import Clock, Messenger, Storage, StorageError, Worker
+from multipaxos.speed.express import Express
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
+
+SLOW_SECONDS = 0.01
+"""After a save that took longer, the next one runs in the background, which costs CPU time ..."""
+SLOW_FOR_READERS_SECONDS = 0.0015
+"""... and after a shorter one too, if reads were answered since the save before."""
+PATIENCE_SECONDS = 1.0
+"""
+If a background save takes longer, the whole server waits for it.
+
+That bounds the backlog, and a server whose disk hangs does not look healthy.
+"""
 
 
 class Observer(Protocol):
@@ -67,6 +82,11 @@ class Driver:
     events. It has *halted for good* if the protocol asked for the halt: a restart would not help.
     Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
     protocol marks as early.
+
+    While the disk is slow, a *worker* saves in the background. The protocol still sees one event
+    after the other, each with all its effects, because new events wait in a backlog. Only the rest
+    of the server goes on. It may read the decided state meanwhile, so a save goes to the background
+    only if no decision depends on it. Only the express lane can tell that.
     """
 
     def __init__(  # noqa: PLR0913 - the ports and callbacks
@@ -85,6 +105,8 @@ class Driver:
         on_warning: Callable[[str], None] = lambda _: None,
         stopwatch: Callable[[], float] = lambda: 0.0,
         on_saved: Callable[[float], None] = lambda _: None,
+        worker: Worker | None = None,
+        on_idle: Callable[[], None] = lambda: None,
     ) -> None:
         """
         Store the ports and the optional *observer*; nothing happens before :meth:`start`.
@@ -93,7 +115,8 @@ class Driver:
         state changes of decided links, and *on_warning* warnings for the operator. *on_charter*
         receives the chain's members before anything is sent to them. *on_fault* is called when an
         exception stops the driver; the exception still propagates.
-        *on_saved* gets the seconds that each save took, by the *stopwatch*.
+        *on_saved* gets the seconds that each save took, by the *stopwatch*. *on_idle* is called
+        when the driver takes events again after a save by the *worker*.
         """
         self.replica = replica
         self.storage = storage
@@ -108,6 +131,8 @@ class Driver:
         self.on_warning = on_warning
         self.stopwatch = stopwatch
         self.on_saved = on_saved
+        self.worker = worker
+        self.on_idle = on_idle
         self.save_seconds = 0.0
         self.halted = False
         self.halted_for_good = False
@@ -116,6 +141,16 @@ class Driver:
         """When the current event began; its timers count from then."""
         self._deadlines: dict[Timer, float] = {}
         self._cancel: dict[Timer, Callable[[], None]] = {}
+        self._express = replica if isinstance(replica, Express) else None
+        self._slow_seconds = SLOW_SECONDS
+        self._background: tuple[Outbox, Callable[[], None]] | None = None
+        self._backlog: deque[Callable[[], None]] = deque()
+        self._arrived: list[Envelope] = []
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a new request would have to wait for a save, or for the link in flight."""
+        return self.is_saving or bool(self.replica.paxos.asked_to_accept)
 
     def start(self) -> None:
         """Start the protocol, which sets its first timers and sends its first messages."""
@@ -127,7 +162,12 @@ class Driver:
 
         *since* indicates when the client first sent the request; see :class:`Update`.
         """
-        self.run(self.replica.propose_update, request_id, command, since)
+        found = self.read_at_once({request_id: command}) if self.is_busy else {}
+        if found:
+            outcome = Chosen(link=self.replica.instance - 1, result=found[request_id])
+            self._answer(Answer(request_id=request_id, outcome=outcome))
+        else:
+            self.run(self.replica.propose_update, request_id, command, since)
 
     def receive(self, *envelopes: Envelope) -> None:
         """
@@ -136,7 +176,11 @@ class Driver:
         To the peers, this looks as if the network had delayed the first message until the last
         arrived. It lets a server with a slow disk keep up.
         """
-        if not self.halted:
+        if self._background is not None:
+            if not self._arrived:
+                self._backlog.append(self._receive_arrived)
+            self._arrived += envelopes
+        elif not self.halted:
             if self.observer is not None:
                 for envelope in envelopes:
                     self.observer.delivered(envelope)
@@ -146,13 +190,16 @@ class Driver:
         """
         Cancel all timers and ignore further events; report *reason*, if any, to the observer.
 
-        Storage stays open: its owner closes it.
+        A background save is completed. Storage stays open: its owner closes it.
         """
         self.halted = True
         for cancel in self._cancel.values():
             cancel()
         self._cancel.clear()
         self._deadlines.clear()
+        self.wait_for_save()
+        if self.worker is not None:
+            self.worker.close()
         if reason is not None and self.observer is not None:
             self.observer.halted(reason)
 
@@ -165,6 +212,9 @@ class Driver:
         """Call *event*, a method of the protocol object, and perform its effects."""
         if self.halted:
             return
+        if self._background is not None:
+            self._backlog.append(lambda: self.run(event, *arguments))
+            return
         assert not self.is_saving, "SavedBeforeSent: an event began during another's save"
         # Timers count from here, before the event's save and sends: a master's lease must start no
         # later than the moment its renewal is sent.
@@ -176,12 +226,22 @@ class Driver:
             self._stop_for_fault()
             raise
 
-    def read_at_once(self, commands: Mapping[T, Command]) -> dict[T, Result]:  # noqa: ARG002 - for QuickDriver
-        """Return the results of those *commands* that need no event. By default all need one."""
-        return {}
+    def read_at_once(self, commands: Mapping[T, Command]) -> dict[T, Result]:
+        """Return the results of those *commands* that are reads and need no event."""
+        lease = self.replica.lease
+        if lease is None or self._express is None:
+            return {}
+        self.replica.now = self.clock.seconds()
+        found = self._express.read_at_once(commands)
+        if found:
+            self._slow_seconds = SLOW_FOR_READERS_SECONDS
+        # The values first, the clock afterwards: the process may have been paused in between.
+        return found if self.seconds_left(lease) > 0 else {}
 
     def wait_for_save(self) -> None:
-        """Return when no save runs in the background. By default none does."""
+        """Return when no save runs in the background."""
+        while self._background is not None:
+            self._finish_save(self._background[0])
 
     def _stop_for_fault(self) -> None:
         # A bug has left an event half done. Nothing may be built on that state.
@@ -189,14 +249,13 @@ class Driver:
             self.stop()
             self.on_fault()
 
-    def _perform(self, outbox: Outbox, started_at: float) -> None:  # noqa: C901 - a flat sequence
+    def _perform(self, outbox: Outbox, started_at: float) -> None:
         if outbox.charter is not None:
             self.on_charter(outbox.charter)
         if outbox.save is not None and not self._save(outbox, started_at):
             return
-        if self.observer is not None:
-            for happening in outbox.events:
-                self.observer.happened(happening)
+        if outbox.events:
+            self._report_events(outbox)
         for envelope in outbox.send:
             if self.observer is not None:
                 self.observer.sent(envelope)
@@ -204,14 +263,22 @@ class Driver:
         for timer, seconds in outbox.timers.items():
             self._change_timer(timer, seconds, started_at)
         for answer in outbox.answers:
-            if self.observer is not None:
-                self.observer.answered(answer)
-            self.on_answer(answer)
+            self._answer(answer)
         for changes in outbox.changes:
             self.on_changes(changes)
         if outbox.reads:
             self._check_reads(outbox.reads)
         self._tell_operator(outbox)
+
+    def _report_events(self, outbox: Outbox) -> None:
+        if self.observer is not None:
+            for happening in outbox.events:
+                self.observer.happened(happening)
+
+    def _answer(self, answer: Answer) -> None:
+        if self.observer is not None:
+            self.observer.answered(answer)
+        self.on_answer(answer)
 
     def _tell_operator(self, outbox: Outbox) -> None:
         if outbox.warning is not None:
@@ -227,14 +294,19 @@ class Driver:
             self._perform(outbox.early, started_at)
         if self.halted:
             return False  # An answer's callback stopped the server.
-        return self._write(outbox, self._timed_save)
+        is_slow, self._slow_seconds = self.save_seconds >= self._slow_seconds, SLOW_SECONDS
+        if is_slow and self.worker and self._express and not self._express.save_decides:
+            self._save_in_background(outbox, self.worker)
+            return False
+        return self._write(outbox, partial(self._timed_save, outbox))
 
-    def _write(self, outbox: Outbox, save: Callable[[Outbox], float]) -> bool:
+    def _write(self, outbox: Outbox, save: Callable[[], float]) -> bool:
         try:
-            self.save_seconds = save(outbox)
+            self.save_seconds = save()
         except StorageError as error:
             # Memory may now be ahead of the disk, and must never be exposed.
-            self._halt(str(error))
+            if not self.halted:
+                self._halt(str(error))
             return False
         self.is_saving = False
         self.on_saved(self.save_seconds)
@@ -268,6 +340,9 @@ class Driver:
             self.observer.timer_cancelled(timer)
 
     def _fire(self, timer: Timer) -> None:
+        if self._background is not None:
+            self._backlog.append(partial(self._fire_if_unchanged, timer, self._cancel[timer]))
+            return
         self._cancel.pop(timer)
         del self._deadlines[timer]
         if self.observer is not None:
@@ -285,6 +360,49 @@ class Driver:
             cancel()
             self._fire(lease)
         self.run(_each, self.replica.retry_read, reads)
+
+    # -- saving in the background ------------------------------------------------------------------
+
+    def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
+        finish = partial(self._finish_save, outbox)
+        self._background = outbox, self.clock.call_later(PATIENCE_SECONDS, finish)
+        worker.begin(partial(self._timed_save, outbox), finish)
+        # Anything that sees the new state must also have seen the changes that led to it.
+        for changes in outbox.changes:
+            self.on_changes(changes)
+
+    def _finish_save(self, outbox: Outbox) -> None:
+        """Wait for the save of *outbox*, perform the other effects, and work off the backlog."""
+        if self._background is None or self._background[0] is not outbox:
+            return
+        (_, cancel), self._background = self._background, None
+        cancel()
+        assert self.worker is not None, "only a worker saves in the background"
+        try:
+            if not self._write(outbox, self.worker.wait):
+                return
+            if self.halted:
+                self._report_events(outbox)
+                return
+            self._perform(replace(outbox, save=None, charter=None, changes=()), self.event_began)
+        except Exception:
+            self._stop_for_fault()
+            raise
+        if self.replica.paxos.asked_to_accept:
+            # Requests go first, to be in the link that follows the votes in the backlog.
+            self.on_idle()
+        while self._backlog and not (self.is_saving or self.halted):
+            self._backlog.popleft()()
+        self.on_idle()
+
+    def _receive_arrived(self) -> None:
+        arrived, self._arrived = self._arrived, []
+        self.receive(*arrived)
+
+    def _fire_if_unchanged(self, timer: Timer, cancel: Callable[[], None]) -> None:
+        # An event before this one may have restarted the timer, or stopped it.
+        if self._cancel.get(timer) is cancel:
+            self._fire(timer)
 
 
 def _each(action: Callable[[T], None], things: Iterable[T]) -> None:

@@ -8,10 +8,9 @@ Call = Callable[..., None]
 
 class Observers:
     """
-    Forwards the events of a driver and a client port to *observers*, in order.
+    Forwards the events of a driver to *observers*, in order.
 
-    Each may implement any subset of the methods of :class:`~multipaxos.runtime.driver.Observer` and
-    :class:`~multipaxos.runtime.client_port.port.CallObserver`.
+    Each may implement any subset of the methods of :class:`~multipaxos.runtime.driver.Observer`.
     """
 
     def __init__(self, *observers: object) -> None:
@@ -25,8 +24,6 @@ class Observers:
         self.timer_fired: Call = together(calls_of("timer_fired", observers))
         self.answered: Call = together(calls_of("answered", observers))
         self.halted: Call = together(calls_of("halted", observers))
-        self.called: Call = together(calls_of("called", observers))
-        self.returned: Call = together(calls_of("returned", observers))
 
 
 def calls_of(

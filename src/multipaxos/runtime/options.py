@@ -27,7 +27,8 @@ class ServerOptions:
     *ends_with_input*, the server exits when standard input closes. *is_managed* means that a
     service manager expects to be notified of readiness.
 
-    One that *owns its process* is not embedded; it may start *fronts* to serve its clients.
+    One that *owns its process* is not embedded; it may save in a thread, and start *fronts* to
+    serve its clients. What it prints or traces has no effect on how it works.
     """
 
     config: Config
@@ -54,11 +55,6 @@ class ServerOptions:
     def __post_init__(self) -> None:
         """Without a *storage*, take the kind that holds the server's state, or the usual one."""
         object.__setattr__(self, "storage", self.storage or kind_in(self.directory, self.uid))
-
-    @property
-    def takes_shortcuts(self) -> bool:
-        """Whether it may use threads, and serve clients in ways that no trace would show."""
-        return self.owns_process and self.is_quiet and self.trace is None
 
     @property
     def peer_address(self) -> Address:

@@ -45,6 +45,19 @@ class Storage(Protocol):
         """Release the files and the lock."""
 
 
+class Worker(Protocol):
+    """Runs one save at a time in the background."""
+
+    def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
+        """Start *save*; call *on_done* between two events once :meth:`wait` would not block."""
+
+    def wait(self) -> float:
+        """Block until the save has ended; return or raise what it did."""
+
+    def close(self) -> None:
+        """Release the worker; no save is running."""
+
+
 class Clock(Protocol):
     """A monotonic clock, in seconds since an arbitrary instant."""
 

@@ -1,14 +1,15 @@
 """The requests of a server's clients, on their way to the protocol and back."""
 
-from collections.abc import Callable
+import secrets
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
 from multipaxos.chain.effects import Answer
-from multipaxos.chain.links import Chosen, Outcome, RequestID
+from multipaxos.chain.links import Chosen, Outcome, RequestID, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.pipelines import inner, without_bounds
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.walks import MAY_WALK
 from multipaxos.runtime.change_log import ChangeLog
 from multipaxos.runtime.client_port.replies import results_of
@@ -17,6 +18,7 @@ from multipaxos.runtime.joint_requests import JointRequests
 from multipaxos.runtime.long_reads import LongReads
 from multipaxos.runtime.reactor import Scheduler
 from multipaxos.runtime.slices import Slices
+from multipaxos.trace import TraceObserver
 
 K = TypeVar("K")
 
@@ -29,13 +31,16 @@ The other servers then work on them while this one reads the rest.
 ROOM_SECONDS = 0.002
 """How often requests that wait for room in the protocol's queue are offered again."""
 
+ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
+
 
 class Requests:
     """
     Hands what arrives in one turn of the reactor to the protocol, as one event.
 
     State: who is *waiting* for the outcome of which request; the requests *gathered* for the next
-    event; the *sources* of joint requests; and whether a hand-over *is planned*.
+    event; the *sources* of joint requests; whether a hand-over *is planned*; and the *traced*
+    requests that have not returned.
     """
 
     driver: Driver
@@ -49,17 +54,19 @@ class Requests:
         change_log: ChangeLog,
         *,
         is_plain: bool,
-        is_traced: bool,
+        trace: TraceObserver | None = None,
     ) -> None:
         """
         Serve *replica*.
 
-        A server that *is plain* proposes each request by itself. One that *is traced* lets requests
-        wait for room as joint ones do, but each keeps its id, which the trace needs.
+        A server that *is plain* proposes each request by itself. The *trace* gets requests as
+        the protocol does, so a joint request is one call.
         """
         self._replica = replica
         self._clock = clock
-        self._joins = not is_traced
+        self._trace = trace
+        self._traced: dict[RequestID, Command] = {}
+        self._last_read = RequestID(f"reader-{secrets.token_hex(8)}", 0)
         self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
         self._gathered: list[tuple[RequestID, Command, int | None]] = []
         self._is_plain = is_plain
@@ -91,14 +98,17 @@ class Requests:
         """
         self._waiting.setdefault(request_id, []).append(on_outcome)
         if command[0] in MAY_WALK and self.long_reads.takes(command):
+            self._trace_call(request_id, command)
             self.long_reads.begin(request_id, command, partial(self._tell, request_id))
             return
-        would_wait = self._replica.paxos.asked_to_accept or self.driver.is_saving
-        if would_wait and self._read_at_once(request_id, command):
+        if self.driver.is_busy and (found := self.read_at_once({request_id: command})):
+            outcome = Chosen(link=self._replica.instance - 1, result=found[request_id])
+            self._tell(request_id, outcome)
             return
         if may_join and not self._is_plain:
             self._joint.waits[request_id] = command
         else:
+            self._trace_call(request_id, command)
             self._gathered.append((request_id, command, since))
         if not self._is_planned:
             # The next turn begins at once: a lone request does not wait for company.
@@ -118,10 +128,9 @@ class Requests:
             if not source.waits:
                 continue
             commands = source.pop(replica.queue_max - len(replica.queue) - len(gathered))
-            if self._joins:
-                gathered += source.join(commands)
-            else:
-                gathered += [(name, command, None) for name, command in commands.items()]
+            for joint in source.join(commands):
+                self._trace_call(*joint[:2])
+                gathered.append(joint)
             if source.waits and not self._is_planned:
                 self._is_planned = True
                 self._clock.callLater(ROOM_SECONDS, partial(self.hand_over, as_planned=True))
@@ -133,6 +142,7 @@ class Requests:
 
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""
+        self._trace_return(answer.request_id, answer.outcome)
         for source in self._sources:
             if source.answer(answer.request_id, answer.outcome):
                 return
@@ -146,19 +156,46 @@ class Requests:
         if not waiting:
             self._waiting.pop(request_id, None)
             self.long_reads.end(request_id)
+            self._trace_return(request_id, ABANDONED)
 
     def withdraw(self, request_id: RequestID) -> None:
         """Drop a request, unless the protocol has proposed it already."""
         self._gathered = [each for each in self._gathered if each[0] != request_id]
         if self._joint.leave(request_id, self.withdraw) is None:
+            self._trace_return(request_id, ABANDONED)
             self.driver.run(self._replica.withdraw_update, request_id)
 
-    def _read_at_once(self, request_id: RequestID, command: Command) -> bool:
-        found = self.driver.read_at_once({request_id: command})
-        if found:
-            outcome = Chosen(link=self._replica.instance - 1, result=found[request_id])
-            self._tell(request_id, outcome)
-        return bool(found)
+    def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:
+        """Return the results of those *commands* that are reads and need not wait."""
+        trace = self._trace
+        if trace is None:
+            return self.driver.read_at_once(commands)
+        # The process may be paused after the read, so its call must carry an earlier time.
+        called_at = trace.seconds()
+        found = self.driver.read_at_once(commands)
+        ids = {key: self._id_of_read(key) for key in found}
+        for key, request_id in ids.items():
+            trace.called(request_id, commands[key], called_at)
+        for key, request_id in ids.items():
+            outcome = Chosen(link=self._replica.instance - 1, result=found[key])
+            trace.returned(request_id, commands[key], outcome)
+        return found
+
+    def _id_of_read(self, key: object) -> RequestID:
+        """Return *key* if it is a request id; the reads of a front have none."""
+        if isinstance(key, RequestID):
+            return key
+        self._last_read = RequestID(self._last_read.client, self._last_read.sequence + 1)
+        return self._last_read
+
+    def _trace_call(self, request_id: RequestID, command: Command) -> None:
+        if self._trace is not None:
+            self._traced[request_id] = command
+            self._trace.called(request_id, command)
+
+    def _trace_return(self, request_id: RequestID, outcome: Outcome) -> None:
+        if self._trace is not None and request_id in self._traced:
+            self._trace.returned(request_id, self._traced.pop(request_id), outcome)
 
     def _tell_each(self, commands: dict[RequestID, Command], outcome: Outcome) -> None:
         if not isinstance(outcome, Chosen) or len(commands) == 1:
@@ -169,6 +206,7 @@ class Requests:
             self._tell(request_id, Chosen(link=outcome.link, result=result))
 
     def _tell(self, request_id: RequestID, outcome: Outcome) -> None:
+        self._trace_return(request_id, outcome)
         # Nobody waits if the client went away.
         for on_outcome in self._waiting.pop(request_id, ()):
             on_outcome(outcome)

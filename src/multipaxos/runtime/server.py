@@ -3,8 +3,6 @@
 import os
 from collections import Counter
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.error import CannotListenError
@@ -26,7 +24,7 @@ from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import Role
 from multipaxos.runtime.client_port.port import CONNECTIONS_MAX, ClientPort
 from multipaxos.runtime.client_port.replies import Info, info_of, role_of
-from multipaxos.runtime.clock import BootTimeClock, clock_name
+from multipaxos.runtime.clock import BootTimeClock, clock_name, wall_milliseconds
 from multipaxos.runtime.clock_rates import ASK_SECONDS
 from multipaxos.runtime.cluster_key import names_of
 from multipaxos.runtime.config import Address
@@ -45,9 +43,9 @@ from multipaxos.runtime.messenger.peers import look_up_own
 from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import Storage
-from multipaxos.runtime.quick_driver import QuickDriver
 from multipaxos.runtime.readiness import Position, why_not_ready
 from multipaxos.runtime.requests import Requests
+from multipaxos.runtime.save_thread import SaveThread
 from multipaxos.runtime.vitals import SLOW_SAVE_SECONDS, Vitals
 from multipaxos.speed.express import Express
 from multipaxos.trace import TraceObserver
@@ -130,7 +128,10 @@ class Server:
         replica.is_watched = watching is not None
         self.change_log = ChangeLog(self.replica.instance)
         self.port = ClientPort(
-            self, clock=reactor, observer=watching, connections_max=make_room_for(CONNECTIONS_MAX)
+            self,
+            clock=reactor,
+            observer=monitor.call_observer,
+            connections_max=make_room_for(CONNECTIONS_MAX),
         )
         self.requests = Requests(
             replica,
@@ -138,12 +139,12 @@ class Server:
             self.port.slices,
             self.change_log,
             is_plain=self._is_plain,
-            is_traced=bool(observer.sinks),
+            trace=observer if observer.sinks else None,
         )
         self.submit = self.requests.submit
         self.forget = self.requests.forget
         self.withdraw = self.requests.withdraw
-        self.driver = self.requests.driver = self._driver_class()(
+        self.driver = self.requests.driver = Driver(
             self.replica,
             storage=storage,
             messenger=self.faulty or self.messenger,
@@ -157,6 +158,8 @@ class Server:
             on_fault=self._stop_for_fault,
             on_charter=self._find_members,
             on_warning=tell,
+            worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
+            on_idle=self.requests.hand_over,
         )
         is_watched = self.monitor.is_watching or options.is_managed
         self._majority = Majority(
@@ -358,6 +361,7 @@ class Server:
             )
         self._ask_around()
         self._majority.check_gone()
+        replica.wall_microseconds = 1000 * wall_milliseconds()
         self.driver.run(replica.go_on_alone)
         self.driver.wait_for_save()
         if replica.chain_id == chain_id:
@@ -423,16 +427,6 @@ class Server:
         self.faulty.faults = parse_faults(line, self.replica.membership.servers)
 
     # -- internals ---------------------------------------------------------------------------------
-
-    def _driver_class(self) -> Callable[..., Driver]:
-        if not (self.options.takes_shortcuts and isinstance(self.replica, Express)):
-            return Driver
-        return partial(
-            QuickDriver,
-            thread=ThreadPoolExecutor(1, "save"),
-            call_from_thread=self.reactor.callFromThread,
-            on_idle=self.requests.hand_over,
-        )
 
     def _start_fronts(self) -> None:
         if self._is_plain and not self.options.fronts:

@@ -74,10 +74,14 @@ class TraceObserver:
         self._instant = instant
         self._running: dict[Timer, tuple[float, float]] = {}
 
-    def record(self, kind: str, fields: Mapping[str, object]) -> None:
-        """Write one event of *kind* with *fields*, which may hold the protocol's own values."""
+    def record(self, kind: str, fields: Mapping[str, object], at: float | None = None) -> None:
+        """
+        Write one event of *kind* with *fields*, which may hold the protocol's own values.
+
+        It happened *at* that time, by default now.
+        """
         event = TraceEvent(
-            seconds=self.seconds(),
+            seconds=self.seconds() if at is None else at,
             server=self.server,
             kind=kind,
             fields={name: plain(value) for name, value in fields.items()},
@@ -216,9 +220,9 @@ class TraceObserver:
 
     # -- clients -----------------------------------------------------------------------------------
 
-    def called(self, request_id: RequestID, command: Command) -> None:
-        """Record ``called``: a client asked this server for *command*."""
-        self.record("called", _call(request_id, command))
+    def called(self, request_id: RequestID, command: Command, at: float | None = None) -> None:
+        """Record ``called``: a client asked this server for *command*, *at* that time or now."""
+        self.record("called", _call(request_id, command), at)
 
     def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
         """Record ``returned``: the client's answer to *command*, or that it will get none."""
@@ -243,7 +247,7 @@ class Silence(TraceObserver):
         super().__init__("", lambda: 0.0, ())
 
     @override
-    def record(self, kind: str, fields: Mapping[str, object]) -> None:
+    def record(self, kind: str, fields: Mapping[str, object], at: float | None = None) -> None:
         """Do nothing."""
 
 

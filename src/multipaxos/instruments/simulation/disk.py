@@ -40,7 +40,8 @@ class Disk(ABC):
     *life*, which each wipe increments; the lock holder; and pending faults. *full* persists, while
     *fails*, *cut* and *stall* hit the next save. *amount*, from zero to one, is how far an
     interrupted save gets. *in_flight* is that save's outbox, if known; it becomes *survived* if a
-    later process loads its state.
+    later process loads its state. Each save counts as *save_seconds* of *busy_seconds*, but only
+    one in the background lets virtual time pass.
     """
 
     def __init__(self) -> None:
@@ -49,6 +50,8 @@ class Disk(ABC):
         self.history: list[DecidedLink] = []
         self.life = 0
         self.saves = 0
+        self.save_seconds = 0.0
+        self.busy_seconds = 0.0
         self.full = False
         self.fails = False
         self.cut: Cut | None = None
@@ -101,6 +104,7 @@ class Disk(ABC):
     def write(self, holder: object, save: Save) -> None:
         """Keep *save* for *holder*, unless a fault is due: StorageError, or PowerCut."""
         assert holder is self._holder, "OneProcessOneFile: written without the lock"
+        self.busy_seconds += self.save_seconds
         stall, self.stall = self.stall, None
         if stall is not None:
             stall()

@@ -159,6 +159,8 @@ class Processes(Staging):
             observer=observer,
             on_answer=lambda answer: self._answered(server.uid, answer),
             on_halt=lambda reason: self._halted(server, reason),
+            stopwatch=lambda: disk.busy_seconds,
+            worker=server.worker,
         )
         if disk.cut or disk.fails:
             server.note_outboxes()
@@ -195,6 +197,7 @@ class Processes(Staging):
     def _end(self, server: SimulatedServer, kind: str) -> None:
         assert server.driver is not None
         server.trace.record(kind, {})
+        server.worker.close()
         server.driver.stop()
         server.driver = None
         server.stalled = False

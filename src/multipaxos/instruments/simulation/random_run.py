@@ -44,6 +44,9 @@ PEACE_SECONDS_MAX = 60.0
 CHANGE_SECONDS_MAX = 15.0
 """Much longer than a newcomer takes to learn the chain and to be named in it."""
 
+HEALTHY_SAVE_SECONDS_MAX = 0.011
+"""A slower disk counts as a fault: its server may be unable to renew a lease in time."""
+
 LOOK_SECONDS = 0.25
 """The interval between progress checks in the liveness phase."""
 
@@ -216,6 +219,8 @@ class RandomRun:
         cluster, variety = self.cluster, self.variety
         for uid in cluster.uids:
             starts_at = 0.0 if variety is None else variety.servers[uid].starts_at
+            if variety is not None:
+                cluster.servers[uid].disk.save_seconds = variety.servers[uid].save_seconds
             if starts_at:
                 cluster.time.call_at(starts_at, partial(cluster.start, uid))
             else:
@@ -261,6 +266,8 @@ class RandomRun:
         """
         cluster = self.cluster
         cluster.network.weather = NONE if self.plan.faults == "none" else CALM
+        for server in cluster.servers.values():
+            server.disk.save_seconds = min(server.disk.save_seconds, HEALTHY_SAVE_SECONDS_MAX)
         if self.operator is not None:
             self.operator.stop()
             if self.operator.asked and self.fault_plan.gone is not Gone.NOBODY:

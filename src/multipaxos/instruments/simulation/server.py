@@ -9,6 +9,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock
 from multipaxos.instruments.simulation.disk import Disk
+from multipaxos.instruments.simulation.worker import SimulatedWorker
 from multipaxos.runtime.driver import Driver
 from multipaxos.trace import TraceObserver
 
@@ -36,6 +37,7 @@ class SimulatedServer:
     gate: Gate
     clock: SimulatedClock
     trace: TraceObserver
+    worker: SimulatedWorker
     starts: int = 0
     driver: Driver | None = None
     halted: str | None = None

@@ -28,6 +28,7 @@ from multipaxos.instruments.simulation.observers import (
     Transmissions,
 )
 from multipaxos.instruments.simulation.server import Equipment, SimulatedServer
+from multipaxos.instruments.simulation.worker import SimulatedWorker
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.driver import Driver
@@ -180,8 +181,14 @@ class Staging(ABC):
         # Clocks have different origins, because nothing may depend on absolute readings.
         origin_seconds = Random(f"{self.seed}/{uid}/clock").uniform(0, 1e6)
         clock = SimulatedClock(self.time, rate=rate, origin_seconds=origin_seconds, gate=gate)
+        disk = self.disks(uid)
         server = SimulatedServer(
-            uid=uid, disk=self.disks(uid), gate=gate, clock=clock, trace=self._observe(uid)
+            uid=uid,
+            disk=disk,
+            gate=gate,
+            clock=clock,
+            trace=self._observe(uid),
+            worker=SimulatedWorker(disk, clock),
         )
         if rate != 1.0:
             server.trace.record("clock rate", {"rate": rate})

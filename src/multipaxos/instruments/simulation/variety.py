@@ -114,6 +114,9 @@ PATIENCE = (1.0, 1.0, 0.1, 0.02)
 STRAGGLERS = (0.0, 1.0, 5.0, 15.0)
 """The longest delay of a late copy of a message, in seconds; 0: there are no such copies."""
 
+SAVES = (0.0, 0.0, 0.002, 0.011, 0.011, 0.05, 1.5)
+"""The seconds that a save takes: slow only for a master with readers, slow, and nearly hung."""
+
 TEMPOS = (1, 1, 3, 8)
 """Factors by which faults are more frequent and shorter, so that a short run has many too."""
 
@@ -123,11 +126,16 @@ SHIFTS = (0, 0, 0, -1, 1)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerVariety:
-    """One server: *settings* that differ, strategies it is *without*, when it *starts_at* first."""
+    """
+    One server: *settings* that differ, strategies it is *without*, when it *starts_at* first.
+
+    A save takes its disk *save_seconds*.
+    """
 
     settings: Mapping[str, float]
     without: frozenset[str]
     starts_at: float
+    save_seconds: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -222,6 +230,7 @@ class Variety:
             words = [_in_words(server.settings)] if server.settings else []
             words += [f"without {name}" for name in strategies if name in server.without]
             words += [f"starts at {server.starts_at:g} s"] if server.starts_at else []
+            words += [f"saves in {server.save_seconds:g} s"] if server.save_seconds else []
             yield f"server {uid}: {', '.join(words) or 'as usual'}"
         yield from self._describe_surroundings()
 
@@ -268,6 +277,7 @@ def draw_variety(number: int, uids: Sequence[PeerID], strategies: Sequence[str])
             settings=_draw_settings(traits.of("settings")),
             without=_draw_missing(traits.of("without"), strategies, share=share, is_plain=is_plain),
             starts_at=round(20.0 * own.fraction("start"), 1) if is_late else 0.0,
+            save_seconds=traits.choice("save", SAVES),
         )
     distance = dice.choice("distance", DISTANCES)
     return Variety(

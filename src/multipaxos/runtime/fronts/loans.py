@@ -26,8 +26,8 @@ def why_no_fronts(options: ServerOptions) -> str | None:
         return "needs Linux"
     if options.config.tls is not None:
         return "cannot serve clients with TLS"
-    if not options.takes_shortcuts:
-        return "needs --quiet and no --trace, because fronts do not report single requests"
+    if not options.owns_process:
+        return "cannot serve an embedded server"
     return None
 
 
@@ -135,7 +135,7 @@ class Loans:
             self._answer(commands, Refused(reason=NO_MAJORITY))
             return
         reads = dict(compress(commands.items(), map(self._is_read, commands.values())))
-        if reads and (found := server.driver.read_at_once(reads)):
+        if reads and (found := server.requests.read_at_once(reads)):
             self._succeed({number: commands.pop(number) for number in found}, [*found.values()])
         if commands:
             self._joint.waits.update(commands)

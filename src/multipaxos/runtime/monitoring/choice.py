@@ -13,6 +13,7 @@ from multipaxos.runtime.observing import Observers
 from multipaxos.trace import TraceObserver
 
 if TYPE_CHECKING:
+    from multipaxos.runtime.client_port.port import CallObserver
     from multipaxos.runtime.server import Server
 
 
@@ -22,8 +23,11 @@ class Unmonitored:
     is_watching: ClassVar = False
     """Whether protocol events are counted."""
 
+    call_observer: "CallObserver | None" = None
+    """What measures the clients' requests."""
+
     def watching(self, trace: TraceObserver) -> TraceObserver | Observers | None:
-        """Return the observer of the driver and the client port, including *trace*, or None."""
+        """Return the observer of the driver, including *trace*, or None."""
         return trace if trace.sinks else None
 
     def note_save(self, seconds: float) -> None:

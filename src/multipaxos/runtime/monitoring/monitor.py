@@ -34,7 +34,7 @@ class Monitor(Unmonitored):
     ) -> None:
         """Measure from now on, by the clock *seconds*; nothing listens before :meth:`listen`."""
         self.address = address
-        self.metrics = Metrics(seconds=seconds, machine=machine)
+        self.metrics = self.call_observer = Metrics(seconds=seconds, machine=machine)
         self._server: Server | None = None
         self._halted_because = "it was stopped"
         self._http: HttpPort | None = None

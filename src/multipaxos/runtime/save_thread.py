@@ -1,0 +1,27 @@
+"""The thread in which a real server saves while its disk is slow."""
+
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+
+
+class SaveThread:
+    """A :class:`~multipaxos.runtime.ports.Worker` whose thread starts with its first save."""
+
+    def __init__(self, call_from_thread: Callable[[Callable[[], None]], None]) -> None:
+        """Report to the reactor through *call_from_thread*."""
+        self._call_from_thread = call_from_thread
+        self._executor = ThreadPoolExecutor(1, "save")
+        self._running: Future[float]
+
+    def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
+        """Run *save* in the thread, and then *on_done* in the reactor."""
+        self._running = self._executor.submit(save)
+        self._running.add_done_callback(lambda _: self._call_from_thread(on_done))
+
+    def wait(self) -> float:
+        """Block until the save has ended; return or raise what it did."""
+        return self._running.result()
+
+    def close(self) -> None:
+        """End the thread."""
+        self._executor.shutdown()
