@@ -35,7 +35,7 @@ def test_a_server_without_mastership_neither_seeks_nor_uses_it() -> None:
     assert "lease" in names
 
 
-@pytest.mark.parametrize("name", sorted(set(USUAL) - set(INDISPENSABLE)))
+@pytest.mark.parametrize("name", sorted(set(USUAL) - {*INDISPENSABLE, "courtesy"}))
 def test_most_strategies_can_be_left_out(name: str) -> None:
     """To see what they are for."""
     names = strategy_names(master=True, without=(name,))

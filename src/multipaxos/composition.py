@@ -215,6 +215,9 @@ def _with_needs(extra: Sequence[str], without: Sequence[str]) -> Sequence[str]:
 
 def _in_order(names: Sequence[str]) -> tuple[str, ...]:
     """Sort *names* outermost first; custom strategies lead, unless they specify a position."""
+    if "brevity" in names:
+        # Without courtesy, a peer that lacks brevity could neither count votes nor finish a read.
+        names = [*names, "courtesy"]
     order = list(STRATEGIES)
     own = [name for name in dict.fromkeys(names) if name not in (*STRATEGIES, *FORMER)]
     for name in reversed(own):

@@ -102,3 +102,23 @@ def test_quick_servers_count_a_plain_proposers_votes_themselves() -> None:
 
     assert [link_of_call(call) for call in calls] == [*range(2, 12)]
     assert messages(cluster, since=since)["CatchUp"] <= 6
+
+
+@pytest.mark.parametrize(
+    "strategies",
+    [
+        strategy_names(master=True, without=["master", "courtesy"]),
+        strategy_names(master=False, extra=["brevity"]),
+    ],
+    ids=["left out", "not asked for"],
+)
+def test_brevity_always_comes_with_courtesy(strategies: tuple[str, ...]) -> None:
+    """Otherwise a proposer without brevity could not count the votes of these servers."""
+    equipment = {"A": Equipment(PLAIN, Settings())}
+    cluster = SimulatedCluster("ABCDE", strategies=strategies, equipment=equipment, founded=True)
+    cluster.start()
+    cluster.run_for(1.0)
+
+    call = cluster.submit("A", ("SET", "x"))
+
+    assert cluster.run_until(lambda: call.answered, limit_seconds=2.0)

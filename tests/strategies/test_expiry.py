@@ -65,7 +65,7 @@ def test_links_tell_the_time_while_keys_are_to_end() -> None:
     cluster = running()
     ask(cluster, "A", "SET a 1 EX 60")
     cluster.run_for(40.0)
-    assert len(removals(cluster)) == 3
+    assert len(removals(cluster)) == 5
     for uid in "ABC":
         cluster.crash(uid)
         cluster.restart(uid)
@@ -185,3 +185,31 @@ def test_a_catch_up_that_removes_the_master_adds_no_time() -> None:
 
     assert isinstance(hand.value.paxos.wish, Updates)
     assert hand.value.paxos.wish.passed == 0
+
+
+@pytest.mark.parametrize("master", [False, True])
+@pytest.mark.parametrize("is_orderly, run_seconds, runs", [(True, 0.9, 11), (False, 5.0, 3)])
+def test_time_passes_between_restarts(
+    master: bool, is_orderly: bool, run_seconds: float, runs: int
+) -> None:
+    """An orderly stop loses next to nothing, and a crash only the time since the last record."""
+    cluster = SimulatedCluster(
+        "A",
+        strategies=MASTER if master else PLAIN,
+        founded=True,
+        machine=find_machine("dictionary"),
+    )
+    cluster.start()
+    ask(cluster, "A", "SET lease held PX 9000")
+
+    for _ in range(runs):
+        cluster.run_for(run_seconds)
+        driver = cluster.servers["A"].driver
+        assert driver is not None
+        if is_orderly:
+            driver.run(driver.replica.prepare_to_stop)
+            cluster.run_for(0.01)
+        cluster.crash("A")
+        cluster.start("A")
+
+    assert result_of(ask(cluster, "A", "GET lease")) is None

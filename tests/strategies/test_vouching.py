@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 from tests.chain.support import (
+    CHAIN,
     CHARTER,
     FOUNDING,
     LOWEST_B,
@@ -38,7 +39,9 @@ def restarted() -> Hand:
     return Hand(VOUCHING, state=state)
 
 
-def tell(hand: Hand, sender: str, heard: tuple[int, ProposalID] | None) -> Outbox:
+def tell(
+    hand: Hand, sender: str, heard: tuple[int, ProposalID] | None, chain_id: str = CHAIN
+) -> Outbox:
     """Let *sender* say which vote of this server it has heard of."""
     message = IAmAt(
         asked_in=hand.value.birth,
@@ -50,7 +53,7 @@ def tell(hand: Hand, sender: str, heard: tuple[int, ProposalID] | None) -> Outbo
         release=RELEASE,
         heard=heard,
     )
-    return hand.receive(message, sender=sender)
+    return hand.receive(message, sender=sender, chain_id=chain_id)
 
 
 def test_a_server_that_starts_again_votes_once_others_have_vouched() -> None:
@@ -129,6 +132,57 @@ def test_a_later_vote_shows_that_the_state_is_an_older_copy(heard: tuple[int, Pr
     assert outbox.save.state.acceptor == AcceptorState()
     assert len(sent(outbox, Forward)) == 2
     assert not hand.value.may_propose()
+
+
+@pytest.mark.parametrize("link", [5, 200 - UNSAVED_LINKS], ids=["its last Accept", "its position"])
+@pytest.mark.parametrize("has_reported", [True, False])
+def test_what_peers_infer_from_its_own_messages_is_no_evidence(
+    link: int, has_reported: bool
+) -> None:
+    """It catches up while it waits. The same answer is evidence if it has said nothing since."""
+    hand = Hand(compose(("vouching", "rejoin", "sync")), state=restarted().state)
+    hand.start()
+    hand.catch_up(200, Snapshot(charter=CHARTER))
+    if has_reported:
+        hand.timeout(Timer.VOUCH)
+
+    tell(hand, "B", (link, ProposalID(3, "A")))
+
+    assert hand.value.is_member is has_reported
+
+
+def test_votes_in_another_chain_are_no_evidence() -> None:
+    """They were cast by another life under the same name."""
+    hand = restarted()
+    hand.start()
+
+    tell(hand, "B", (9, LOWEST_B), chain_id="chain-2")
+
+    assert hand.value.is_member
+
+
+@pytest.mark.parametrize("master", [False, True])
+def test_intact_server_that_was_far_behind_keeps_its_vote(master: bool) -> None:
+    """A catches up from B while it waits for C, which is gone. A and B are a majority."""
+    cluster = SimulatedCluster(strategies=strategy_names(master=master), founded=True)
+    cluster.start()
+    cluster.run_for(2)
+    cluster.crash("A")
+    for number in range(UNSAVED_LINKS + 10):
+        call = cluster.submit("B", ("SET", str(number)))
+        assert cluster.run_until(lambda: call.answered, limit_seconds=10)  # noqa: B023 - used at once
+    cluster.run_for(1)
+    cluster.crash("B")
+    cluster.crash("C")
+    cluster.start("A")
+    cluster.run_for(1.1)
+    cluster.start("B")
+
+    call = cluster.submit("B", ("SET", "again"))
+    cluster.run_for(10)
+
+    assert traced(cluster, "forgot") == []
+    assert result_of(call) is True
 
 
 def test_a_copy_from_before_the_server_was_named_is_found_out() -> None:

@@ -404,6 +404,9 @@ class BaseReplicatedValue(ChainPosition):
         if handle is not None:
             handle()
 
+    def prepare_to_stop(self) -> None:
+        """Propose what a stop would lose. The server runs on briefly while updates are queued."""
+
     def release_read(self, read: LocalRead) -> None:
         """Answer *read*: the lease still ran after its value was read."""
         request_id, outcome = read.update.request_id, read.outcome

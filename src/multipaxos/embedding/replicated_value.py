@@ -166,6 +166,8 @@ class ReplicatedValue(AsyncMethods):
         """Stop the server. Its saved state stays; open requests have an unknown outcome."""
         if self._surroundings is not None:
             self._surroundings.check_thread()
+            if self.server is not None:
+                self.server.driver.run(self.server.replica.prepare_to_stop)
             self._end("it was stopped")
             # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
             await self._surroundings.sleep(0)

@@ -24,9 +24,11 @@ SILENCE_SECONDS = 10.0
 """
 How often an idle chain records the time while it has expiring keys.
 
-The time since the last link is in memory only. A rolling restart loses it, and keys then live that
-much longer.
+The time since the last link is in memory only. An orderly stop records it; a crash loses it, and
+keys then live that much longer.
 """
+FIRST_SILENCE_SECONDS = 1.0
+"""The first interval after a start. It then doubles, so that time passes between crashes too."""
 MOMENT_SECONDS = 0.005
 """How long a removal waits, so that keys that expire together share a link."""
 
@@ -45,16 +47,16 @@ class Expiring(BaseReplicatedValue):
     until a link says otherwise, because another server could still find it. So a master removes the
     keys that are due before it answers a read.
 
-    State: when this server first saw the last updates, its accepted value, and its own proposal;
-    the *ends* (expiry times) by key, and in a heap that may hold stale ones; the end that the timer
-    waits for; and the newest removal request.
+    State: when this server started, and first saw the last updates, its accepted value, and its own
+    proposal; the *ends* (expiry times) by key, and in a heap that may hold stale ones; the end that
+    the timer waits for; and the newest removal request.
     """
 
     strategy = Strategy("expiry", is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self._last_at = self._accepted_at = self._proposed_at = 0.0
+        self._started_at = self._last_at = self._accepted_at = self._proposed_at = 0.0
         self._ends: dict[str, int] = {}
         self._heap: list[tuple[int, str]] = []
         self._awaited: int | None = None
@@ -62,7 +64,7 @@ class Expiring(BaseReplicatedValue):
 
     @override
     def start(self) -> None:
-        self._last_at = self._accepted_at = self.now
+        self._started_at = self._last_at = self._accepted_at = self.now
         self._find_ends()
         super().start()
 
@@ -134,7 +136,17 @@ class Expiring(BaseReplicatedValue):
         self._remove()
         self._await_end()
 
-    def _remove(self) -> None:
+    @override
+    def prepare_to_stop(self) -> None:
+        super().prepare_to_stop()
+        if self._ends and self.is_member:
+            self._remove(records_time=True)
+
+    def _silence_seconds(self) -> float:
+        """Return how long after the last updates this server records the time."""
+        return min(SILENCE_SECONDS, max(FIRST_SILENCE_SECONDS, self._last_at - self._started_at))
+
+    def _remove(self, *, records_time: bool = False) -> None:
         if self._removal in self.queue:
             return
         now = super().time_to_read_at() + self._passed()
@@ -143,7 +155,8 @@ class Expiring(BaseReplicatedValue):
             over.append(heappop(self._heap))
         for item in over:
             heappush(self._heap, item)  # They are removed when a link says so, and not before.
-        if not over and self._leads() and self._passed() >= SILENCE_SECONDS * SECOND:
+        is_due = self._leads() and self._passed() >= self._silence_seconds() * SECOND
+        if not over and (records_time or is_due):
             # This removes nothing, but records the time, which a restart would lose.
             over = self._heap[:1]
         if over:
@@ -192,7 +205,7 @@ class Expiring(BaseReplicatedValue):
         delay_seconds = max(0.0, left_seconds) * (1 + self.settings.clock_rate_error)
         if self._removal in self.queue or not self._leads():
             delay_seconds += self.settings.retransmit_seconds
-        silence_seconds = SILENCE_SECONDS * (1 + self.settings.clock_rate_error)
+        silence_seconds = self._silence_seconds() * (1 + self.settings.clock_rate_error)
         self.set_timer(Timer.EXPIRY, min(delay_seconds, silence_seconds) + MOMENT_SECONDS)
 
     def _leads(self) -> bool:

@@ -4,10 +4,10 @@ from typing import Any
 
 from typing_extensions import override
 
-from composable_paxos import Accept, Accepted, PeerID, Prepare, Promise, ProposalID
+from composable_paxos import Accept, Accepted, Message, PeerID, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind, Reason, Refusal
-from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import ChainMessage, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 
@@ -33,7 +33,8 @@ class Vouching(BaseReplicatedValue):
 
     State: the newest vote *heard* from each peer, and each peer's last Accept, which implies its
     own vote; who has *vouched* for this server; whether it still *waits*; whether a quorum is
-    enough by now; and the newest vote that it remembered at its start.
+    enough by now; the newest vote that it remembered at its start; and the newest link that it
+    has *reported* to a peer while it waited.
     """
 
     strategy = Strategy("vouching", is_plain=False, is_explored=False)
@@ -49,6 +50,7 @@ class Vouching(BaseReplicatedValue):
         self.waits = not self.memoryless and not is_old_chain
         self._has_waited = False
         self._remembered = (self.instance, self.paxos.state.promised_id)
+        self._reported = self.instance
 
     @override
     def start(self) -> None:
@@ -154,10 +156,28 @@ class Vouching(BaseReplicatedValue):
     # -- for this server ---------------------------------------------------------------------------
 
     @override
+    def send(self, receiver: PeerID, message: Message | ChainMessage) -> None:
+        if self.waits:
+            self._reported = self.instance
+        super().send(receiver, message)
+
+    def is_own_echo(self, heard: tuple[int, ProposalID]) -> bool:
+        """
+        Tell whether a peer may have concluded *heard* from this server's messages since its start.
+
+        A server goes on catching up while it waits, and peers infer votes from its position. Such a
+        vote proves nothing, and it could do no harm: its link is closed here.
+        """
+        link, proposal_id = heard
+        return proposal_id.uid == self.uid and link < self._reported
+
+    @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
-        if self.waits and message.asked_in == self.birth:
-            if message.heard is not None and message.heard > self._remembered:
-                self._begin_anew(envelope.sender, message.heard)
+        is_other_chain = bool(self.chain_id) and envelope.chain_id != self.chain_id
+        if self.waits and message.asked_in == self.birth and not is_other_chain:
+            heard = message.heard
+            if heard is not None and heard > self._remembered and not self.is_own_echo(heard):
+                self._begin_anew(envelope.sender, heard)
             elif message.founding == self.founding:
                 self.vouched.add(envelope.sender)
                 self._consider_state()
