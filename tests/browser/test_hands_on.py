@@ -47,6 +47,20 @@ def test_a_dropped_message_makes_a_branch_and_the_old_future_stays(page: Page) -
     page.wait(lambda: not page.all("#spacetime [data-fate=dropped]"), "the run before")
 
 
+def test_after_a_change_play_goes_forward(page: Page) -> None:
+    """The protocol goes on from the change, and decides."""
+    page.open_script(BEGUN)
+    page.click("[data-hands=servers] summary")
+    page.click("[data-hands=servers] [data-command='crash C']")
+    wait_for_branch(page)
+    changed_at = page.at
+
+    page.press_on_page(page.keys.SPACE)
+
+    assert page.wait(lambda: page.at != changed_at and page.at, "a step") > changed_at
+    assert "advance" in page.value("[data-run=script]")
+
+
 def test_the_picture_comes_to_rest(page: Page) -> None:
     """Also where its room ends in the midst of a pixel, as under the row of branches."""
     page.prefer("prefers-reduced-motion", "no-preference")

@@ -165,15 +165,9 @@ def check(page: Page, source: str) -> str:
     return str(wait_for_python(page, headline))
 
 
-def test_the_last_chapter_leads_to_the_game_and_the_exercises(page: Page, site: str) -> None:
+def test_the_exercises_are_checked_in_the_page(page: Page, site: str) -> None:
     """A runaway solution is stopped and spoils nothing; a mistake opens in the diagram."""
-    page.driver.get(f"{site}#10.1")
-    page.click("#play")
-    wait_for_python(page, "return document.querySelector('[data-move]')")
-    page.click("[data-move]")
-    page.one("[data-moves='1']")
-
-    page.click("#tab-practice")
+    page.driver.get(f"{site}lab.html#panel=practice")
     wait_for_python(page, "return document.querySelector('.practice-code')?.value")
     assert "receive_prepare does not terminate" in check(page, ENDLESS)
     assert "takes too much memory" in check(page, GREEDY)

@@ -49,7 +49,8 @@ def test_what_decided_a_step_is_explained_and_nothing_of_it_is_cut_off(page: Pag
     marks = run_of(play(script))["marks"]
     at = next(mark["events"] for mark in marks if mark["command"] == "deliver C->B Prepare")
     page.open(f"#script={quote(script, safe='')}&at={at}")
-    page.settle()
+    assert page.all(".panel:not([hidden])") == [], "panels are closed until they are wanted"
+    page.click("#tab-why")
 
     assert page.text("#panel-why h2").startswith("B promises 3.C")
     drawn = "return [...document.querySelectorAll('#spacetime text')].map((one) => one.textContent)"
@@ -213,7 +214,7 @@ def test_a_script_that_cannot_be_played_is_told_of(page: Page) -> None:
 def test_every_panel_and_the_help_are_reached_by_keys_alone(page: Page) -> None:
     """Nobody needs a pointer."""
     page.open()
-    for number, panel in enumerate(("why", "run", "scenarios", "game", "share"), start=1):
+    for number, panel in enumerate(("why", "run", "scenarios", "practice", "share"), start=1):
         page.press_on_page(str(number))
         page.wait(lambda panel=panel: page.one(f"#panel-{panel}").is_displayed(), panel)  # type: ignore[misc]
 
@@ -277,3 +278,44 @@ def test_who_wants_less_motion_gets_less(page: Page) -> None:
         page.run("return document.getAnimations().filter((a) => a.playState === 'running').length")
         == 0
     )
+
+
+def test_a_scenario_asks_its_question_before_it_shows_the_answer(page: Page) -> None:
+    """The gallery opens it at its beginning, and a key steps from caption to caption."""
+    story = find("04_value_survives_its_proposer")
+    page.open("#panel=scenarios")
+    page.click(f'[data-scenario="{story.name}"]')
+    page.wait(lambda: story.question in page.text(".scenario-question"), "the question")
+    assert story.answer not in page.text(".scenario-question")
+
+    page.click(".scenario-question summary")
+    page.press_on_page("n", "n", "b")
+
+    assert story.answer in page.text(".scenario-question")
+    caption = next(line.caption for line in story.lines if line.caption)
+    page.wait(lambda: page.text("#caption .caption-words") == caption, caption)
+
+
+OVERPRINTED = """
+const boxes = [...document.querySelectorAll(".st-label, .st-pill-words")]
+  .filter((one) => one.checkVisibility({ visibilityProperty: true }))
+  .map((one) => [one.textContent, one.getBoundingClientRect()]);
+const meet = (one, other) => one.left < other.right && other.left < one.right
+  && Math.abs(one.top - other.top) < one.height / 2;
+return boxes
+  .filter(([, box], place) => boxes.slice(0, place).some(([, other]) => meet(box, other)))
+  .map(([words]) => words);
+"""
+
+
+def test_no_label_overprints_another_on_a_phone(page: Page) -> None:
+    """And a banner that does not fit is shortened, not cut."""
+    page.resize(390, 844)
+    page.open()
+    for name in ("09_partition_of_five", "19b_quorums_that_do_not_meet"):
+        page.show(f"#scenario={name}", find(name).script)
+        page.press_on_page(page.keys.END)
+        page.settle()
+
+        assert page.run(OVERPRINTED) == []
+    assert "✗ I1 Agreement is broken" in [one.text for one in page.all(".st-pill-words")]

@@ -50,11 +50,11 @@ def data_of(held: object) -> str:
     return json.dumps(held, separators=(",", ":")).replace("<", "\\u003c")
 
 
-def frame(name: str = "index.html", *, holds: str = "run", wheel: str = "") -> Frame:
+def frame(name: str = "index.html", *, holds: str = "run", site: str = "") -> Frame:
     """
     Return the page *name* as one file, with room for the data it *holds*. Raises PageError.
 
-    On an exported site, *wheel* is the element that points to the Python worker.
+    In an exported site, *site* holds the elements that point to its root and its Python worker.
     """
     page = _read(name)
     styles = "\n".join(_read(name) for name in STYLESHEET.findall(page))
@@ -65,9 +65,9 @@ def frame(name: str = "index.html", *, holds: str = "run", wheel: str = "") -> F
         raise PageError(f"{name} has {len(entries)} modules to begin with, and needs one")
     script = bundle(entries[0])
     page = MODULE.sub("", STYLESHEET.sub("", page))
-    policy = _policy(styles, script, "" if not wheel else PYTHON_MAY)
+    policy = _policy(styles, script, PYTHON_MAY if 'name="wheel"' in site else "")
     head = (
-        f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n{wheel}'
+        f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n{site}'
         f"<style>{styles}</style>\n"
     )
     opening, closing = f'<script type="application/json" id="{holds}">', "</script>"

@@ -1,8 +1,12 @@
 // What a person can do. Views call these; each ends in one change of the store.
 
+import { captionsOf } from "./captions.js";
 import { RunModel } from "./run-model.js";
 import { runDeedWords } from "./run-words.js";
 import { timebarPlaces } from "./timebar-places.js";
+
+/** The commands that let a run go on by itself for a while. */
+const ACTIONS_ONWARD = { manual: ["flow", "advance 4s", "hold"], automatic: ["advance 4s"] };
 
 function actionsClamp(value, low, high) {
   return Math.min(high, Math.max(low, value));
@@ -43,10 +47,8 @@ function actionsOfTime(store) {
       if (!toNext(timebarPlaces(state.run.payload).marks, direction))
         goTo(direction > 0 ? state.run.events.length : 1);
     },
-    setPlaying(playing) {
-      if (!state.run) return;
-      const again = playing && state.at >= state.run.events.length;
-      store.set(again ? { playing, at: 1 } : { playing: Boolean(playing) });
+    stepCaption(direction) {
+      if (state.run) toNext(captionsOf(state.run.payload).map(({ at }) => at), direction);
     },
     setSpeed(speed) {
       store.set({ speed: actionsClamp(Number(speed) || 1, 0.25, 16) });
@@ -123,7 +125,7 @@ export function createActions(store, api) {
   };
   const fork = (commands, name) => {
     const { run, at, branch } = state;
-    const isAtEnd = at >= run.events.length && state.branches[branch].parent !== null;
+    const isAtEnd = at >= run.events.length && state.branches[branch].forkedAt !== null;
     return asked(
       () => api.fork({ script: run.payload.script, at, commands, keep_time: !run.payload.manual }),
       (payload) => {
@@ -134,8 +136,17 @@ export function createActions(store, api) {
       },
     );
   };
+  /** Play from here. At its end, a run that the user has changed goes on; any other begins again. */
+  const playOn = async () => {
+    const { run, at, branches, branch } = state;
+    if (at < run.events.length) return store.set({ playing: true });
+    if (branches[branch].forkedAt === null) return store.set({ playing: true, at: 1 });
+    const payload = await fork(ACTIONS_ONWARD[run.payload.manual ? "manual" : "automatic"]);
+    return payload && store.set({ playing: true, at });
+  };
   return {
     ...actionsOfTime(store),
+    setPlaying: (playing) => (playing && state.run ? playOn() : store.set({ playing: false })),
     ...branches,
     openRun,
     play(script, name, options = {}) {

@@ -1,6 +1,6 @@
 // Asks Python in a worker, on a site without a server: it answers as the lab's server would.
 
-/** Return the element that says where the worker is, and the lab; null if this page has no Python. */
+/** Return the element that says where the worker is; null if this page has no Python. */
 export function wheelPlace() {
   // Browsers start no worker for a page from a disk.
   return location.protocol === "file:" ? null : document.querySelector("meta[name=wheel]");

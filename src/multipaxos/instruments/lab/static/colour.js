@@ -1,34 +1,37 @@
-// The colour of a proposal number: the same in every view of a run, in the order of appearance.
+// Colour stands for a value, as in the story. A proposal has the colour of the value that it proposes.
 
-const COLOUR_COUNT = 8;
-const COLOUR_DASHES = ["", "7 3", "2 3", "9 3 2 3"];
-const COLOUR_ORDERS = new WeakMap();
+import { runBareWords } from "./run-words.js";
 
-function colourOrder(run) {
-  let order = COLOUR_ORDERS.get(run);
-  if (order) return order;
-  order = new Map();
-  for (const event of run.payload.events) {
-    const number = event.message?.proposal_id ?? event.proposal_id;
-    if (typeof number === "string" && number !== "0." && !order.has(number)) order.set(number, order.size);
+const COLOUR_NAMES = ["x", "z", "y", "w"];
+const COLOUR_RUNS = new WeakMap();
+
+/** Name the colour of each proposal in *events*. The story's values keep theirs; others take turns with the rest. */
+function colourOfProposals(events) {
+  const values = new Map();
+  for (const { instance, message } of events) {
+    if (message?.value) values.set(`${instance} ${message.proposal_id}`, runBareWords(message.value));
   }
-  COLOUR_ORDERS.set(run, order);
-  return order;
+  const all = [...new Set(values.values())];
+  const free = COLOUR_NAMES.filter((name) => !all.includes(name));
+  const others = all.filter((value) => !COLOUR_NAMES.includes(value));
+  const names = new Map(others.map((value, place) => [value, free[place % free.length]]));
+  return new Map([...values].map(([key, value]) => [key, names.has(value) ? names.get(value) : value]));
 }
 
-function colourPlace(run, proposal) {
-  if (!run || proposal === null || proposal === undefined) return -1;
-  return colourOrder(run).get(String(proposal)) ?? -1;
+function colourName(run, link, proposal) {
+  if (!COLOUR_RUNS.has(run)) COLOUR_RUNS.set(run, colourOfProposals(run.payload.events));
+  return COLOUR_RUNS.get(run).get(`${link} ${proposal}`);
 }
 
-/** Return the colour of *proposal* in *run* as a CSS value; a quiet one for none. */
-export function proposalColour(run, proposal) {
-  const place = colourPlace(run, proposal);
-  return place < 0 ? "var(--ink-dim)" : `var(--n${place % COLOUR_COUNT})`;
+/** Return the CSS colour for lines and print about *proposal* in *link*; plain ink if it proposes no value. */
+export function proposalColour(run, link, proposal) {
+  const name = colourName(run, link, proposal);
+  return name ? `var(--${name}-line)` : proposal ? "var(--ink)" : "var(--ink-dim)";
 }
 
-/** Return the dash pattern of *proposal*; it changes each time the colours repeat. */
-export function proposalDash(run, proposal) {
-  const place = colourPlace(run, proposal);
-  return place < 0 ? "" : COLOUR_DASHES[Math.floor(place / COLOUR_COUNT) % COLOUR_DASHES.length];
+/** Give the stars and banners in *element* the colour of *proposal* in *link*. */
+export function colourChoice(element, run, link, proposal) {
+  const name = colourName(run, link, proposal) ?? "x";
+  element.style.setProperty("--chosen", `var(--${name})`);
+  element.style.setProperty("--chosen-edge", `var(--${name}-line)`);
 }

@@ -4,7 +4,7 @@ import { domNode, domSvg } from "./dom.js";
 
 const HELP_READING = [
   ["star", "A value is chosen: a quorum has accepted one number. Nobody may know it yet."],
-  ["arrow", "A message; its colour is its proposal number. An open dot is where it is now."],
+  ["arrow", "A message; its colour is that of the value that its round proposes. An open dot is where it is now."],
   ["grey", "A grey arrow was refused: point at it, or select it, to see why."],
   ["lost", "A message that was lost ends in a cross."],
   ["disk", "The server saves: what follows is sent only after it."],

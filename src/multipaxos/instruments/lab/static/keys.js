@@ -3,7 +3,7 @@
 import { spacetimeZoom } from "./spacetime-toolbar.js";
 import { themeToggle } from "./theme.js";
 
-const KEYS_PANELS = ["why", "run", "scenarios", "game", "share", "live"];
+const KEYS_PANELS = ["why", "run", "scenarios", "practice", "share", "live"];
 
 /** Return the table of keys: the key as the browser names it, how it is written, what it does. */
 export function keysTable(store, actions, help) {
@@ -40,8 +40,8 @@ export function keysTable(store, actions, help) {
     ["]", "]", "next branch", () => actions.showBranch(store.state.branch + 1)],
     ["[", "[", "previous branch", () => actions.showBranch(store.state.branch - 1)],
     ["c", "C", "compare with another branch", () => keysCompare(store, actions)],
-    ["n", "N", "next sentence of the tour", () => actions.tour?.next()],
-    ["b", "B", "previous sentence of the tour", () => actions.tour?.back()],
+    ["n", "N", "next caption", () => actions.stepCaption(1)],
+    ["b", "B", "previous caption", () => actions.stepCaption(-1)],
     ...KEYS_PANELS.map((panel, index) => [
       String(index + 1),
       String(index + 1),

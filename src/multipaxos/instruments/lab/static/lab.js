@@ -3,7 +3,7 @@
 import { createActions } from "./actions.js";
 import { createApi } from "./api.js";
 import { createBranchSummary, createBranchView } from "./branch-view.js";
-import { createGameView } from "./game-view.js";
+import { captionsOf } from "./captions.js";
 import { createHandsView } from "./hands-view.js";
 import { createHelpView } from "./help-view.js";
 import { createKeys, keysTable } from "./keys.js";
@@ -21,7 +21,6 @@ import { createSpacetimeView } from "./spacetime-view.js";
 import { createStore } from "./store.js";
 import { createTheme } from "./theme.js";
 import { createTimebarView } from "./timebar-view.js";
-import { tourStops } from "./tour-stops.js";
 import { createWhyView } from "./why-view.js";
 
 /** Make a view; one that fails must not take the others with it. */
@@ -48,12 +47,11 @@ function labNotice(payload, { at, problems }) {
   return [...problems, ...late, ...(payload.remarks ?? [])].join(" ");
 }
 
-const LAB_GAME = "# You are the network";
-
-/** Open the board: a game is there to be played. On a phone it is further down. */
-function labPlay(actions) {
-  actions.setPanel("game");
-  if (matchMedia("(max-width: 46rem)").matches) document.getElementById("tabs").scrollIntoView();
+/** Open the *panel* that a link names. On a phone it is further down. */
+function labPanel(actions, panel) {
+  if (document.getElementById(`tab-${panel}`)?.hidden !== false) return actions.notice("This lab does not have the panel that the link asks for.");
+  actions.setPanel(panel);
+  return document.getElementById("tabs").scrollIntoView();
 }
 
 const LAB_NOTHING_ASKED = { script: null, scenario: null, at: undefined, problems: [] };
@@ -63,10 +61,9 @@ async function labOpen(store, actions, api, asked) {
   try {
     const payload = await labRun(api, asked);
     store.set({ busy: false, notice: "" });
-    // A story is told from its beginning; any other run is shown as far as it went.
-    const begin = payload.scenario ? tourStops(payload)[0].at : undefined;
+    // A scenario is shown from its beginning; any other run is shown as far as it went.
+    const begin = payload.scenario ? captionsOf(payload)[0].at : undefined;
     actions.openRun(payload, payload.title, { at: asked.at ?? begin });
-    if (payload.script.startsWith(LAB_GAME)) labPlay(actions);
     const notice = labNotice(payload, asked);
     if (notice) actions.notice(notice);
   } catch (error) {
@@ -112,7 +109,6 @@ function labStart() {
   labView(createWhyView, "panel-why", store, actions);
   labView(createRunPanelView, "panel-run", store, actions);
   labView(createScenariosView, "panel-scenarios", store, actions);
-  labView(createGameView, "panel-game", store, actions);
   labView(createPracticeView, "panel-practice", store, actions);
   labView(createShareView, "panel-share", store, actions);
   labView(createLiveView, "panel-live", store, actions);
@@ -122,12 +118,14 @@ function labStart() {
     const isOfHeld = api.holdsRun && asked?.script == null && asked?.scenario == null;
     return api.offline || isOfHeld ? { ...LAB_NOTHING_ASKED, at: asked?.at } : asked;
   };
-  labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED).then(() => labTabs(api));
+  const openPanel = () => shareLinkRead()?.panel && labPanel(actions, shareLinkRead().panel);
+  labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED).then(() => labTabs(api)).then(openPanel);
   addEventListener("hashchange", () => {
     const asked = read();
     if (asked === null) return;
     if (asked.script !== null || asked.scenario !== null) labOpen(store, actions, api, asked);
     else actions.notice(asked.problems.join(" "));
+    openPanel();
   });
 }
 

@@ -1,15 +1,15 @@
 // The frame of the page: title, the teacher's line, notices, and the tabs of the panel.
 
+import { captionsAt, captionsOf } from "./captions.js";
 import { domCut, domNode } from "./dom.js";
-import { tourCaption, tourStops } from "./tour-stops.js";
+import { pagesLinks } from "./pages.js";
 import { whyDecider } from "./why-decider.js";
 
 const PAGE_PANELS = [
   ["why", "Why"],
   ["run", "Run"],
   ["scenarios", "Scenarios"],
-  ["game", "Game"],
-  ["practice", "Practice"],
+  ["practice", "Exercises"],
   ["share", "Share"],
   ["live", "Live"],
 ];
@@ -31,7 +31,7 @@ function pageTitle({ run, branches, branch }) {
   return bug && !run.payload.scenario && !title.includes(bug) ? `${title}, with the bug ${bug}` : title;
 }
 
-function pageTabs(actions) {
+function pageTabs(store, actions) {
   const tabs = PAGE_PANELS.map(([panel, words]) =>
     domNode("button", {
       type: "button",
@@ -41,7 +41,7 @@ function pageTabs(actions) {
       "data-panel": panel,
       text: words,
       hidden: panel === "live" || panel === "practice",
-      onclick: () => actions.setPanel(panel),
+      onclick: () => actions.setPanel(store.state.panel === panel ? null : panel),
     }),
   );
   const list = domNode("div", { class: "tabs", role: "tablist", "aria-label": "Panel" }, ...tabs);
@@ -58,11 +58,13 @@ function pageTabs(actions) {
   return { list, tabs };
 }
 
+/** Show *panel*, or none if it is null. */
 function pageShowPanel(tabs, panel) {
+  document.body.classList.toggle("is-closed", panel === null);
   for (const tab of tabs) {
     const isShown = tab.dataset.panel === panel;
     tab.setAttribute("aria-selected", String(isShown));
-    tab.tabIndex = isShown ? 0 : -1;
+    tab.tabIndex = isShown || panel === null ? 0 : -1;
     document.getElementById(`panel-${tab.dataset.panel}`).hidden = !isShown;
   }
 }
@@ -77,7 +79,7 @@ function pageCaption(element) {
     const { run, at } = state;
     // Beyond the fork the story's words are not true any more: the run itself says what happened.
     const isOwn = pageIsOwn(state) && at > state.branches[state.branch].forkedAt;
-    const now = run === null ? "" : isOwn ? (run.payload.said[whyDecider(run.payload, at)] ?? "") : tourCaption(run.payload, at);
+    const now = run === null ? "" : isOwn ? (run.payload.said[whyDecider(run.payload, at)] ?? "") : captionsAt(run.payload, at);
     if (words.title !== now) {
       words.textContent = domCut(now, PAGE_CAPTION_MAX);
       words.title = now;
@@ -85,7 +87,7 @@ function pageCaption(element) {
     if (run === known) return;
     known = run;
     const hasCaptions = run?.payload.marks.some((mark) => mark.caption);
-    const captions = hasCaptions ? tourStops(run.payload).map((stop) => stop.caption) : [];
+    const captions = hasCaptions ? captionsOf(run.payload).map(({ caption }) => caption) : [];
     const most = captions.reduce((most, caption) => (caption.length > most.length ? caption : most), "");
     longest.textContent = domCut(most, PAGE_CAPTION_MAX);
     element.classList.toggle("is-none", most === "");
@@ -97,8 +99,11 @@ export function createPageView(store, actions) {
   const title = document.getElementById("title");
   const drawCaption = pageCaption(document.getElementById("caption"));
   const notice = document.getElementById("notice");
-  const { list, tabs } = pageTabs(actions);
+  const { list, tabs } = pageTabs(store, actions);
   document.getElementById("tabs").append(list);
+  // A run that was saved as one file has no pages around it.
+  const isAlone = actions.api.offline && document.querySelector("meta[name=site]") === null;
+  document.getElementById("pages").append(...(isAlone ? [] : pagesLinks("Lab")));
   const noticeWords = domNode("span", {});
   notice.append(
     noticeWords,
@@ -110,7 +115,7 @@ export function createPageView(store, actions) {
       onclick: () => actions.notice(""),
     }),
   );
-  let panel = null;
+  let panel;
   const draw = (state) => {
     const name = pageTitle(state);
     title.textContent = domCut(name, 160);

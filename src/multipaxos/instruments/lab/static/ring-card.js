@@ -20,27 +20,28 @@ export function ringCard(run, picture, uid, place, isLit) {
     class: `ring-server is-${server.status} is-${server.standing}${isLit ? " is-lit" : ""}`, transform: `translate(${place.x - width / 2} ${place.y - height / 2}) scale(${scale})`,
     tabindex: "0", role: "button", "data-server": uid, "aria-label": ringSaid(uid, server),
   });
+  const colourOf = (number) => proposalColour(run, server.link ?? server.disk.link, number);
   const [w, h] = [width / scale, height / scale];
   group.append(
     domSvg("rect", { class: "ring-box", width: w, height: h, rx: 12 }),
     ...ringBadge(picture.time, uid, server),
     domSvg("text", { class: "ring-link", x: 78, y: 32, text: server.link === null ? "" : `link ${server.link}` }),
-    ...(isSmall ? ringSmall(run, server) : ringWhole(run, server, w)),
+    ...(isSmall ? ringSmall(colourOf, server) : ringWhole(colourOf, server, w)),
     domSvg("title", { text: ringSaid(uid, server) }),
   );
   return group;
 }
 
-function ringWhole(run, server, width) {
+function ringWhole(colourOf, server, width) {
   return [
     domSvg("text", { class: "ring-status", x: width - 12, y: 32, "text-anchor": "end", text: ringStatus(server) }),
     domSvg("text", { class: "ring-value", x: 78, y: 54, text: ringResolved(server) }),
-    ...ringVotes(run, server),
+    ...ringVotes(colourOf, server),
   ];
 }
 
 /** One row of votes: of the memory, or what the disk keeps of them where that is gone. */
-function ringSmall(run, server) {
+function ringSmall(colourOf, server) {
   const { status, memory, disk } = server;
   const isGone = status === "down" || status === "halted";
   const words = domSvg("text", { class: "ring-status", x: 78, y: 54, text: domCut(ringStatus(server), 13) });
@@ -51,8 +52,8 @@ function ringSmall(run, server) {
   return [
     words,
     ...ringHeads(14, 90, 78),
-    ringVote(run, 14, 98, votes.promised, "", differs && votes.promised !== disk.promised),
-    ringVote(run, 90, 98, votes.accepted, votes.value, differs && votes.accepted !== disk.accepted),
+    ringVote(colourOf, 14, 98, votes.promised, "", differs && votes.promised !== disk.promised),
+    ringVote(colourOf, 90, 98, votes.accepted, votes.value, differs && votes.accepted !== disk.accepted),
   ];
 }
 
@@ -70,7 +71,7 @@ function ringStatus(server) {
 }
 
 /** Memory above, disk below: what differs between them is lit, for a crash would lose it. */
-function ringVotes(run, server) {
+function ringVotes(colourOf, server) {
   const { memory, disk } = server;
   if (server.status === "unknown") return ringRows(["memory", "disk"].map((name) => [name, "unknown"]));
   const isGone = server.status === "down" || server.status === "halted";
@@ -82,8 +83,8 @@ function ringVotes(run, server) {
     const [first, second] = RING_COLUMNS;
     return [
       label,
-      ringVote(run, first, y, votes.promised, "", differs && memory.promised !== disk.promised),
-      ringVote(run, second, y, votes.accepted, votes.value, differs && memory.accepted !== disk.accepted),
+      ringVote(colourOf, first, y, votes.promised, "", differs && memory.promised !== disk.promised),
+      ringVote(colourOf, second, y, votes.accepted, votes.value, differs && memory.accepted !== disk.accepted),
     ];
   })];
 }
@@ -100,13 +101,13 @@ function ringRows(rows) {
 }
 
 /** Write a vote: its *number*, and the *value* that was accepted under it. */
-function ringVote(run, x, y, number, value, isAhead) {
+function ringVote(colourOf, x, y, number, value, isAhead) {
   const isNothing = number === RING_NOTHING;
   const name = ["ring-vote", isAhead ? "is-ahead" : "", isNothing ? "is-nothing" : ""].filter(Boolean).join(" ");
   const bare = String(value ?? "").replace(/^"([^"]*)"$/, "$1");
   const words = isNothing ? "–" : bare ? domFit([`${bare} (${number})`, bare], RING_VOTE_MAX) : domCut(number ?? "?", 9);
   const text = domSvg("text", { class: name, x, y }, domSvg("tspan", { text: words }));
-  if (!isNothing && number) text.lastChild.style.fill = proposalColour(run, number);
+  if (!isNothing && number) text.lastChild.style.fill = colourOf(number);
   return text;
 }
 

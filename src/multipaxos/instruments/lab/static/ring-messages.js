@@ -45,7 +45,7 @@ function ringMessage(run, { index, chord, point, label, isBehind, isSelected }) 
     class: `ring-message${isSelected ? " is-selected" : ""}${isBehind ? " is-behind" : ""}`, tabindex: "0", role: "button", "data-message": index, "data-kind": message.kind,
     "aria-label": `${message.text}, from ${message.sender} to ${message.receiver}, on its way`,
   });
-  const colour = proposalColour(run, message.proposal);
+  const colour = proposalColour(run, message.link, message.proposal);
   const line = domSvg("line", { class: "ring-wire", ...chord });
   line.style.stroke = colour;
   const dot = domSvg("g", { class: "ring-dot" }, domSvg("circle", { r: 10 }), domSvg("text", { class: "ring-kind", x: label.x, y: label.y, "text-anchor": label.anchor, text: label.text }));

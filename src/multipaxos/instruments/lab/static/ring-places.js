@@ -11,9 +11,10 @@ const RING_HEIGHTS = [[3, 390], [5, 560], [9, 700]]; // [maximum number of serve
 /** Return the picture's size for the number of servers and the element's shape. */
 export function ringSize(count, width, height) {
   const [, high] = RING_HEIGHTS.find(([most]) => count <= most) ?? RING_HEIGHTS.at(-1);
-  const least = Math.max(1.15, (2.3 * RING_CARD[0]) / high); // two cards side by side, and a wire between them
-  const shape = Math.max(least, Math.min(2.6, height > 0 ? width / height : 1.6));
-  return { width: high * shape, height: high };
+  const least = Math.max(1.15, (2.5 * RING_CARD[0]) / high); // two cards side by side, and a label between them
+  const shape = Math.max(1, Math.min(2.6, height > 0 ? width / height : 1.6));
+  const wide = high * Math.max(least, shape);
+  return { width: wide, height: wide / shape };
 }
 
 /**
@@ -43,7 +44,8 @@ function ringOverlap(places) {
 function ringPlacesOf(servers, size, { card, scale, isSmall }) {
   const count = servers.length;
   const [width, height] = card.map((length) => length * scale);
-  const first = count === 2 ? Math.PI : -Math.PI / 2;
+  // Clockwise from the lower left, so that the servers read from left to right, as in the diagram.
+  const first = Math.PI / 2 + Math.PI / count;
   const angles = servers.map((_, place) => first + (2 * Math.PI * place) / count);
   const across = ringStretch(angles.map(Math.cos), size.width, width);
   const down = ringStretch(angles.map(Math.sin), size.height, height);

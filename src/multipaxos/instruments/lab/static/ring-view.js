@@ -1,5 +1,6 @@
 // The ring: the same instant as in the diagram, as a place. Servers on a circle, messages between them.
 
+import { colourChoice } from "./colour.js";
 import { domOncePerFrame, domSvg } from "./dom.js";
 import { ringCard } from "./ring-card.js";
 import { createRingWall } from "./ring-draw-wall.js";
@@ -48,7 +49,9 @@ function ringDraw({ run, at, selection }, room, svg, wires, cards) {
   const size = ringSize(servers.length, room.width, room.height);
   svg.setAttribute("viewBox", `0 0 ${size.width} ${size.height}`);
   const places = ringPlaces(servers, size);
-  const lit = ringLit(run, at, selection);
+  const choice = ringChoice(run, at, selection);
+  const lit = new Set(selection?.kind === "server" ? [selection.uid] : choice?.acceptors);
+  colourChoice(svg, run, choice?.link, choice?.proposal);
   const focused = document.activeElement?.dataset ?? {};
   const selected = selection?.kind === "message" ? selection.index : null;
   wires.replaceChildren(...ringWalls(picture.blocked, places), ...ringMessages(run, at, { places, size, selected }));
@@ -56,12 +59,9 @@ function ringDraw({ run, at, selection }, room, svg, wires, cards) {
   ringFocusAgain(focused, wires, cards);
 }
 
-/** The servers to be lit: those that made the choice that was just made, or that is selected. */
-function ringLit(run, at, selection) {
-  if (selection?.kind === "server") return new Set([selection.uid]);
-  const selected = selection?.kind === "decision" ? run.payload.decisions[selection.index] : null;
-  const now = run.payload.decisions.find((decision) => decision.event === at - 1);
-  return new Set((selected ?? now)?.acceptors ?? []);
+/** Return the choice that is selected, or was just made. */
+function ringChoice({ payload: { decisions } }, at, selection) {
+  return selection?.kind === "decision" ? decisions[selection.index] : decisions.find(({ event }) => event === at - 1);
 }
 
 /** Restore the focus after a redraw. */

@@ -1,135 +1,86 @@
-// The gallery of scenarios, and the guided tour through them.
+// The gallery of scenarios, and the question of the one that is open.
 
+import { captionsOf } from "./captions.js";
 import { domCut, domNode } from "./dom.js";
-import { createTourGuide } from "./tour-guide.js";
-import { createTourView } from "./tour-view.js";
 
-const STORIES_GROUPS = [
+const SCENARIOS_TEXT_MAX = 1600;
+const SCENARIOS_GROUPS = [
   [8, "Choosing one value"],
-  [12, "Walls, restarts, and who comes late"],
+  [12, "Partitions, restarts and catching up"],
   [15, "Masters and their leases"],
-  [Infinity, "Chains, clients, members, quorums"],
+  [Infinity, "Chains, clients, members and quorums"],
 ];
 
-function storiesGroupOf(story) {
-  return STORIES_GROUPS.findIndex(([last]) => parseInt(story.number, 10) <= last);
+const scenariosNumber = ({ number }) => parseInt(number, 10);
+
+/** Return the number, and the title up to its colon: what follows often gives the answer away. */
+function scenariosTitle({ number, title }) {
+  return [domNode("span", { class: "scenario-number", text: number }), domCut(title.split(":")[0], 140)];
 }
 
-/** The words before the colon: what follows them often gives the answer away. */
-function storiesShortTitle(story) {
-  return domCut(story.title.split(":")[0], 140);
+function scenariosGallery(scenarios, open) {
+  const groupOf = (scenario) => SCENARIOS_GROUPS.find(([last]) => scenariosNumber(scenario) <= last);
+  const card = (scenario) => domNode(
+    "button", { type: "button", class: "scenario-card", "data-scenario": scenario.name, onclick: () => open(scenario.name) },
+    domNode("b", {}, ...scenariosTitle(scenario)),
+    domNode("span", { text: domCut(scenario.question, 240) }),
+  );
+  return SCENARIOS_GROUPS.flatMap((group) => [
+    domNode("h3", { text: group[1] }),
+    domNode("div", { class: "scenario-cards" }, ...scenarios.filter((one) => groupOf(one) === group).map(card)),
+  ]);
 }
 
-function storiesCard(story, seen, open) {
-  const isSeen = seen.has(story.name);
+/** Ask the question of *scenario*. Those with the same number are its variants, which can be compared with it. */
+function scenariosQuestion(scenario, scenarios, compare) {
+  const part = (name, text) => (text ? domNode("p", {}, domNode("b", { text: name }), domCut(text, SCENARIOS_TEXT_MAX)) : null);
+  const variants = scenarios
+    .filter((other) => other.name !== scenario.name && scenariosNumber(other) === scenariosNumber(scenario))
+    .map((other) => domNode("button", { type: "button", class: "link", "data-beside": other.name, text: other.number, onclick: () => compare(other.name) }));
   return domNode(
-    "button",
-    { type: "button", class: isSeen ? "story-card is-seen" : "story-card", "data-scenario": story.name, onclick: () => open(story.name) },
-    domNode("span", { class: "story-title" }, domNode("span", { class: "story-number", text: story.number }), storiesShortTitle(story)),
-    domNode("span", { class: "story-question", text: domCut(story.question, 240) }),
-    isSeen ? domNode("span", { class: "story-seen", text: "✓ seen" }) : null,
+    "section", { class: "scenario-question", tabindex: "-1", "aria-label": "Question" },
+    domNode("h2", {}, ...scenariosTitle(scenario)),
+    part("", scenario.question),
+    domNode(
+      "details", {}, domNode("summary", { text: "The answer" }),
+      part("", scenario.answer), part("Why: ", scenario.why), part("Look at: ", scenario.look),
+    ),
+    variants.length ? domNode("p", { class: "scenario-variants" }, "Compare with", ...variants) : null,
   );
-}
-
-function storiesGallery(stories, seen, open, guide, goOn) {
-  const lead = domNode(
-    "div", { class: "story-lead" },
-    domNode("p", { text: "Each scenario asks a question first. Predict, then go through it sentence by sentence, and take the wheel wherever you like." }),
-    domNode("button", { type: "button", class: "tool is-main", "data-tour": "start", text: "Start the guided tour", onclick: () => open(stories[0].name) }),
-    guide.run ? domNode("button", { type: "button", class: "tool", "data-tour": "go-on", text: `Go on with ${guide.run.payload.scenario.number}`, onclick: goOn }) : null,
-  );
-  const groups = STORIES_GROUPS.map(([, words], group) => {
-    const cards = stories.filter((story) => storiesGroupOf(story) === group).map((story) => storiesCard(story, seen, open));
-    return cards.length ? domNode("section", { class: "story-group" }, domNode("h3", { text: words }), domNode("div", { class: "story-cards" }, ...cards)) : null;
-  });
-  return [lead, ...groups.filter(Boolean)];
-}
-
-/** Find the scenario after *name*, and those with the same number. */
-function storiesNeighbours(stories, name) {
-  const index = stories.findIndex((story) => story.name === name);
-  if (index < 0) return { next: null, beside: [] };
-  const number = parseInt(stories[index].number, 10);
-  return {
-    next: stories[index + 1] ?? null,
-    beside: stories.filter((story) => story.name !== name && parseInt(story.number, 10) === number),
-  };
-}
-
-/** Hide the future while the reader predicts it; show it after the answer, or in the reader's own branch. */
-function storiesFuture(view, guide, store, actions) {
-  const isSecret = guide.run !== null && view.guided === guide.run && !guide.isAway && !view.seen.has(guide.run.payload.scenario.name);
-  if (isSecret === view.isHidden || (isSecret && !store.state.diagram.future)) return;
-  view.isHidden = isSecret;
-  actions.setDiagram({ future: !isSecret });
 }
 
 /** Make the panel in *element*. */
 export function createScenariosView(element, store, actions) {
-  const view = { stories: [], seen: new Set(), isTour: false, asked: false, guided: null, isHidden: false };
-  const gallery = domNode("div", { class: "gallery" });
-  let tour = null;
-  const guide = createTourGuide(store, actions, (changed) => {
-    if (tour === null) return;
-    tour.draw();
-    storiesFuture(view, changed, store, actions);
-  });
-  const reveal = () => storiesFuture(view, guide, store, actions);
-  const open = async (name, options = {}) => {
-    const before = store.state.branch;
-    // Beside another one it is shown whole: the two are there to be compared.
-    const payload = await actions.openScenario(name, options.beside ? options : { at: 1 });
+  const [question, gallery] = [domNode("div", {}), domNode("div", { class: "gallery" })];
+  element.append(question, gallery);
+  let scenarios = null;
+  const open = async (name) => {
+    const payload = await actions.openScenario(name);
     if (payload === null) return;
-    const wasHere = element.contains(document.activeElement);
-    show(true);
-    if (options.beside) return actions.compare(before);
-    if (wasHere) tour.focus();
-    view.guided = guide.run;
-    reveal();
-    return guide.goTo(0, { atOnce: true });
+    actions.goTo(captionsOf(payload)[0].at);
+    question.firstChild.focus();
   };
-  const goOn = () => {
-    show(true);
-    tour.focus();
+  const compare = async (name) => {
+    const before = store.state.branch;
+    if (await actions.openScenario(name, { beside: true })) actions.compare(before);
   };
-  const show = (isTour) => {
-    view.isTour = isTour && guide.run !== null;
-    tour.element.hidden = !view.isTour;
-    gallery.hidden = view.isTour;
-    if (view.isTour) tour.draw();
-    else gallery.replaceChildren(...storiesGallery(view.stories, view.seen, open, guide, goOn));
-    element.scrollTop = 0;
+  const ask = () => {
+    const scenario = store.state.run?.payload.scenario;
+    question.replaceChildren(scenario ? scenariosQuestion(scenario, scenarios ?? [], compare) : "");
   };
-  tour = createTourView(guide, {
-    leave: () => {
-      show(false);
-      gallery.querySelector(`[data-scenario="${CSS.escape(guide.run.payload.scenario.name)}"]`)?.focus();
-    },
-    open, reveal, seen: view.seen, neighbours: (name) => storiesNeighbours(view.stories, name),
+  const load = async () => {
+    scenarios = [];
+    try {
+      scenarios = await actions.api.scenarios();
+      gallery.replaceChildren(...scenariosGallery(scenarios, open));
+      ask();
+    } catch (error) {
+      scenarios = null;
+      gallery.replaceChildren(domNode("p", { text: domCut(error.message, 300) }));
+    }
+  };
+  store.subscribe((_, patch) => {
+    if ("run" in patch) ask();
+    if (patch.panel === "scenarios" && scenarios === null) load();
   });
-  element.classList.add("stories");
-  element.append(gallery, tour.element);
-  actions.tour = { next: () => view.isTour && tour.next(), back: () => view.isTour && tour.back() };
-  const load = () => storiesLoad(actions.api, gallery, view, () => show(view.isTour), load);
-  const see = (state) => {
-    if (state.panel !== "scenarios" || view.asked) return;
-    view.asked = true;
-    load();
-  };
-  store.subscribe(see);
-  see(store.state);
-}
-
-async function storiesLoad(api, gallery, view, show, again) {
-  if (api.offline) {
-    gallery.replaceChildren(domNode("p", { text: "This file holds one run. The gallery opens with: multipaxos lab" }));
-    return;
-  }
-  try {
-    view.stories = await api.scenarios();
-    show();
-  } catch (error) {
-    const retry = domNode("button", { type: "button", class: "tool", text: "Try again", onclick: again });
-    gallery.replaceChildren(domNode("p", { text: domCut(error.message, 300) }), retry);
-  }
 }

@@ -1,6 +1,6 @@
 // The arrows of the space-time diagram: messages between servers, calls of clients.
 
-import { proposalColour, proposalDash } from "./colour.js";
+import { proposalColour } from "./colour.js";
 import { domCut, domFit, domSvg } from "./dom.js";
 import { runMessageForms } from "./run-words.js";
 import { spacetimeSign } from "./spacetime-marks.js";
@@ -56,7 +56,6 @@ export function spacetimeArrowNode(item, place, run) {
   const { message, x1, y1, x2, y2 } = item;
   const line = { x1, y1, x2, y2 };
   const end = { lost: message.fate === "dropped", flying: message.ended === null };
-  const dashes = proposalDash(run, message.proposal) || null;
   const node = domSvg(
     "g",
     {
@@ -66,12 +65,12 @@ export function spacetimeArrowNode(item, place, run) {
       "data-fate": message.fate,
     },
     domSvg("line", { class: "st-hit", ...line }),
-    domSvg("line", { class: "st-shaft", ...line, "stroke-dasharray": dashes }),
+    domSvg("line", { class: "st-shaft", ...line }),
     domSvg("line", { class: "st-trail", ...line }),
     spacetimeArrowTip(item, place.em, end),
     domSvg("circle", { class: "st-dot", r: place.em * 0.3 }),
   );
-  node.style.color = message.refused ? "var(--ink-dim)" : proposalColour(run, message.proposal);
+  node.style.color = message.refused ? "var(--ink-dim)" : proposalColour(run, message.link, message.proposal);
   node.labLabel = spacetimeArrowLabel(item, place, run, end);
   for (const part of [node, node.labLabel]) part.classList.toggle("is-refused", Boolean(message.refused));
   return node;

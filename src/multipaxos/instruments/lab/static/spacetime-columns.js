@@ -36,7 +36,7 @@ export function spacetimeColumns(payload, width, em) {
   const gapShare = (index) => Math.min(share[index], share[index + 1] ?? 1);
   let total = 0;
   for (let index = 0; index < gaps; index += 1) total += gapShare(index);
-  const one = Math.max(em * 5.2, total ? (width - begin - end) / total : 0);
+  const one = Math.max(em * 4.4, total ? (width - begin - end) / total : 0);
   const x = new Map();
   let place = begin;
   names.forEach((name, index) => {

@@ -1,6 +1,6 @@
 // What of the diagram depends on the run alone: the columns, their names, the axis.
 
-import { domCut, domSvg } from "./dom.js";
+import { domCut, domFit, domSvg } from "./dom.js";
 
 /** Draw how each server fares, as the line of its column. */
 export function spacetimeColumnNodes(layout, place) {
@@ -34,8 +34,8 @@ export function spacetimeHeadNodes(place) {
     domSvg("rect", { class: "st-heading", x: 0, y: 0, width: place.width, height: head - em * 0.5 }),
   ];
   for (const { name, x, client } of place.columns) {
-    const words = domCut(
-      name,
+    const words = domFit(
+      [name, name.replace(/^client-/, "c")],
       Math.max(3, Math.floor((place.gap * (client ? 0.6 : 0.95)) / em / (client ? 0.62 : 0.8))),
     );
     const text = domSvg("text", {

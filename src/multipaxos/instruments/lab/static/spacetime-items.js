@@ -68,9 +68,9 @@ function spacetimeEventItem(payload, index, place, known) {
     };
   }
   if (event.kind === "violated")
-    return { ...base, type: "violated", words: String(event.text || `${event.name} is broken`) };
-  if (event.kind === "members") return { ...base, type: "members", words: runMembersWords(known.members.get(index)) };
-  if (event.kind === "wires") return { ...base, type: "wires", words: spacetimeWires(event) };
+    return { ...base, type: "violated", forms: [event.text, `${event.name} is broken`].filter(Boolean).map((words) => `✗ ${words}`) };
+  if (event.kind === "members") return { ...base, type: "members", forms: [runMembersWords(known.members.get(index))] };
+  if (event.kind === "wires") return { ...base, type: "wires", forms: [spacetimeWires(event)] };
   const x = place.x.get(event.server);
   if (x === undefined) return null;
   if (event.kind === "called" || event.kind === "returned") {

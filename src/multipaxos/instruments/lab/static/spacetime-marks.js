@@ -9,7 +9,7 @@ const SPACETIME_WORDS = {
   promised: (event) => ["ring", [`promised ${event.proposal_id}`, event.proposal_id], ""],
   accepted: (event) => {
     const [whole, value] = runAcceptanceForms(event.proposal_id, event.value);
-    return ["full", [`accepted ${whole}`, `accepted ${value}`], ""];
+    return ["full", [`accepted ${whole}`, `accepted ${value}`, value], ""];
   },
   refused: (event) => ["cross", spacetimeRefusal(event), "quiet"],
   resolved: (event, values) => ["check", spacetimeLearnt(event, values), "good"],

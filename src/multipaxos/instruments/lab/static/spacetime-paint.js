@@ -1,6 +1,6 @@
 // One SVG node for one item of the space-time diagram.
 
-import { proposalColour } from "./colour.js";
+import { colourChoice, proposalColour } from "./colour.js";
 import { domCut, domFit, domSvg } from "./dom.js";
 import {
   spacetimeArrowNode,
@@ -10,7 +10,7 @@ import {
 } from "./spacetime-arrow.js";
 import { spacetimeSign, spacetimeStar } from "./spacetime-marks.js";
 
-const SPACETIME_BOLD = 0.54; // width of a bold letter, in em of the page
+const SPACETIME_BOLD = 0.56; // width of a bold letter, in em of the page
 
 /** Write the words of a mark beside its column, at most as far as the picture goes. */
 function spacetimeMarkWords({ mark, side, x }, place, isBeside) {
@@ -45,16 +45,16 @@ function spacetimeMarkNode(item, place, run) {
     d: path,
     transform: `translate(${isBeside ? side * em * 0.85 : 0},0)`,
   });
-  if (mark.sign === "ring" || mark.sign === "full") sign.style.color = proposalColour(run, mark.proposal);
+  if (mark.sign === "ring" || mark.sign === "full") sign.style.color = proposalColour(run, run.payload.events[item.index].instance, mark.proposal);
   node.append(domSvg("circle", { class: "st-hit-round", r: em * 0.62 }), sign);
   if (mark.words[0]) node.append(spacetimeMarkWords(item, place, isBeside));
   return node;
 }
 
-/** Draw a pill with *words* around *middle*, kept inside the picture. */
-function spacetimePill(words, middle, y, place, name) {
+/** Draw a pill with the longest of *forms* that fits, around *middle*, kept inside the picture. */
+function spacetimePill(forms, middle, y, place, name) {
   const { em } = place;
-  const text = domCut(words, Math.floor((place.width - 3 * em) / (em * SPACETIME_BOLD)));
+  const text = domFit(forms, Math.floor((place.width - 3 * em) / (em * SPACETIME_BOLD)));
   const wide = text.length * em * SPACETIME_BOLD + em * 1.2;
   const x = Math.max(em * 0.5, Math.min(middle - wide / 2, place.width - wide - em * 0.5));
   return [
@@ -92,8 +92,10 @@ function spacetimeChosenNode(item, place, run) {
       }),
     );
   }
-  const words = `★ link ${event.instance} is chosen${item.value ? `: ${item.value}` : ""}  ·  ${event.proposal_id} by ${item.acceptors.join(", ")}`;
-  node.append(...spacetimePill(words, (xs[0] + xs.at(-1)) / 2, item.y + em * 1.65, place, "is-chosen"));
+  const short = `★ link ${event.instance} is chosen${item.value ? `: ${item.value}` : ""}`;
+  const forms = [`${short}  ·  ${event.proposal_id} by ${item.acceptors.join(", ")}`, short];
+  node.append(...spacetimePill(forms, (xs[0] + xs.at(-1)) / 2, item.y + em * 1.65, place, "is-chosen"));
+  colourChoice(node, run, event.instance, event.proposal_id);
   return node;
 }
 
@@ -102,12 +104,11 @@ function spacetimeBandNode(item, place) {
   const from = place.columns[0]?.x ?? 0;
   const to = place.lastX ?? place.width;
   const line = { class: "st-band", x1: from - em, x2: to + em, y1: item.y, y2: item.y };
-  const words = item.type === "violated" ? `✗ ${item.words}` : item.words;
   return domSvg(
     "g",
     { class: `st-item st-${item.type}` },
     domSvg("line", line),
-    ...spacetimePill(words, (from + to) / 2, item.y, place, `is-${item.type}`),
+    ...spacetimePill(item.forms, (from + to) / 2, item.y, place, `is-${item.type}`),
   );
 }
 

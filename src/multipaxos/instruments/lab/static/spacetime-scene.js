@@ -79,7 +79,22 @@ export class SpacetimeScene {
     }
     const look = { at, present, selected: this.selected, related: this.related };
     const below = new Map(); // the node that stands above the next one, in each layer
+    const hasNew = wanted.some(({ key }) => !this.nodes.has(key));
     for (const item of wanted.reverse()) spacetimeDress(this.#node(item, below), item, look);
+    if (hasNew) this.#thinOut();
+  }
+
+  /** Hide each label that would overprint a banner or an earlier label; it shows when its item is selected. */
+  #thinOut() {
+    const measured = (selector) => [...this.moving.querySelectorAll(selector)].map((node) => [node, node.getBoundingClientRect()]);
+    const taken = measured(".st-pill").map(([, box]) => box);
+    for (const [node, box] of measured(".st-label")) {
+      const slack = box.height / 4; // The box of a text is higher than its letters.
+      const isCrowded = taken.some(({ left, right, top, bottom }) =>
+        box.top + slack < bottom && top < box.bottom - slack && box.left < right && left < box.right);
+      node.classList.toggle("is-crowded", isCrowded);
+      if (!isCrowded) taken.push(box);
+    }
   }
 
   #drawPresent(present) {

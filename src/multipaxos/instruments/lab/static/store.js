@@ -12,7 +12,7 @@ function storeBeginning() {
     selection: null,
     filter: { link: null, kinds: new Set(), routine: false },
     diagram: { zoom: 1, isZoomed: false, fit: 0, future: true },
-    panel: "why",
+    panel: null,
     notice: "",
     busy: false,
   };

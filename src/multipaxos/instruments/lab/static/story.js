@@ -2,6 +2,7 @@
 
 import { wheelFetch } from "./ask-wheel.js";
 import { domNode, domSay } from "./dom.js";
+import { pagesAddresses } from "./pages.js";
 import { shareLinkRead } from "./share-link.js";
 import { storyRowsMax } from "./story-card.js";
 import { createStoryChapters } from "./story-chapters.js";
@@ -145,7 +146,7 @@ class Story {
 }
 
 function storyStart() {
-  const lab = storyPart("wheel").dataset.lab;
+  const lab = pagesAddresses().Lab;
   // Links to runs once led here, and still do.
   if (shareLinkRead() !== null) return location.replace(`${lab}${location.search}${location.hash}`);
   const story = new Story(lab);

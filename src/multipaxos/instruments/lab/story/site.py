@@ -35,20 +35,18 @@ def write_site(directory: Path, *, wheel: str = "") -> int:
 
 def _pages(wheel: str) -> Iterator[tuple[str, str]]:
     chapters = [told(number) for number in range(1, len(titles()) + 1)]
-    before, after = frame("story.html", holds="story", wheel=_element(wheel, ""))
-    before = before.replace('data-lab="lab"', f'data-lab="{LAB}"')
+    before, after = frame("story.html", holds="story", site=_elements(wheel, ""))
     yield "index.html", f"{before}{data_of(chapters)}{after}"
-    before, after = frame(wheel=_element(wheel, ""))
+    before, after = frame(site=_elements(wheel, ""))
     yield LAB, f"{before}{data_of(run_of(play(scenarios()[0].script)))}{after}"
-    before, after = frame(wheel=_element(wheel, "../"))
+    before, after = frame(site=_elements(wheel, "../"))
     for chapter in chapters:
         for place, script in enumerate(chapter["runs"]):
             run = data_of(run_of(play(script)))
             yield f"runs/{chapter['number']}-{place}.html", f"{before}{run}{after}"
 
 
-def _element(wheel: str, root: str) -> str:
-    """Return the element that tells a page where Python and the lab are; *root* leads there."""
-    if not wheel:
-        return ""
-    return f'<meta name="wheel" content="{root}{wheel}" data-lab="{root}{LAB}">\n'
+def _elements(wheel: str, root: str) -> str:
+    """Return the elements that tell a page where the site and its Python are, from *root*."""
+    site = f'<meta name="site" content="{root}">\n'
+    return f'{site}<meta name="wheel" content="{root}{wheel}">\n' if wheel else site
