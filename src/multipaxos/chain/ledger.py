@@ -17,8 +17,9 @@ from multipaxos.chain.links import (
     Update,
     Updates,
 )
-from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, amend
-from multipaxos.machines.pipelines import PIPELINE
+from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, amend, quota_mib_of
+from multipaxos.machines.pipelines import PIPELINE, TRANSACTION
+from multipaxos.machines.quota import apply_within
 from multipaxos.machines.sizes import TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import (
     Command,
@@ -106,8 +107,8 @@ def _apply_updates(
     sessions = dict(snapshot.sessions)
     time = snapshot.time + link.passed
     machine = newest.of_version(1 if charter is None else charter.rules.machine_version).at(time)
-    if charter is not None:
-        sessions_max = charter.rules.sessions_max
+    sessions_max = sessions_max if charter is None else charter.rules.sessions_max
+    quota_mib = quota_mib_of(charter)
     outcomes: list[tuple[RequestID, Outcome]] = []
     applied: list[Command] = []
     done: list[Command] = []
@@ -116,22 +117,20 @@ def _apply_updates(
         is_read = machine.is_read(command)
         outcome = None if is_read else outcome_so_far(update, sessions, forgotten_before)
         if outcome is None:
-            before = value
             result: Result
             if command[0] == MULTIPAXOS:
                 charter, result = amend(charter, number, command)
+            elif is_read:
+                _, result = apply_safely(machine, value, command)
             else:
-                value, result = apply_safely(machine, before, command)
+                value, result, changing = apply_within(quota_mib, machine, value, command)
+                applied += changing
             outcome = Chosen(link=number, result=result)
-            if value is not before:
-                applied.append(command)
             # A read needs no session: repeating it is harmless, and its result may be large.
             if not is_read:
                 done.append(command)
                 sessions.pop(request_id.client, None)
-                # The first release, whose chains have no charter, remembers less.
-                is_shared = charter is not None and command[0] == PIPELINE
-                result = _remembered(result, is_shared=is_shared)
+                result = _remembered(result, is_shared=_is_shared(command, charter, quota_mib))
                 sessions[request_id.client] = Session(
                     sequence=request_id.sequence, link=number, result=result
                 )
@@ -160,6 +159,15 @@ def _amended(after: Snapshot, charter: Charter, version: int, newest: StateMachi
         value = newest.of_version(later).upgraded(value)
     is_master_left = after.master is not None and charter.member(after.master.uid) is None
     return replace(after, value=value, master=None if is_master_left else after.master)
+
+
+def _is_shared(command: Command, charter: Charter | None, quota_mib: int) -> bool:
+    """Tell whether the results of *command* are remembered one by one; older chains keep less."""
+    return (
+        charter is not None
+        if command[0] == PIPELINE
+        else command[0] == TRANSACTION and quota_mib > 0
+    )
 
 
 def _remembered(result: Result, *, is_shared: bool) -> Result:

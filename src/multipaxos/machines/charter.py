@@ -110,6 +110,11 @@ def version_of_machine(charter: Charter | None) -> int:
     return 1 if charter is None else charter.rules.machine_version
 
 
+def quota_mib_of(charter: Charter | None) -> int:
+    """Return the quota of the state under *charter*; 0 if there is none."""
+    return 0 if charter is None else charter.rules.quota_mib
+
+
 def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
     """Return the quorums of *voters* under *rules*; ValueError if they might not overlap."""
     majority = Quorums.majority(voters)

@@ -195,6 +195,7 @@ _LATER = frozenset(
         ("Snapshot", "time"),
         ("Updates", "passed"),
         ("Founding", "rules"),
+        ("Rules", "quota_mib"),
         ("Founding", "succeeds"),
         ("WhereAreYou", "release"),
         ("IAmAt", "release"),

@@ -7,7 +7,8 @@ from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapshot, Update, Updates
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, version_of_machine
+from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
+from multipaxos.machines.quota import apply_within
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely
 
 CHECKPOINT_LINKS = 64
@@ -60,6 +61,7 @@ class ChainModel:
         self.done: dict[RequestID, Done] = {}
         self.backup: Snapshot | None = None
         self._sessions_max = sessions_max
+        self._quota_mib = 0
         self._charter: Charter | None = None
         self._sessions: dict[str, Done] = {}
         self._forgotten_before = 0
@@ -88,6 +90,7 @@ class ChainModel:
         elif isinstance(link, Updates):
             if self._charter is not None:
                 self._sessions_max = self._charter.rules.sessions_max
+            self._quota_mib = quota_mib_of(self._charter)
             time += link.passed
             self.machine = self.machine.at(time)
             for update in link.updates:
@@ -161,7 +164,7 @@ class ChainModel:
         if update.command[0] == MULTIPAXOS:
             self._charter, result = amend(self._charter, number, update.command)
         else:
-            value, result = apply_safely(self.machine, value, update.command)
+            value, result, _ = apply_within(self._quota_mib, self.machine, value, update.command)
         done = self.done[update.request_id] = Done(sequence, number, result)
         self._sessions.pop(client, None)
         self._sessions[client] = changed[client] = done

@@ -95,13 +95,17 @@ def execute(connection: "ClientConnection", transaction: Execute) -> None:
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
 
-    if session.watched:
-        conditional = pipelines.pack_conditional(session.watched.values(), commands)
-        connection.proposals.submit(conditional, reply_to)
-    elif session.watched is not None and commands:
-        connection.proposals.submit(connection.proposals.pack(commands), reply_to)
-    else:
+    if session.watched is None or not (session.watched or commands):
         connection.output.send(reply_with(None if session.watched is None else ()))
+        return
+    machine = port.service.replica.machine
+    # At the quota, a pipeline may be applied in part, but a transaction never is.
+    may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
+    if session.watched or may_exceed:
+        command = pipelines.pack_conditional(session.watched.values(), commands)
+    else:
+        command = connection.proposals.pack(commands)
+    connection.proposals.submit(command, reply_to)
 
 
 def _replies(

@@ -1,0 +1,175 @@
+"""The quota refuses writes that would make the state too large, and nothing else."""
+
+from dataclasses import replace
+from typing import Any, ClassVar
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from immutables import Map
+from tests.chain.support import CHARTER, link_of, request
+from typing_extensions import override
+
+from multipaxos.chain.ledger import Effect, apply_link
+from multipaxos.chain.links import Chosen, Snapshot, Update
+from multipaxos.machines import find_machine
+from multipaxos.machines.charter import Rules
+from multipaxos.machines.pipelines import Pipelining, pack, pack_conditional
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, apply_within, size_of
+from multipaxos.machines.sizes import TOO_LARGE
+from multipaxos.machines.state_machine import (
+    Command,
+    CommandForm,
+    Failure,
+    Result,
+    State,
+    StateMachine,
+    changes_of,
+)
+
+MACHINE = find_machine("dictionary")
+FULL = Map({"big": "x" * (MIB - 2 * ENTRY_BYTES - len("bigk12")), "k": "12"})
+
+
+def apply(state: State, command: Command, quota_mib: int = 1) -> tuple[Effect, Result]:
+    """Return the effect of a link with *command*, and the command's result."""
+    rules = Rules(sessions_max=9, machine_version=3, quota_mib=quota_mib)
+    before = Snapshot(value=state, charter=replace(CHARTER, rules=rules))
+    link = link_of(Update(request_id=request(), command=command, since=1))
+    effect = apply_link(before, 1, link, machine=MACHINE, sessions_max=9)
+    ((_, outcome),) = effect.outcomes
+    assert isinstance(outcome, Chosen)
+    return effect, outcome.result
+
+
+def is_refusal(result: Result) -> bool:
+    """Tell whether *result* says that the quota is reached."""
+    return isinstance(result, Failure) and result.text.startswith("OOM the state would exceed")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "SET n 1",
+        "SET k 123",
+        "SET k 1é",
+        "APPEND k 3",
+        "INCRBY k 88",
+        "SETRANGE k 2 x",
+        "RENAME k kk",
+    ],
+)
+def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> None:
+    """By a single byte. With a higher quota, or none, it is applied."""
+    words = tuple(command.split())
+    effect, result = apply(FULL, words)
+
+    assert size_of(FULL) == MIB
+    assert is_refusal(result)
+    assert (effect.snapshot.value, effect.applied) == (FULL, ())
+    assert apply(FULL, words, 2)[0].applied == apply(FULL, words, 0)[0].applied == (words,)
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["GET k", "DEL k", "FLUSHALL", "SET k 34 EX 5", "INCR k", "EXPIREAT k 9 NOW 1", "SET big x"],
+)
+@pytest.mark.parametrize("state", [FULL, FULL.set("more", "x" * MIB)], ids=["at", "above"])
+def test_what_does_not_grow_the_state_goes_on(command: str, state: State) -> None:
+    """Also in a chain that had more data before it got its quota."""
+    words = tuple(command.split())
+    effect, result = apply(state, words)
+
+    assert (effect.snapshot.value, result) == MACHINE.apply(state, words)
+
+
+def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
+    """They may be different clients'. Watchers hear only of those that were applied."""
+    commands: list[Command] = [("SET", "n", "1" * 9), ("DEL", "k"), ("SET", "m", "1"), ("GET", "n")]
+
+    effect, results = apply(FULL, pack(commands, reads=False))
+
+    assert isinstance(results, tuple)
+    assert is_refusal(results[0])
+    assert results[1:] == (1, True, None)
+    assert changes_of(effect.applied, FULL, MACHINE) == (("k", None), ("m", "1"))
+
+
+def test_a_transaction_is_refused_as_a_whole() -> None:
+    """What counts is the state after it."""
+    moving: list[Command] = [("SET", "n", "12"), ("DEL", "k")]
+
+    effect, result = apply(FULL, pack_conditional([], [*moving, ("SET", "m", "1")]))
+
+    assert is_refusal(result)
+    assert effect.snapshot.value is FULL
+    assert apply(FULL, pack_conditional([], moving))[1] == (True, 1)
+
+
+@pytest.mark.parametrize("words", [("SETRANGE", "2000000", "x"), ("INCRBYFLOAT", "1e4900")])
+def test_a_transaction_that_would_build_far_too_much_is_not_tried(words: Command) -> None:
+    """These would take 40 GB and 100 MB."""
+    commands = [(words[0], str(number), *words[1:]) for number in range(20_000)]
+
+    assert is_refusal(apply(Map(), pack_conditional([], commands))[1])
+
+
+@pytest.mark.parametrize("quota_mib, remembered", [(2, (13, TOO_LARGE)), (0, TOO_LARGE)])
+def test_a_transactions_short_results_are_remembered(quota_mib: int, remembered: Result) -> None:
+    """Not in a chain of the second release, whose servers keep less."""
+    effect, _ = apply(FULL, pack_conditional([], [("INCR", "k"), ("GET", "big")]), quota_mib)
+
+    assert effect.snapshot.sessions["client"].result == remembered
+
+
+keys = st.sampled_from(["", "a", "é"])
+commands = st.one_of(
+    st.tuples(st.sampled_from(["SET", "APPEND", "GETSET"]), keys, st.text(max_size=3)),
+    st.tuples(st.sampled_from(["DEL", "INCR", "SET"]), keys),
+    st.tuples(st.just("RENAME"), keys, keys),
+    st.tuples(st.just("EXPIRE"), keys, st.sampled_from(["0", "9"])),
+    st.just(("FLUSHALL",)),
+)
+
+
+@given(
+    st.sampled_from(["dictionary", "register"]),
+    st.lists(st.lists(commands, min_size=1, max_size=3), max_size=6),
+)
+def test_the_size_does_not_depend_on_the_way_to_a_state(
+    kind: str, pipelines: list[list[Command]]
+) -> None:
+    """A server that has just loaded it refuses the same writes as one that applied all links."""
+    machine = find_machine(kind)
+    state = machine.initial()
+
+    for pipeline in pipelines:
+        state = apply_within(1, machine, state, pack(pipeline, reads=False)).state
+        assert size_of(state) == size_of(Map(state.items()) if isinstance(state, Map) else state)
+
+
+class Log(StateMachine):
+    """A machine without keys, whose state is nested."""
+
+    kind = "log"
+    forms: ClassVar = {"ADD": CommandForm(usage="ADD text", arguments_min=1, arguments_max=1)}
+
+    @override
+    def initial(self) -> Any:
+        """Return no entries."""
+        return ()
+
+    @override
+    def apply(self, state: Any, command: Command) -> tuple[Any, Result]:
+        """Add an entry."""
+        return (*state, Map({"text": command[1], "seen": None})), True
+
+
+def test_a_machine_of_ones_own_has_a_quota_too() -> None:
+    """Its whole state is measured."""
+    machine, add = Pipelining(Log()), ("ADD", "x" * (MIB // 2))
+
+    first = apply_within(1, machine, (), add)
+
+    assert first.result is True
+    assert is_refusal(apply_within(1, machine, first.state, add).result)
