@@ -55,3 +55,28 @@ def test_what_is_no_history_gets_a_sentence(tmp_path: Path) -> None:
     assert result.exit_code == absent.exit_code == 2
     assert "history.edn, line 1 is not an operation" in result.output
     assert "cannot be read: No such file" in absent.output
+
+
+@pytest.mark.parametrize(
+    "fields, cause",
+    [
+        ('"called_at": NaN, "returned_at": 5', "must be finite"),
+        ('"called_at": 4, "returned_at": "nan"', "must be finite"),
+        ('"called_at": Infinity', "must be finite"),
+        ('"called_at": 1e999', "must be finite"),
+        ('"returned_at": -Infinity', "must be finite"),
+        (f'"called_at": {10**400}', "too large"),
+        ('"called_at": 5, "returned_at": 4', "returned before it was called"),
+        ('"calledAt": 4, "returned_at": 5', "'calledAt', but no 'called_at'"),
+        ('"called_at": 4, "returned_at": 5, "link": NaN', "link must be a whole number"),
+    ],
+    ids=lambda text: text[:30],
+)
+def test_times_that_make_no_sense_are_refused(tmp_path: Path, fields: str, cause: str) -> None:
+    """A stale read must not pass because nobody can tell when it happened."""
+    read = f'{{"name": "a/1", "command": ["GET"], "status": "ok", "result": null, {fields}}}'
+
+    result = judge(tmp_path / "history.jsonl", read)
+
+    assert result.exit_code == 2
+    assert cause in result.output

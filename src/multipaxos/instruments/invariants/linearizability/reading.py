@@ -10,6 +10,7 @@ are not known; an error is ``{"error": "ERR ..."}``.
 import json
 import math
 from collections.abc import Iterator
+from difflib import get_close_matches
 from typing import Any
 
 from multipaxos.errors import MultipaxosError
@@ -35,6 +36,8 @@ COMMANDS = {
     "append": "APPEND",
 }
 """What the functions of one key are called here."""
+
+OPTIONAL = ("result", "called_at", "returned_at")
 
 NEMESIS = "nemesis"
 """The process that injects Jepsen's faults; it is not a client."""
@@ -104,19 +107,46 @@ def read_history(
 def _operation(line: str, number: int) -> Operation:
     try:
         fields = json.loads(line)
+        _refuse_misspelled(fields)
+        called_at, returned_at = _interval(fields)
         return Operation(
             name=_words([fields["name"]])[0],
             command=_words(fields["command"]),
             status=Status(fields["status"]),
             result=_frozen(fields["result"]) if "result" in fields else UNTOLD,
-            called_at=float(fields.get("called_at", -math.inf)),
-            returned_at=float(fields.get("returned_at", math.inf)),
-            link=fields.get("link"),
+            called_at=called_at,
+            returned_at=returned_at,
+            link=_link(fields.get("link")),
         )
     except KeyError as error:
         raise BadHistoryError(f"line {number}: an operation without its {error}") from error
-    except (ValueError, TypeError, AttributeError, RecursionError) as error:
+    except (ValueError, TypeError, AttributeError, OverflowError, RecursionError) as error:
         raise BadHistoryError(f"line {number} is not an operation: {error}") from error
+
+
+def _refuse_misspelled(fields: dict[str, Any]) -> None:
+    """Refuse a near miss of an optional field: without that field, more histories would pass."""
+    others = fields.keys() - {"name", "command", "status", "link", *OPTIONAL}
+    for missing in (name for name in OPTIONAL if others and name not in fields):
+        for found in get_close_matches(missing, others, n=1, cutoff=0.75):
+            raise ValueError(f"it has {found!r}, but no {missing!r}")
+
+
+def _interval(fields: dict[str, Any]) -> tuple[float, float]:
+    called_at = float(fields.get("called_at", -math.inf))
+    returned_at = float(fields.get("returned_at", math.inf))
+    # NaN fails every comparison.
+    if not (called_at < math.inf and returned_at > -math.inf):
+        raise ValueError(f"its times must be finite numbers, not {called_at} and {returned_at}")
+    if returned_at < called_at:
+        raise ValueError("it returned before it was called")
+    return called_at, returned_at
+
+
+def _link(link: object) -> int | None:
+    if link is None or type(link) is int:
+        return link
+    raise TypeError("its link must be a whole number")
 
 
 def _words(words: Any) -> tuple[str, ...]:
