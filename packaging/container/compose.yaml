@@ -4,7 +4,7 @@
 name: multipaxos
 
 x-server: &server
-  image: multipaxos
+  # Each service gets a tag of its own: builds that run side by side cannot share one.
   build:
     context: ../..
     dockerfile: packaging/container/Containerfile

@@ -65,6 +65,7 @@ def test_each_service_of_the_compose_file_runs_its_server() -> None:
         assert arguments[arguments.index("--config") + 1] == health[-1] == config[1]
         assert state == [name, arguments[arguments.index("--state-dir") + 1]]
         assert name in compose["volumes"]
+        assert "image" not in service, "three builds would race for one tag"
 
 
 def test_each_pod_of_the_manifest_is_a_server_of_its_configuration(tmp_path: Path) -> None:
