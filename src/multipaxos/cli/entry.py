@@ -11,12 +11,17 @@ from typing import Any
 import click
 from typing_extensions import override
 
+from multipaxos.runtime.systems import why_no_servers
+
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_NOT_DONE = 3
 EXIT_UNDECIDED = 4
 EXIT_INTERRUPTED = 128 + signal.SIGINT
-EXIT_BROKEN_PIPE = 128 + signal.SIGPIPE
+EXIT_BROKEN_PIPE = 128 + 13  # SIGPIPE, which Windows lacks.
+
+FOR_SERVERS = frozenset({"server", "restore", "cluster", "demo", "bench"})
+"""The commands that only work on a system that can run servers."""
 
 
 class FailedError(click.ClickException):
@@ -75,6 +80,8 @@ class Commands(click.Group):
         """Return the command *cmd_name*; None if there is none."""
         if cmd_name not in self.homes:
             return None
+        if cmd_name in FOR_SERVERS and (why := why_no_servers()):
+            return _refusal(cmd_name, why)
         module = import_module(self.homes[cmd_name])
         if hasattr(module, "__path__"):
             module = import_module(f"{module.__name__}.{cmd_name}")
@@ -124,6 +131,21 @@ class Commands(click.Group):
         """Run the command; report a closed pipe before click exits."""
         with _reporting_closed_pipe():
             return super().invoke(ctx)
+
+
+def _refusal(name: str, why: str) -> click.Command:
+    """Return a stand-in for the command *name*, which says *why* it cannot work here."""
+
+    def refuse() -> None:
+        raise BadInputError(f"multipaxos {name} does not work on this system: {why}.")
+
+    return click.Command(
+        name,
+        callback=refuse,
+        short_help="Needs Linux or macOS.",
+        add_help_option=False,
+        context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
+    )
 
 
 class _PipeClosedError(Exception):

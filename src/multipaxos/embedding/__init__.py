@@ -4,6 +4,11 @@ A server embedded in your program; see :class:`ReplicatedValue`.
 Read it in this order: replicated_value, surroundings, local_watch, own.
 """
 
+from multipaxos.runtime.systems import why_no_servers
+
+if _why := why_no_servers():
+    raise ImportError(f"ReplicatedValue does not work on this system: {_why}")
+
 from multipaxos.embedding.replicated_value import ReplicatedValue
 from multipaxos.embedding.surroundings import NotRunningError
 

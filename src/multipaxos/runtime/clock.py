@@ -31,7 +31,11 @@ def choose_clock(platform: str) -> int:
     return clock
 
 
-boot_seconds: Callable[[], float] = partial(time.clock_gettime, choose_clock(sys.platform))
+boot_seconds: Callable[[], float] = (
+    partial(time.clock_gettime, choose_clock(sys.platform))
+    if hasattr(time, "clock_gettime")
+    else time.monotonic  # For clients on Windows, where this clock counts suspended time.
+)
 """Return the seconds since boot, or since some other fixed moment."""
 
 

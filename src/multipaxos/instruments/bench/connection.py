@@ -2,9 +2,9 @@
 
 import errno
 import os
-import select
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import cycle, islice
 from time import monotonic_ns
 from typing import Any
@@ -13,14 +13,12 @@ import hiredis
 
 from multipaxos.instruments.bench.access import Access
 from multipaxos.instruments.bench.plan import Endpoint
+from multipaxos.instruments.bench.poller import READING, WRITING
 from multipaxos.instruments.bench.tally import Tally
 from multipaxos.instruments.bench.tape import OK_REPLY, Entry
 
 RECEIVE_BYTES_MIN = 512
 RECEIVE_BYTES_MAX = 1 << 20
-
-READING = select.EPOLLIN
-WRITING = select.EPOLLOUT
 
 Address = tuple[socket.AddressFamily, Any, str]
 """A server's address family, socket address and host name."""
@@ -50,7 +48,7 @@ class Connection:
         addresses: Sequence[Address],
         tape: Sequence[Entry],
         tally: Tally,
-        epoll: select.epoll,
+        poller: Any,
         access: Access,
     ) -> None:
         """Create client *number*, which determines its first address and *tape* position."""
@@ -62,10 +60,11 @@ class Connection:
         # Each client starts at a different position and wraps around.
         self._tape = islice(cycle(tape), number * 97 % len(tape), None)
         self._tally = tally
-        self._epoll = epoll
+        self._poller = poller
         self._access = access
         self._unsent = memoryview(b"")
         self._socket: Any = None
+        self._descriptor: int | None = None
         self._host = ""
         self._reader: hiredis.Reader = hiredis.Reader()
         self._began = 0
@@ -84,8 +83,9 @@ class Connection:
         if error not in (0, errno.EINPROGRESS):
             raise OSError(error, os.strerror(error))
         self._reader = hiredis.Reader()
-        self._epoll.register(self._socket, READING | WRITING)
+        self._poller.register(self._socket, READING | WRITING)
         descriptor: int = self._socket.fileno()
+        self._descriptor = descriptor
         return descriptor
 
     def close(self) -> None:
@@ -94,6 +94,11 @@ class Connection:
             self._tally.unknown += self.entry.size - self.answered
         self.entry = None
         self.is_open = False
+        if self._descriptor is not None:
+            # A failed TLS handshake has closed the socket, and epoll has then forgotten it.
+            with suppress(OSError):
+                self._poller.unregister(self._descriptor)
+            self._descriptor = None
         if self._socket is not None:
             self._socket.close()
             self._socket = None
@@ -106,7 +111,7 @@ class Connection:
         self._socket = self._access.enter(self._socket, self._host)
         self._socket.settimeout(0)
         self.is_open = True
-        self._epoll.modify(self._socket, READING)
+        self._poller.modify(self._socket, READING)
 
     # -- requests ----------------------------------------------------------------------------------
 
@@ -122,7 +127,7 @@ class Connection:
             sent = 0
         if sent < len(request):
             self._unsent = memoryview(request)[sent:]
-            self._epoll.modify(self._socket, READING | WRITING)
+            self._poller.modify(self._socket, READING | WRITING)
 
     def send_rest(self) -> None:
         """Continue a partial send."""
@@ -132,7 +137,7 @@ class Connection:
             return
         self._unsent = self._unsent[sent:]
         if not self._unsent:
-            self._epoll.modify(self._socket, READING)
+            self._poller.modify(self._socket, READING)
 
     def receive(self) -> int:
         """Read replies; return the current time if the entry is complete, otherwise 0."""

@@ -62,7 +62,7 @@ class _NonBlockingSocket(SSLSocket):
     def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
         try:
             received = super().recv(buflen, flags)
-            # Data that is already decrypted does not wake epoll.
+            # Data that is already decrypted does not wake the poller.
             while received and self.pending():
                 received += super().recv(self.pending(), flags)
         except (SSLWantReadError, SSLWantWriteError) as error:

@@ -1,14 +1,14 @@
-"""The load itself: many clients in one loop over ``epoll``, as cheap as Python allows."""
+"""The load itself: many clients in one loop, as cheap as Python allows."""
 
 import os
 import random
-import select
 from collections import deque
 from collections.abc import Callable
 from time import monotonic_ns
 
-from multipaxos.instruments.bench.connection import READING, WRITING, Connection, address_of
+from multipaxos.instruments.bench.connection import Connection, address_of
 from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.poller import READING, WRITING, make_poller
 from multipaxos.instruments.bench.tally import LoadResult, Tally
 from multipaxos.instruments.bench.tape import counting_entry, tape
 
@@ -44,7 +44,7 @@ class Loader:
         self.tally = Tally()
         self._report = report
         self._is_orphan = is_orphan
-        self._epoll = select.epoll()
+        self._poller, self._turn_timeout = make_poller(TURN_SECONDS_MAX)
         self._by_descriptor: dict[int, Connection] = {}
         self._waiting: deque[tuple[int, Connection]] = deque()
         self._is_sending = False
@@ -59,7 +59,7 @@ class Loader:
                 addresses,
                 entries or [counting_entry(plan.load.pipeline, plan.content.key(number))],
                 self.tally,
-                self._epoll,
+                self._poller,
                 plan.access,
             )
             for number in range(plan.first_client, plan.first_client + plan.load.clients)
@@ -122,7 +122,7 @@ class Loader:
 
     def _turn(self) -> None:
         clients = self._by_descriptor
-        for descriptor, events in self._epoll.poll(TURN_SECONDS_MAX):
+        for descriptor, events in self._poller.poll(self._turn_timeout):
             client = clients[descriptor]
             try:
                 if events == READING and client.is_open:

@@ -32,7 +32,8 @@ PORTS = range(20_000, 32_000)
 KEPT_CHARACTERS_MAX = 2**20
 """The newest lines that a server printed are kept, up to this length."""
 LINE_CHARACTERS_MAX = 2**16
-_ENDS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_HANG_UP = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows lacks it.
+_ENDS = (signal.SIGINT, signal.SIGTERM, *_HANG_UP)
 
 
 class ServerProcess:
@@ -183,7 +184,7 @@ def interrupt_at_end() -> None:
 
     However this program ends, it must leave neither servers nor files behind.
     """
-    take_ends(_interrupt, (signal.SIGTERM, signal.SIGHUP))
+    take_ends(_interrupt, (signal.SIGTERM, *_HANG_UP))
     _interrupt_until_it_is_noticed()
 
 
@@ -226,7 +227,7 @@ def _interrupt_until_it_is_noticed() -> None:
 
     A signal may arrive while an object is being deleted, and exceptions raised there are lost.
     """
-    if not isinstance(sys.unraisablehook, _Again):
+    if hasattr(signal, "SIGALRM") and not isinstance(sys.unraisablehook, _Again):
         sys.unraisablehook = _Again(sys.unraisablehook)
 
 

@@ -46,6 +46,8 @@ def _run(name: str, width: int, folder: Path, printed: Path) -> int | None:
     paths = [path for path in sys.path if path and Path(path) != here]
     more = os.environ.get(VARIABLE)
     environment = {"PYTHONHASHSEED": "0", "PYTHONUTF8": "1"}
+    if "SYSTEMROOT" in os.environ:  # Python does not start on Windows without it.
+        environment["SYSTEMROOT"] = os.environ["SYSTEMROOT"]
     if more:
         environment[VARIABLE] = str(Path(more).absolute())
     with printed.open("wb") as output:
@@ -64,8 +66,15 @@ def _run(name: str, width: int, folder: Path, printed: Path) -> int | None:
             return None
         finally:
             if process.returncode is None:
-                os.killpg(process.pid, signal.SIGKILL)
-                process.wait()
+                _kill(process)
+
+
+def _kill(process: "subprocess.Popen[bytes]") -> None:
+    if hasattr(os, "killpg"):
+        os.killpg(process.pid, signal.SIGKILL)
+    else:
+        process.kill()
+    process.wait()
 
 
 def _read_verdict(path: Path) -> Verdict | None:
@@ -84,7 +93,7 @@ def _why_not(ended: int | None) -> str:
     match ended:
         case None:
             return f"It does not terminate: it was stopped after {SECONDS_MAX} s."
-        case _ if -ended in (signal.SIGXCPU, signal.SIGKILL):
+        case _ if ended < 0 and -ended in (signal.SIGXCPU, signal.SIGKILL):
             return "It loops for ever, and was stopped."
         case _:
             return "It ended the process in which it was checked."

@@ -5,11 +5,12 @@ The limits come from the operating system and Python's audit hooks. They stop a 
 not one that is written to escape.
 """
 
+import _thread
 import json
 import os
-import resource
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -24,12 +25,12 @@ from multipaxos.instruments.practice.solution import watchdog
 RESULT = "verdict.json"
 CPU_SECONDS_MAX = 30
 LIMITS = {
-    resource.RLIMIT_CPU: CPU_SECONDS_MAX,
-    resource.RLIMIT_AS: 2**30,
-    resource.RLIMIT_FSIZE: 2**20,
-    resource.RLIMIT_NOFILE: 64,
-    resource.RLIMIT_NPROC: 0,
-    resource.RLIMIT_CORE: 0,
+    "RLIMIT_CPU": CPU_SECONDS_MAX,
+    "RLIMIT_AS": 2**30,
+    "RLIMIT_FSIZE": 2**20,
+    "RLIMIT_NOFILE": 64,
+    "RLIMIT_NPROC": 0,
+    "RLIMIT_CORE": 0,
 }
 """Resource limits of the process: processor seconds, bytes of memory, file size, and so on."""
 
@@ -81,7 +82,12 @@ def main() -> None:
 
 
 def _limit() -> None:
-    for what, most in LIMITS.items():
+    try:
+        import resource  # noqa: PLC0415 - Windows lacks it
+    except ImportError:
+        return
+    for name, most in LIMITS.items():
+        what = getattr(resource, name)
         # Some systems lack some limits, and a hard limit cannot be raised.
         with suppress(ValueError, OSError):
             hard = resource.getrlimit(what)[1]
@@ -91,9 +97,23 @@ def _limit() -> None:
 
 def _watch(filename: str) -> None:
     """Raise OutOfTimeError in any call into *filename* that computes for too long."""
+    if not hasattr(signal, "setitimer"):
+        signal.signal(signal.SIGINT, watchdog(filename))
+        threading.Thread(target=_tick, daemon=True).start()
+        return
     signal.signal(signal.SIGVTALRM, watchdog(filename))
     # Most endless loops start in the first case: an early first signal halves the wait for them.
     signal.setitimer(signal.ITIMER_VIRTUAL, CALL_SECONDS_MAX / 10, CALL_SECONDS_MAX)
+
+
+def _tick() -> None:
+    """Interrupt the main thread as it uses processor time: Windows has no timer for that."""
+    due = time.process_time()
+    while True:
+        threading.Event().wait(CALL_SECONDS_MAX / 10)
+        if time.process_time() >= due:
+            _thread.interrupt_main()
+            due = time.process_time() + CALL_SECONDS_MAX
 
 
 def _sleep(_seconds: float) -> None:

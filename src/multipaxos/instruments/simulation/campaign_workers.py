@@ -3,7 +3,7 @@
 import multiprocessing
 import signal
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
@@ -31,19 +31,13 @@ class Workers(Generic[Task, Report]):
         self._at: dict[Connection, Task] = {}
         # A fresh interpreter for each: nothing of this one, its threads included, is copied.
         context = multiprocessing.get_context("spawn")
-        # Starting the resource tracker unblocks the signal, so start it first.
-        resource_tracker.ensure_running()
-        # Workers inherit the blocked signal, so it cannot interrupt their startup.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
-        try:
+        with _interrupts_blocked():
             for _ in range(jobs):
                 here, there = context.Pipe()
                 process = context.Process(target=_serve, args=(work, there), daemon=True)
                 self._processes[here] = process
                 process.start()
                 there.close()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
     def reports(self, tasks: Iterable[Task]) -> Iterator[Report]:
         """
@@ -91,7 +85,23 @@ class Workers(Generic[Task, Report]):
         return report
 
 
+@contextmanager
+def _interrupts_blocked() -> Iterator[None]:
+    """Block Ctrl+C. New workers inherit that, so it cannot interrupt their startup."""
+    if not hasattr(signal, "pthread_sigmask"):  # Windows
+        yield
+        return
+    # Starting the resource tracker unblocks the signal, so start it first.
+    resource_tracker.ensure_running()
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
 def _serve(work: Callable[[Task], Report], connection: Connection) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # For systems that cannot block it.
     # A closed connection means that the parent is gone.
     with suppress(EOFError, BrokenPipeError, ConnectionResetError):
         while True:

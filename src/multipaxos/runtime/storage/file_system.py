@@ -244,7 +244,9 @@ class RealFileSystem:
             sync_file(file.fileno())
 
     def sync_directory(self, directory: Path) -> None:
-        """Sync the directory itself."""
+        """Sync the directory itself, except on Windows, which has no way to do that."""
+        if not hasattr(os, "O_DIRECTORY"):
+            return
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
             sync_file(descriptor)
