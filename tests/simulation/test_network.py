@@ -93,7 +93,7 @@ def test_the_same_seed_loses_the_same_letters() -> None:
     assert carry(CRUEL, seed=3).arrived != carry(CRUEL, seed=4).arrived
 
 
-def network_in(weather: Weather) -> tuple[VirtualTime, PostOffice, SimulatedNetwork]:
+def network_in(weather: Weather) -> tuple[VirtualTime, PostOffice, SimulatedNetwork[Envelope]]:
     """Return a network with its time and its office."""
     time, office = VirtualTime(), PostOffice()
     network = SimulatedNetwork(

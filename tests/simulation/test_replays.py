@@ -16,14 +16,16 @@ REPLAYED = 0.2
 class Recorder:
     """Sends again, now and then, any of all the messages that there ever were."""
 
-    def __init__(self, send: Callable[[SimulatedNetwork, Envelope], None], seed: int) -> None:
+    def __init__(
+        self, send: Callable[[SimulatedNetwork[Envelope], Envelope], None], seed: int
+    ) -> None:
         """Record what *send* sends."""
         self.count = 0
         self._recorded: list[Envelope] = []
         self._send = send
         self._rng = Random(seed)
 
-    def send(self, network: SimulatedNetwork, envelope: Envelope) -> None:
+    def send(self, network: SimulatedNetwork[Envelope], envelope: Envelope) -> None:
         """Send *envelope*, and perhaps an old one."""
         self._send(network, envelope)
         self._recorded.append(envelope)

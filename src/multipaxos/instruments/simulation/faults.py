@@ -24,6 +24,8 @@ SERVERS_MAX = 9
 GROUP_SHARE = 0.3
 """The probability that a server is on the same side of a partition as its target."""
 
+Pair = tuple[PeerID, PeerID]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
@@ -75,6 +77,15 @@ class Fault:
         left = tuple(uid for uid, join in zip(others[:-1], joins, strict=False) if join)
         return left, tuple(uid for uid in others if uid not in left)
 
+    def cuts(self, uids: Sequence[PeerID]) -> tuple[Pair, ...]:
+        """Return the wires that this partition, bridge or one-way fault blocks."""
+        if self.kind is FaultKind.BRIDGE:
+            return between(*self.sides(uids))
+        if self.kind is FaultKind.ONE_WAY:
+            return ((self.server(uids), self.other(uids)),) if len(uids) > 1 else ()
+        group = self.group(uids)
+        return between(group, [uid for uid in uids if uid not in group])
+
     def describe(self, uids: Sequence[PeerID]) -> str:
         """Return the fault in words."""
         if self.aim is not None:
@@ -90,6 +101,11 @@ class Fault:
         if self.kind is FaultKind.ONE_WAY and len(uids) > 1:
             whom = f"from {self.server(uids)} to {self.other(uids)}"
         return f"{self.number}: at {self.at:.3f} s {self.kind} {whom}, {self.seconds:.3f} s"
+
+
+def between(left: Sequence[PeerID], right: Sequence[PeerID]) -> tuple[Pair, ...]:
+    """Return the wires between two groups of servers, in both directions."""
+    return tuple(pair for one in left for other in right for pair in ((one, other), (other, one)))
 
 
 def draw_faults(seed: int, plan: FaultPlan, seconds: float) -> tuple[Fault, ...]:

@@ -32,7 +32,7 @@ class ManualNetwork:
     deliver; what it keeps back stays held, as in a network that is merely slow.
     """
 
-    def __init__(self, *, deliver: Callable[[Envelope], bool], postal: Postal) -> None:
+    def __init__(self, *, deliver: Callable[[Envelope], bool], postal: Postal[Envelope]) -> None:
         """Begin with nothing in flight."""
         self.wires = Wires()
         self.held: list[Envelope] = []

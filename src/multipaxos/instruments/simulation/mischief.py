@@ -10,7 +10,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.copies import Copies
 from multipaxos.instruments.simulation.disk import Cut
 from multipaxos.instruments.simulation.fault_plan import FaultKind, Gone
-from multipaxos.instruments.simulation.faults import Fault
+from multipaxos.instruments.simulation.faults import Fault, Pair, between
 from multipaxos.instruments.simulation.moments import Aim
 from multipaxos.machines.charter import Charter, quorums_of
 
@@ -32,8 +32,6 @@ FATAL = frozenset(
     )
 )
 """Faults that kill processes, and with them all state in memory."""
-
-Pair = tuple[PeerID, PeerID]
 
 
 class Mischief:
@@ -70,8 +68,8 @@ class Mischief:
             FaultKind.PAUSE: self._pause,
             FaultKind.STALL: self._stall,
             FaultKind.PARTITION: self._partition,
-            FaultKind.ONE_WAY: self._block,
-            FaultKind.BRIDGE: self._bridge,
+            FaultKind.ONE_WAY: self._partition,
+            FaultKind.BRIDGE: self._partition,
             FaultKind.CLOCK: self._change_clock,
         }
 
@@ -104,7 +102,7 @@ class Mischief:
         self._cuts.clear()
         if gone is Gone.CUT_OFF:
             rest = tuple(uid for uid in cluster.uids if uid not in victims)
-            self._cuts[0] = _between(victims, rest)
+            self._cuts[0] = between(victims, rest)
         self._cut_wires()
         for server in cluster.servers.values():
             cluster.mend_disk(server.uid)
@@ -264,19 +262,7 @@ class Mischief:
     # -- wires -------------------------------------------------------------------------------------
 
     def _partition(self, fault: Fault) -> bool:
-        uids = self._cluster.uids
-        group = fault.group(uids)
-        rest = tuple(uid for uid in uids if uid not in group)
-        return self._cut_for_a_while(fault, _between(group, rest))
-
-    def _block(self, fault: Fault) -> bool:
-        uids = self._cluster.uids
-        if len(uids) == 1:
-            return False
-        return self._cut_for_a_while(fault, ((fault.server(uids), fault.other(uids)),))
-
-    def _bridge(self, fault: Fault) -> bool:
-        return self._cut_for_a_while(fault, _between(*fault.sides(self._cluster.uids)))
+        return self._cut_for_a_while(fault, fault.cuts(self._cluster.uids))
 
     def _cut_for_a_while(self, fault: Fault, pairs: tuple[Pair, ...]) -> bool:
         def mend() -> None:
@@ -343,7 +329,3 @@ class Mischief:
                 quorums_of(cluster.founders, rules),
             )
         )
-
-
-def _between(left: Sequence[PeerID], right: Sequence[PeerID]) -> tuple[Pair, ...]:
-    return tuple(pair for one in left for other in right for pair in ((one, other), (other, one)))

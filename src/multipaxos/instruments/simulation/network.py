@@ -4,14 +4,13 @@ The network between simulated servers, with every fault that UDP has.
 Faults are drawn from a seed, so they are reproducible.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from enum import StrEnum
 from functools import partial
 from random import Random
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 from composable_paxos import PeerID
-from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.clock import Planned, VirtualTime
 from multipaxos.instruments.simulation.weather import (
     CALM,
@@ -51,13 +50,33 @@ class LostBecause(StrEnum):
     RECEIVER_DOWN = "receiver is down"
 
 
-class Postal(Protocol):
+class Addressed(Protocol):
+    """What the network carries: an envelope of ours, or of another program."""
+
+    @property
+    def sender(self) -> PeerID:
+        """The server that sent it."""
+
+    @property
+    def receiver(self) -> PeerID:
+        """The server that it is for."""
+
+    @property
+    def message(self) -> object:
+        """What it holds."""
+
+
+E = TypeVar("E", bound=Addressed)
+E_contra = TypeVar("E_contra", bound=Addressed, contravariant=True)
+
+
+class Postal(Protocol[E_contra]):
     """Sees what the network does to messages; changes nothing."""
 
-    def dropped(self, envelope: Envelope, reason: str) -> None:
+    def dropped(self, envelope: E_contra, reason: str) -> None:
         """Report that *envelope* was dropped."""
 
-    def duplicated(self, envelope: Envelope) -> None:
+    def duplicated(self, envelope: E_contra) -> None:
         """Report that *envelope* was duplicated."""
 
 
@@ -100,7 +119,7 @@ class Wires:
         return (sender, receiver) not in self.blocked
 
 
-class SimulatedNetwork:
+class SimulatedNetwork(Generic[E]):
     """
     Carries envelopes after a delay, or loses, doubles and reorders them, as its *weather* is.
 
@@ -118,10 +137,11 @@ class SimulatedNetwork:
         *,
         seed: str,
         weather: Weather,
-        deliver: Callable[[Envelope], bool],
-        postal: Postal,
+        deliver: Callable[[E], bool],
+        postal: Postal[E],
+        kind_of: Callable[[Any], Hashable] = type,
     ) -> None:
-        """Carry messages in *weather*."""
+        """Carry messages in *weather*, whose hindrances go by the *kind_of* a message."""
         self.weather = weather
         self.wires = Wires()
         self.in_flight = 0
@@ -130,9 +150,10 @@ class SimulatedNetwork:
         self._seed = seed
         self._deliver = deliver
         self._postal = postal
+        self._kind_of = kind_of
         self._chances: dict[Wire, Chance] = {}
         self._stopped_until: dict[Wire, float] = {}
-        self._spells: dict[type, tuple[float, bool]] = {}
+        self._spells: dict[Hashable, tuple[float, bool]] = {}
         self._spell_chance = Random(f"{seed}/jams").random
 
     @property
@@ -151,32 +172,33 @@ class SimulatedNetwork:
             or bool(weather.hindrances)
         )
 
-    def under_way(self) -> list[Envelope]:
+    def under_way(self) -> list[E]:
         """Return the messages in flight in order of arrival; a duplicate appears twice."""
         return [arrival.args[0] for _, arrival in self._arrivals()]
 
-    def take(self, envelope: Envelope) -> None:
+    def take(self, envelope: E) -> None:
         """Remove the first copy of *envelope* from the network."""
         planned = next(p for p, arrival in self._arrivals() if arrival.args[0] is envelope)
         planned.cancelled = True
         self.in_flight -= 1
 
-    def arrive(self, envelope: Envelope) -> None:
+    def arrive(self, envelope: E) -> None:
         """Let *envelope*, which was taken, arrive now."""
         self.in_flight += 1
         self._arrive(envelope, (envelope.sender, envelope.receiver))
 
-    def carry(self, envelope: Envelope, *, delay_seconds: float | None = None) -> None:
+    def carry(self, envelope: E, *, delay_seconds: float | None = None) -> None:
         """Deliver *envelope* after *delay_seconds*; by default the weather sets the delay."""
         wire = (envelope.sender, envelope.receiver)
         if delay_seconds is None:
             self._post(envelope, wire, self._chances.get(wire) or self._new_chances(wire))
             return
         self.in_flight += 1
-        arrives_at = self._time.now + delay_seconds + self._jam_seconds(type(envelope.message))
+        jam_seconds = self._jam_seconds(self._kind_of(envelope.message))
+        arrives_at = self._time.now + delay_seconds + jam_seconds
         self._time.call_at(arrives_at, partial(self._arrive, envelope, wire))
 
-    def send(self, envelope: Envelope) -> None:
+    def send(self, envelope: E) -> None:
         """Send *envelope* on its way, or lose it."""
         wire = (envelope.sender, envelope.receiver)
         if wire in self.wires.blocked:
@@ -200,8 +222,8 @@ class SimulatedNetwork:
             if isinstance(planned.action, partial) and planned.action.func == self._arrive
         ]
 
-    def _send_eventfully(self, envelope: Envelope, wire: Wire, chance: Chance) -> None:
-        weather = self._weather.hindrances.get(type(envelope.message), self._weather)
+    def _send_eventfully(self, envelope: E, wire: Wire, chance: Chance) -> None:
+        weather = self._weather.hindrances.get(self._kind_of(envelope.message), self._weather)
         if weather.loss and chance() < weather.loss:
             self._postal.dropped(envelope, LostBecause.LOSS)
             return
@@ -210,23 +232,23 @@ class SimulatedNetwork:
             self._postal.duplicated(envelope)
             self._post(envelope, wire, chance)
 
-    def _post(self, envelope: Envelope, wire: Wire, chance: Chance) -> None:
+    def _post(self, envelope: E, wire: Wire, chance: Chance) -> None:
         weather, time = self._weather, self._time
         arrives_at = time.now + self._draw_delay(chance)
-        own = weather.hindrances.get(type(envelope.message), weather)
+        own = weather.hindrances.get(self._kind_of(envelope.message), weather)
         if own.detour:
             luck = chance()
             if luck < own.detour:
                 # The draw is still uniform below the threshold, so reuse it for the length.
                 arrives_at += own.detour_seconds_max * (luck / own.detour)
         if own is not weather:
-            arrives_at += self._jam_seconds(type(envelope.message))
+            arrives_at += self._jam_seconds(self._kind_of(envelope.message))
         if weather.law is DelayLaw.BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)
         self.in_flight += 1
         time.call_at(arrives_at, partial(self._arrive, envelope, wire))
 
-    def _jam_seconds(self, kind: type) -> float:
+    def _jam_seconds(self, kind: Hashable) -> float:
         """Return for how much longer all messages of this *kind* are held up."""
         own, now = self._weather.hindrances.get(kind), self._time.now
         if own is None or not own.jam:
@@ -252,7 +274,7 @@ class SimulatedNetwork:
             self._stopped_until[wire] = until
         return max(arrives_at, until)
 
-    def _arrive(self, envelope: Envelope, wire: Wire) -> None:
+    def _arrive(self, envelope: E, wire: Wire) -> None:
         self.in_flight -= 1
         if wire in self.wires.blocked:
             self._postal.dropped(envelope, LostBecause.PARTITION)

@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.fault_plan import PARTS
+from multipaxos.instruments.simulation.leaving_out import leave_out
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 
@@ -117,22 +118,8 @@ class _Shrinking:
 
     def _leave_out_faults(self) -> None:
         numbers = tuple(fault.number for fault in self.plan.fault_schedule())
-        self._leave_out(numbers, lambda kept: replace(self.plan, kept_faults=kept))
+        leave_out(numbers, lambda kept: self._accepts(replace(self.plan, kept_faults=kept)))
 
     def _leave_out_requests(self) -> None:
         numbers = tuple(request.number for request in self.plan.request_schedule())
-        self._leave_out(numbers, lambda kept: replace(self.plan, kept_requests=kept))
-
-    def _leave_out(
-        self, numbers: tuple[int, ...], keeping: Callable[[tuple[int, ...]], RunPlan]
-    ) -> None:
-        """Try dropping all of *numbers*, then smaller and smaller chunks of them."""
-        size = len(numbers)
-        while size > 0:
-            end = len(numbers)
-            while end > 0:
-                fewer = numbers[: max(0, end - size)] + numbers[end:]
-                if self._accepts(keeping(fewer)):
-                    numbers = fewer
-                end -= size
-            size //= 2
+        leave_out(numbers, lambda kept: self._accepts(replace(self.plan, kept_requests=kept)))
