@@ -196,3 +196,19 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="MultipaxosDiskNearlyFull", alertstate="firing", instance="a", job="multipaxos", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="MultipaxosDiskNearlyFull", alertstate="firing", instance="b", job="multipaxos", severity="warning"}', value: 1}
+
+  - name: a state near its quota, and one without a quota near the end of the memory
+    interval: 30s
+    input_series:
+      - {series: 'multipaxos_quota_used_bytes{job="multipaxos", instance="a"}', values: "9e8x10"}
+      - {series: 'multipaxos_quota_bytes{job="multipaxos", instance="a"}', values: "1e9x10"}
+      - {series: 'multipaxos_memory_for_state_bytes{job="multipaxos", instance="a"}', values: "4e9x10"}
+      - {series: 'multipaxos_quota_used_bytes{job="multipaxos", instance="b"}', values: "9e8x10"}
+      - {series: 'multipaxos_quota_bytes{job="multipaxos", instance="b"}', values: "Inf Inf Inf Inf Inf Inf Inf"}
+      - {series: 'multipaxos_memory_for_state_bytes{job="multipaxos", instance="b"}', values: "1e9x10"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 3m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="MultipaxosQuotaNearlyReached", alertstate="firing", instance="a", job="multipaxos", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="MultipaxosMemoryNearlyFull", alertstate="firing", instance="b", job="multipaxos", severity="warning"}', value: 1}

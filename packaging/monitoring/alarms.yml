@@ -123,3 +123,23 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B of disk left"
           description: "A server that cannot save stops. It needs room for a second copy of its state."
           action: "Free some space, or stop the server and move its state."
+
+      - alert: MultipaxosQuotaNearlyReached
+        expr: multipaxos_quota_used_bytes / multipaxos_quota_bytes > 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of the quota"
+          description: "The state takes over 80 % of its quota. At the quota, writes that make it larger are refused."
+          action: "Delete keys, or raise the rule quota_mib."
+
+      - alert: MultipaxosMemoryNearlyFull
+        expr: multipaxos_quota_used_bytes / multipaxos_memory_for_state_bytes > 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has used {{ $value | humanizePercentage }} of its memory for the state"
+          description: "The state takes over 80 % of what the server has memory for. Beyond that, the server refuses writes."
+          action: "Delete keys, or restart the server with more memory."

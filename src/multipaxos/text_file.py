@@ -37,13 +37,14 @@ _UNPACKERS: Mapping[bytes, Callable[[Any], Any]] = {
     b"\xfd7zXZ\0": lzma.open,
 }
 _OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd", b"PK\x03\x04": "zip"}
-_ENCODINGS = {
+ENCODINGS = {
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",  # Before UTF-16, whose mark it begins with.
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
 }
+"""The encoding that each byte-order mark stands for."""
 
 
 class TextFileError(MultipaxosError, ValueError):
@@ -108,7 +109,7 @@ def decoded(file: BinaryIO) -> io.TextIOWrapper:
 
     A byte that cannot be decoded becomes a surrogate.
     """
-    encoding = _marked(file, _ENCODINGS) or "utf-8"
+    encoding = _marked(file, ENCODINGS) or "utf-8"
     return io.TextIOWrapper(file, encoding, errors="surrogateescape")
 
 

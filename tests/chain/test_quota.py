@@ -15,12 +15,18 @@ from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.pipelines import Pipelining, pack, pack_conditional
-from multipaxos.machines.quota import ENTRY_BYTES, MIB, apply_within, size_of
+from multipaxos.machines.quota import (
+    ENTRY_BYTES,
+    MIB,
+    apply_within,
+    is_over_quota,
+    may_grow,
+    size_of,
+)
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import (
     Command,
     CommandForm,
-    Failure,
     Result,
     State,
     StateMachine,
@@ -42,11 +48,6 @@ def apply(state: State, command: Command, quota_mib: int = 1) -> tuple[Effect, R
     return effect, outcome.result
 
 
-def is_refusal(result: Result) -> bool:
-    """Tell whether *result* says that the quota is reached."""
-    return isinstance(result, Failure) and result.text.startswith("OOM the state would exceed")
-
-
 @pytest.mark.parametrize(
     "command",
     [
@@ -65,7 +66,8 @@ def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> No
     effect, result = apply(FULL, words)
 
     assert size_of(FULL) == MIB
-    assert is_refusal(result)
+    assert is_over_quota(result)
+    assert may_grow(MACHINE, words)
     assert (effect.snapshot.value, effect.applied) == (FULL, ())
     assert apply(FULL, words, 2)[0].applied == apply(FULL, words, 0)[0].applied == (words,)
 
@@ -90,7 +92,7 @@ def test_the_commands_of_a_pipeline_are_refused_one_by_one() -> None:
     effect, results = apply(FULL, pack(commands, reads=False))
 
     assert isinstance(results, tuple)
-    assert is_refusal(results[0])
+    assert is_over_quota(results[0])
     assert results[1:] == (1, True, None)
     assert changes_of(effect.applied, FULL, MACHINE) == (("k", None), ("m", "1"))
 
@@ -101,7 +103,7 @@ def test_a_transaction_is_refused_as_a_whole() -> None:
 
     effect, result = apply(FULL, pack_conditional([], [*moving, ("SET", "m", "1")]))
 
-    assert is_refusal(result)
+    assert is_over_quota(result)
     assert effect.snapshot.value is FULL
     assert apply(FULL, pack_conditional([], moving))[1] == (True, 1)
 
@@ -111,7 +113,7 @@ def test_a_transaction_that_would_build_far_too_much_is_not_tried(words: Command
     """These would take 40 GB and 100 MB."""
     commands = [(words[0], str(number), *words[1:]) for number in range(20_000)]
 
-    assert is_refusal(apply(Map(), pack_conditional([], commands))[1])
+    assert is_over_quota(apply(Map(), pack_conditional([], commands))[1])
 
 
 @pytest.mark.parametrize("quota_mib, remembered", [(2, (13, TOO_LARGE)), (0, TOO_LARGE)])
@@ -172,4 +174,4 @@ def test_a_machine_of_ones_own_has_a_quota_too() -> None:
     first = apply_within(1, machine, (), add)
 
     assert first.result is True
-    assert is_refusal(apply_within(1, machine, first.state, add).result)
+    assert is_over_quota(apply_within(1, machine, first.state, add).result)

@@ -10,7 +10,9 @@ from immutables import Map
 from tests.chain.support import CHARTER, link_of, request
 
 from multipaxos.chain.ledger import apply_link
-from multipaxos.chain.links import Snapshot, Update
+from multipaxos.chain.links import Chosen, Snapshot, Update
+from multipaxos.client import UnknownOutcomeError
+from multipaxos.client.calls import result_of
 from multipaxos.machines import find_machine
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.sizes import TOO_LARGE, TOO_LONG, fits_message
@@ -38,6 +40,12 @@ def test_a_result_fits_exactly_if_its_json_does(result: Result) -> None:
 
     assert fits_message(result, len(text.encode()))
     assert not fits_message(result, len(text.encode()) - 1)
+
+
+def test_the_library_reports_a_lost_result_as_an_unknown_outcome() -> None:
+    """A CommandError would say that the command failed."""
+    with pytest.raises(UnknownOutcomeError, match="it was applied"):
+        result_of(Chosen(link=1, result=TOO_LARGE))
 
 
 def test_mget_is_refused_if_its_reply_would_be_too_long() -> None:

@@ -21,8 +21,9 @@ from multipaxos.instruments.invariants.linearizability import (
 from multipaxos.instruments.invariants.linearizability.stepping import fits
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.pipelines import Pipelining, pack
 from multipaxos.machines.register import Register
-from multipaxos.machines.state_machine import Command, State, StateMachine, apply_safely
+from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely
 from multipaxos.machines.strings import NO_INTEGER
 
 REGISTER, DICTIONARY = Register(), Dictionary()
@@ -703,3 +704,19 @@ def test_many_unknown_outcomes_on_one_key_are_judged(seed: int) -> None:
     history = served(Random(seed), 1000, clients=10, lost=0.065, keys="k")
 
     assert find_violation(history, DICTIONARY) == ()
+
+
+@pytest.mark.parametrize("seen, is_linearizable", [(None, True), ("v", False)])
+def test_a_write_that_the_quota_refused_did_not_happen(
+    seen: str | None, is_linearizable: bool
+) -> None:
+    """Alone or in a pipeline, whose other commands did."""
+    refused = Failure("OOM the state would exceed its quota of 1 MiB")
+    pipeline = pack([("SET", "k", "v"), ("INCR", "n")], reads=False)
+    history = [
+        call("a", "SET", "k", "v", at=(0, 1), result=refused),
+        call("b", *pipeline, at=(2, 3), result=(refused, 1)),
+        call("c", "MGET", "k", "n", at=(4, 5), result=(seen, "1")),
+    ]
+
+    assert (find_violation(history, Pipelining(DICTIONARY)) == ()) == is_linearizable

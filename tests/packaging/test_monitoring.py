@@ -26,6 +26,7 @@ from multipaxos.runtime.alarms import (
     CLOCKS,
     FREE_BYTES,
     FREE_PART,
+    FULL_PART,
     MISFITS,
     SLOW_SAVES,
     STATES_FREE,
@@ -146,6 +147,8 @@ def test_the_status_tells_the_same_alarms_by_the_same_thresholds() -> None:
     )
     assert f'"{"|".join(MISFITS)}"' in rules["MultipaxosMessagesRefused"]
     assert rules["MultipaxosCertificateEnds"].endswith(f"< {CERTIFICATE_DAYS} * 86400")
+    assert rules["MultipaxosQuotaNearlyReached"].endswith(f"> {FULL_PART}")
+    assert rules["MultipaxosMemoryNearlyFull"].endswith(f"> {FULL_PART}")
     assert f"< {STATES_FREE} * multipaxos_state" in rules["MultipaxosDiskNearlyFull"]
     assert (
         f"< {FREE_PART} * multipaxos_disk_size_bytes) < {FREE_BYTES / 1e9:g}e9"

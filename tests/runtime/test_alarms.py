@@ -34,6 +34,23 @@ def test_a_healthy_server_has_no_alarm(tmp_path: Path) -> None:
     assert alarms(Watched(3, directory=tmp_path)) == {}
 
 
+def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_path: Path) -> None:
+    """Well before writes are refused."""
+    server = founded(tmp_path)
+    server.driver.submit(RequestID("c", 1), ("MULTIPAXOS", "RULES", "SET", "0", "quota_mib", "1"))
+    server.driver.submit(RequestID("c", 2), ("SET", "k", "x" * 800_000))
+    assert alarms(server) == {}
+
+    server.driver.submit(RequestID("c", 3), ("SET", "k", "x" * 900_000))
+    assert [*alarms(server)] == ["MultipaxosQuotaNearlyReached"]
+    assert server.samples()["quota_bytes"] == 2**20
+    assert server.samples()["quota_used_bytes"] == 900_129
+    server.requests.state_bytes_max = 2**20
+
+    said = "has a state of 0.9 MiB, and memory for one of 1 MiB"
+    assert alarms(server)["MultipaxosMemoryNearlyFull"] == said
+
+
 def test_a_server_that_is_behind_says_for_how_long(tmp_path: Path) -> None:
     """A moment is none."""
     server = founded(tmp_path)

@@ -19,6 +19,7 @@ from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import is_same
+from multipaxos.runtime import backup_file
 from multipaxos.runtime.backup_file import BackupError, BackupReader, end_line, open_backup
 from multipaxos.runtime.beginning import beginning_of, read_beginning, state_of
 from multipaxos.runtime.client_port.backups import parts_of
@@ -104,6 +105,53 @@ def test_a_compressed_file_is_read_and_one_cut_short_refused(tmp_path: Path) -> 
     path.write_bytes(text[:-9])
     with pytest.raises(BackupError), open_backup(path) as reader:
         list(reader.entries())
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+@pytest.mark.parametrize("block_bytes", [601, 2**20])
+def test_a_backup_is_read_as_windows_or_an_editor_saved_it(
+    encoding: str, end: str, block_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Line endings within values stay as they are."""
+    monkeypatch.setattr(backup_file, "BLOCK_BYTES", block_bytes)
+    state = SMALL.update({f"text {length}": "é\r\n" * length for length in range(0, 300, 7)})
+    text = f"{backup_of(state).decode()}\n".replace("\n", end)
+
+    assert state_in(text.encode(encoding)) == state
+
+
+class Endless(io.BytesIO):
+    """A file that goes on for ever with *more*, as a small compressed one nearly can."""
+
+    def __init__(self, beginning: bytes, more: bytes) -> None:
+        """Begin with *beginning*."""
+        super().__init__(beginning)
+        self._more = more
+
+    @override
+    def read(self, size: int | None = -1) -> bytes:
+        return super().read(size) or self._more * 10_000
+
+
+@pytest.mark.parametrize(
+    "more, entries, words",
+    [
+        (b"x", 3, "a line of more than 80 MiB"),
+        (b"\n", 3, "more lines than its 3 entries need"),
+        (b'["k","v"]\n', 3, "more lines than its 3 entries need"),
+        (b'["k","v"]\n', 10**15, "too large for this server's .* MiB of memory"),
+    ],
+)
+def test_an_endless_backup_is_refused_before_it_fills_the_memory(
+    more: bytes, entries: int, words: str
+) -> None:
+    """Whatever its first line claims."""
+    header = backup_of(SMALL).splitlines(keepends=True)[0]
+    file = Endless(header.replace(b'"entries":3', b'"entries":%d' % entries), more)
+
+    with pytest.raises(BackupError, match=words):
+        beginning_of(BackupReader(file), Dictionary(), now_microseconds=0)
 
 
 def test_python_alone_can_read_it() -> None:

@@ -1,6 +1,7 @@
 """The newest changes are kept for those who watch, and what is missing is never hidden."""
 
 import pytest
+from immutables import Map
 from typing_extensions import override
 
 from multipaxos.chain.effects import Applied, Changes
@@ -287,3 +288,14 @@ def test_commands_with_many_keys_do_not_pile_up(monkeypatch: pytest.MonkeyPatch)
 
     assert len(told_after(chain.log, 6, 9)) == 10
     assert chain.machine.asked == 2
+
+
+@pytest.mark.parametrize("command", [("APPEND", "k", "x"), ("DEL", "k"), ("FLUSHALL",)])
+def test_the_values_that_links_replaced_count_towards_the_limit(command: Command) -> None:
+    """A short command keeps the whole old value alive until its changes are computed."""
+    log, before = ChangeLog(1), Map({"k": "x" * (change_log.CHARACTERS_MAX // 3)})
+
+    for link in range(1, 6):
+        log.take(Applied(link=link, commands=(command,), before=before, machine=Dictionary()))
+
+    assert log.complete_after >= Position(2, END_OF_LINK)

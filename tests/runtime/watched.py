@@ -4,6 +4,7 @@ from collections import Counter
 from functools import partial
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families as parse
@@ -63,6 +64,7 @@ class Watched:
         """Put it together; in *directory* its state would be."""
         config = built_in_config(servers)
         self.reactor = Clock()
+        self.requests = SimpleNamespace(state_bytes_max=2**32)
         self.disk = SimulatedDisk()
         self.silence: dict[str, float | None] = {}
         self.listening: dict[Address, Any] = {}

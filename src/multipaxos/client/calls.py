@@ -24,6 +24,7 @@ from multipaxos.client.steps import Endpoint
 from multipaxos.client.wire import outcome_of, text_or_none
 from multipaxos.machines.expiry import NO_END, NO_KEY
 from multipaxos.machines.pipelines import pack_transaction
+from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure, Result
 
 A = TypeVar("A")
@@ -81,6 +82,8 @@ def in_bytes(value: Any) -> Any:
 def result_of(outcome: Outcome) -> Result:
     """Return the result of a Chosen; raise the matching error for any other outcome."""
     match outcome:
+        case Chosen(result=result) if result == TOO_LARGE:
+            raise UnknownOutcomeError(RESULT_LOST)
         case Chosen(result=Failure(text=text)):
             raise CommandError(text.removeprefix("ERR "))
         case Chosen(result=result):

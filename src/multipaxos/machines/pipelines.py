@@ -119,13 +119,15 @@ def unpack(pipeline: Command) -> tuple[Command, ...]:
             raise ValueError(MALFORMED)
         commands.append(pipeline[begin:place])
     unpacked = tuple(commands)
-    if len(_newest) >= _KEPT:
+    if len(_newest) >= _KEPT or sum(map(len, pipeline)) > _SHORT_CHARACTERS:
         _newest.clear()
     _newest[id(pipeline)] = (pipeline, unpacked)
     return unpacked
 
 
 _KEPT = 16
+_SHORT_CHARACTERS = 2**20
+"""Only one longer pipeline is kept."""
 _newest: dict[int, tuple[Command, tuple[Command, ...]]] = {}
 """The newest unpacked pipelines, by identity: several callers unpack those of one link."""
 

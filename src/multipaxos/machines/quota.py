@@ -12,8 +12,10 @@ from weakref import ref
 from immutables import Map
 
 from multipaxos.machines import pipelines
+from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.machines.state_machine import (
+    EXPIRED,
     Command,
     Failure,
     Result,
@@ -28,6 +30,14 @@ ENTRY_BYTES = 128
 """What an entry counts beside its key and its value: about what it takes in memory."""
 ITEM_BYTES = 8
 """What an item of a tuple counts beside its content."""
+
+_OVER_QUOTA = "OOM the state would exceed its quota"
+_NEVER_GROWING = frozenset(
+    {
+        *("DEL", "UNLINK", "GETDEL", "FLUSHDB", "FLUSHALL", "GETEX", "PERSIST", "EVALSHA"),
+        *("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", EXPIRED, MULTIPAXOS),
+    }
+)
 
 _sizes: dict[int, tuple[int, "ref[Map[str, State]]"]] = {}
 """The sizes of the states in use, by identity. To measure a large one takes a long time."""
@@ -88,6 +98,12 @@ def padding_of(command: Command) -> int:
     return sum(map(_padding_of_one, pipelines.commands_of(command)))
 
 
+def may_grow(machine: StateMachine, command: Command) -> bool:
+    """Tell whether *command* may make the state of the built-in *machine* larger."""
+    commands = pipelines.commands_of(command)
+    return not all(one[0] in _NEVER_GROWING or machine.is_read(one) for one in commands)
+
+
 def _padding_of_one(command: Command) -> int:
     match command:
         case ("SETRANGE", _, offset, *_):
@@ -138,8 +154,13 @@ def _size_of_item(item: State) -> int:
             return 0
 
 
+def is_over_quota(result: object) -> bool:
+    """Tell whether *result* says that the quota refused its command."""
+    return isinstance(result, Failure) and result.text.startswith(_OVER_QUOTA)
+
+
 def _over_quota(quota_mib: int) -> Failure:
     return Failure(
-        f"OOM the state would exceed its quota of {quota_mib} MiB, so nothing was changed: delete "
-        "keys, or raise it with 'multipaxos rules set quota_mib'"
+        f"{_OVER_QUOTA} of {quota_mib} MiB, so nothing was changed: delete keys, or raise it with "
+        "'multipaxos rules set quota_mib'"
     )

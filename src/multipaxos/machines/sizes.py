@@ -13,6 +13,8 @@ TOO_LONG = Failure(
 """The result of a read that exceeds that limit."""
 TOO_LARGE = Failure("ERR this was done before, and its result was too large to be remembered")
 """Stands for a result that was dropped, although its command was applied. Sessions store it."""
+RESULT_LOST = "it was applied, but its result was too large to be kept"
+"""What a client is told instead, as an unknown outcome: an error says that nothing changed."""
 
 ESCAPE_BYTES_MAX = 6
 """The most bytes that one character takes as JSON: a control character does."""

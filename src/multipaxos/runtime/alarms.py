@@ -10,6 +10,9 @@ from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import quota_mib_of
+from multipaxos.machines.quota import MIB, size_of
 from multipaxos.runtime.messenger.arrivals import Refusal
 from multipaxos.runtime.report import phase
 from multipaxos.runtime.vitals import SLOW_SAVE_SECONDS, Room, room_for
@@ -46,6 +49,8 @@ FREE_BYTES = 5e9
 """A disk is nearly full if its free space is below both limits."""
 STATES_FREE = 2
 """How many more copies of the state must fit on the disk."""
+FULL_PART = 0.8
+"""The state is nearly full if it takes this part of its quota, or of its share of the memory."""
 
 
 def alarms_of(server: "Server") -> dict[str, str]:
@@ -78,12 +83,26 @@ def _alarms_of(server: "Server") -> Iterator[tuple[str, str]]:
         yield "MultipaxosFilesRefused", f"does not use what was changed: {refused_files}"
     if server.certificate is not None:
         yield from _old_certificate(server.certificate.ends - datetime.now(UTC))
+    yield from _full_state(server.replica, server.requests.state_bytes_max)
     room = room_for(server.options.state_path)
     if room is not None and is_nearly_full(room):
         free, state = room.free_bytes / 1e9, room.state_bytes / 1e9
         yield (
             "MultipaxosDiskNearlyFull",
             f"has {free:.1f} GB of disk left, and a state of {state:.1f} GB",
+        )
+
+
+def _full_state(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[str, str]]:
+    used_mib = size_of(replica.snapshot.value) / MIB
+    quota_mib = quota_mib_of(replica.snapshot.charter)
+    if quota_mib and used_mib > FULL_PART * quota_mib:
+        said = f"has a state of {used_mib:.1f} MiB, and a quota of {quota_mib} MiB"
+        yield "MultipaxosQuotaNearlyReached", said
+    if used_mib > FULL_PART * bytes_max / MIB:
+        yield (
+            "MultipaxosMemoryNearlyFull",
+            f"has a state of {used_mib:.1f} MiB, and memory for one of {bytes_max // MIB} MiB",
         )
 
 

@@ -5,27 +5,40 @@ The first line is the header, the last is a checksum of all the others, and each
 one entry of the state. A backup contains no votes and no client sessions.
 """
 
+import codecs
 import gzip
 import hashlib
 import sys
 import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import IO, Any
 
 import msgspec
 
+from multipaxos.machines import MACHINES
 from multipaxos.machines.state_machine import State
 from multipaxos.machines.values import thaw
 from multipaxos.runtime.codec import wire
+from multipaxos.runtime.memory import memory_bytes
+from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1
 """The version of the file's format. A newer one is refused, never guessed at."""
 HEADER_BYTES_MAX = 4096
 GZIP = b"\x1f\x8b"
 BLOCK_BYTES = 2**20
-"""The approximate size of each read."""
+"""The size of each read."""
+LINE_BYTES_MAX = 80 * 2**20
+"""The limit on an entry's line. No server holds a longer value."""
+LINE_SHARE = 1 / 8
+"""For a machine of one's own, a line may take this part of the memory, if that is more."""
+LAST_LINES_MAX = 100
+"""How many lines may follow the entries: the checksum's, and blank ones."""
+CRLF = b"\r\n"
 
 Line = tuple[str | None, Any]
 """``["key","text"]``: an entry; a state without keys is one line, with null for the key."""
@@ -106,30 +119,37 @@ def open_backup(path: Path | None) -> Iterator["BackupReader"]:
             yield BackupReader(file)
         except (EOFError, gzip.BadGzipFile, zlib.error) as error:
             raise BackupError(f"it is truncated or damaged: {error}") from error
+        except MemoryError:
+            raise BackupError("it needs more memory than this process can get") from None
 
 
 class BackupReader:
     """
     Reads and verifies a backup. It is known to be intact only once it has been read to the end.
 
-    State: the *header*, and the size and checksum of what has been read.
+    State: the *header*, and the size and checksum of what has been read. Both are
+    those of the file as it was written, with its original encoding and line endings.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
         """Read the header; raise BackupError if it is invalid or of a newer format."""
-        self._file = file
-        line = file.readline(HEADER_BYTES_MAX)
-        self.header = read_header(line)
+        self._chunks = _as_written(file)
+        first, end, self._rest = next(self._chunks, b"").partition(b"\n")
+        line = (first + end).replace(CRLF, b"\n")
+        self.header = read_header(line[:HEADER_BYTES_MAX])
         self.bytes_read = len(line)
         self._hash = hashlib.sha256(line)
 
     def entries(self) -> Iterator[list[Line]]:
         """Yield the entries in batches; damage raises BackupError, possibly only at the end."""
         count, last = 0, b""
-        while lines := self._file.readlines(BLOCK_BYTES):
-            # Any line may be the last one.
-            block, last = b"".join((last, *lines[:-1])), lines[-1]
-            self._take(block)
+        for lines in self._whole_lines():
+            # Any line may be the last one, and an editor may have put blank ones behind it.
+            text = last + lines
+            cut = text.rstrip(b"\n").rfind(b"\n") + 1
+            block, last = text[:cut], text[cut:]
+            self.bytes_read += len(block)
+            self._hash.update(block)
             try:
                 entries = _lines.decode_lines(block)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -138,9 +158,27 @@ class BackupReader:
             yield entries
         self._check_end(last, count)
 
-    def _take(self, block: bytes) -> None:
-        self.bytes_read += len(block)
-        self._hash.update(block)
+    def _whole_lines(self) -> Iterator[bytes]:
+        """Yield the lines after the header in blocks; refuse too many, or one that is too long."""
+        bytes_max = LINE_BYTES_MAX
+        if self.header.machine not in MACHINES:
+            # A machine without keys has its whole state in one line.
+            bytes_max = max(bytes_max, int(LINE_SHARE * memory_bytes()))
+        lines_left = self.header.entries + LAST_LINES_MAX
+        begun = bytearray()
+        for chunk in chain((self._rest,), self._chunks):
+            lines_left -= chunk.count(b"\n")
+            if lines_left < 0:
+                raise BackupError(f"it has more lines than its {self.header.entries} entries need")
+            lines, end, rest = chunk.rpartition(b"\n")
+            if end:
+                # JSON escapes a carriage return in a value, so this one was added to the file.
+                yield b"".join((begun, lines, end)).replace(CRLF, b"\n")
+                begun.clear()
+            begun += rest
+            if len(begun) > bytes_max:
+                raise BackupError(f"it has a line of more than {bytes_max // 2**20} MiB")
+        yield bytes(begun)
 
     def _check_end(self, last: bytes, count: int) -> None:
         try:
@@ -154,6 +192,16 @@ class BackupReader:
         if count != self.header.entries:
             raise BackupError(f"it has {count} entries, but should have {self.header.entries}")
         self.bytes_read += len(last)
+
+
+def _as_written(file: IO[bytes]) -> Iterator[bytes]:
+    """Yield *file* in chunks of UTF-8, even if a shell or an editor has changed its encoding."""
+    first = file.read(BLOCK_BYTES)
+    chunks = chain((first,), iter(partial(file.read, BLOCK_BYTES), b""))
+    encoding = next((name for mark, name in ENCODINGS.items() if first.startswith(mark)), None)
+    if encoding is None:
+        return chunks
+    return (text.encode() for text in codecs.iterdecode(chunks, encoding, errors="replace"))
 
 
 def read_header(line: bytes) -> Header:

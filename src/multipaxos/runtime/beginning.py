@@ -1,6 +1,6 @@
 """Seeds a new chain from a backup in the server's state directory."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from immutables import Map
@@ -8,10 +8,12 @@ from immutables import Map
 from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.succession import first_link_after
+from multipaxos.machines.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import freeze
 from multipaxos.runtime.backup_file import BackupError, BackupReader, Header, Line, open_backup
 from multipaxos.runtime.clock import wall_milliseconds
+from multipaxos.runtime.memory import RESTORED_SHARE, memory_bytes
 from multipaxos.runtime.options import NotStartedError
 
 
@@ -37,7 +39,7 @@ def beginning_of(reader: BackupReader, machine: StateMachine, now_microseconds: 
     """Return the initial state of a chain with *machine* that is restored now; BackupError."""
     header = reader.header
     _check_machine(header, machine)
-    state = state_of(entry for entries in reader.entries() for entry in entries)
+    state = state_of(_entries_that_fit(reader))
     for version in range(header.version + 1, machine.version + 1):
         state = machine.of_version(version).upgraded(state)
     instance = first_link_after(header.link + 1, now_microseconds)
@@ -50,6 +52,15 @@ def beginning_of(reader: BackupReader, machine: StateMachine, now_microseconds: 
         # before or after the backup.
         snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),
     )
+
+
+def _entries_that_fit(reader: BackupReader) -> Iterator[Line]:
+    """Yield the entries; raise BackupError before they fill the memory."""
+    memory = memory_bytes()
+    for entries in reader.entries():
+        if reader.bytes_read + ENTRY_BYTES * reader.header.entries > RESTORED_SHARE * memory:
+            raise BackupError(f"it is too large for this server's {memory // MIB} MiB of memory")
+        yield from entries
 
 
 def state_of(entries: Iterable[Line]) -> State:

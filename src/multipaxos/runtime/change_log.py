@@ -11,7 +11,10 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import NamedTuple
 
+from immutables import Map
+
 from multipaxos.chain.effects import Applied, Changes
+from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import State, changes_of
 
 CHANGES_MAX = 10_000
@@ -85,7 +88,7 @@ class ChangeLog:
         if self.on_link is not None:
             self.on_link(news)
         if isinstance(news, Applied):
-            characters = sum(map(len, chain.from_iterable(news.commands)))
+            characters = _characters_held_by(news)
             self._applied.append((news, characters))
             self._applied_commands += _weight(news)
             self._applied_characters += characters
@@ -232,6 +235,19 @@ class ChangeLog:
 def _weight(applied: Applied) -> int:
     """Estimate a link's changes. Each keeps about a kilobyte of the previous state alive."""
     return max(len(applied.commands), sum(map(len, applied.commands)) // WORDS_PER_CHANGE)
+
+
+def _characters_held_by(applied: Applied) -> int:
+    """Return the size of a link's commands, or of the values that it replaced if that is more."""
+    carried = sum(map(len, chain.from_iterable(applied.commands)))
+    before = applied.before
+    if not (applied.machine.is_keyed and isinstance(before, Map)):
+        return carried
+    keys = applied.machine.keys_of_all(applied.commands)
+    if keys is None:
+        return size_of(before)
+    replaced = filter(None, map(before.get, keys))
+    return max(carried, sum([len(old) if type(old) is str else size_of(old) for old in replaced]))
 
 
 def _characters(change: PlacedChange) -> int:

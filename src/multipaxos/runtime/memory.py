@@ -8,6 +8,8 @@ from pathlib import Path
 
 STATE_SHARE = 1 / 4
 """The part that the state may take. Saving it and sending it to a peer need room too."""
+RESTORED_SHARE = 3 / 4
+"""The part that a backup may take. The server can then at least be read, and trimmed."""
 CLIENTS_SHARE = 1 / 4
 """The part that all clients' requests, transactions and unread replies may take together."""
 
@@ -23,6 +25,11 @@ def memory_bytes(root: Path = Path("/")) -> int:
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     own = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
     return min(limit for limit in (machine, *own, *_group_limits(root)) if limit > 0)
+
+
+def state_bytes_max() -> int:
+    """Return the size of the state up to which this server lets its clients add to it."""
+    return int(STATE_SHARE * memory_bytes())
 
 
 def _group_limits(root: Path) -> Iterator[int]:

@@ -30,6 +30,7 @@ from multipaxos.runtime.json_log import (
     line_of_json,
     speak_json,
 )
+from multipaxos.runtime.memory import OUT_OF_MEMORY
 from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
 from multipaxos.runtime.outlet import free_output
 from multipaxos.runtime.ports import StorageError
@@ -47,6 +48,8 @@ EXIT_HALTED = 1
 EXIT_NOT_STARTED = 2
 EXIT_HALTED_FOR_GOOD = 5
 """The cluster can continue without this server, which must not be restarted unchanged."""
+
+BUG = "there is a bug in the program, shown above; please report it"
 
 
 def run_server(options: ServerOptions) -> int:
@@ -69,6 +72,8 @@ def run_server(options: ServerOptions) -> int:
         server = process.start()
     except (NotStartedError, ConfigError, StorageError) as error:
         return process.fail(str(error), EXIT_NOT_STARTED)
+    except MemoryError:
+        return process.fail(OUT_OF_MEMORY, EXIT_NOT_STARTED)
     try:
         process.run()
     finally:
@@ -245,11 +250,12 @@ class _Process:
             return
         # The key is "failure" if the reactor caught the exception, as when reading a socket.
         failure = event.get("log_failure") or event.get("failure")
-        if failure is not None:
+        is_out_of_memory = failure is not None and isinstance(failure.value, MemoryError)
+        if failure is not None and not is_out_of_memory:
             sys.stderr.write("".join(traceback.format_exception(failure.value)))
         if self._is_ended:
             return
-        reason = "there is a bug in the program, shown above; please report it"
+        reason = OUT_OF_MEMORY if is_out_of_memory else BUG
         if self._server is not None:
             self._server.halt(reason)
         self.halt(reason)

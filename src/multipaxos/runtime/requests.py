@@ -1,14 +1,16 @@
 """The requests of a server's clients, on their way to the protocol and back."""
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from itertools import chain
+from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.chain.effects import Answer
-from multipaxos.chain.links import Chosen, Outcome, RequestID, Unknown
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.pipelines import inner, without_bounds
+from multipaxos.machines.pipelines import inner, knows_fingerprints, with_durations, without_bounds
+from multipaxos.machines.quota import may_grow, padding_of, size_of
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.walks import MAY_WALK
 from multipaxos.runtime.change_log import ChangeLog
@@ -16,11 +18,13 @@ from multipaxos.runtime.client_port.replies import results_of
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.joint_requests import JointRequests
 from multipaxos.runtime.long_reads import LongReads
+from multipaxos.runtime.memory import state_bytes_max
 from multipaxos.runtime.reactor import Scheduler
 from multipaxos.runtime.slices import Slices
 from multipaxos.trace import TraceObserver
 
 K = TypeVar("K")
+_Request: TypeAlias = tuple[RequestID, Command, int | None]
 
 GATHERED_MAX = 64
 """
@@ -32,6 +36,9 @@ ROOM_SECONDS = 0.002
 """How often requests that wait for room in the protocol's queue are offered again."""
 
 ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
+SHORT_OF_MEMORY = Refused(
+    reason="this server's memory has no room for a larger state: delete keys, or give it more"
+)
 
 
 class Requests:
@@ -62,13 +69,14 @@ class Requests:
         A server that *is plain* proposes each request by itself. The *trace* gets requests as
         the protocol does, so a joint request is one call.
         """
+        self.state_bytes_max = state_bytes_max()
         self._replica = replica
         self._clock = clock
         self._trace = trace
         self._traced: dict[RequestID, Command] = {}
         self._last_read = RequestID(f"reader-{secrets.token_hex(8)}", 0)
         self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
-        self._gathered: list[tuple[RequestID, Command, int | None]] = []
+        self._gathered: list[_Request] = []
         self._is_plain = is_plain
         self._joint = JointRequests(inner(replica.newest_machine), self._tell_each)
         self._sources: list[JointRequests[Any]] = [] if is_plain else [self._joint]
@@ -124,21 +132,45 @@ class Requests:
         if self.driver.is_saving:
             return
         replica, gathered, self._gathered = self._replica, self._gathered, []
+        room = self.state_bytes_max - size_of(replica.snapshot.value)
         for source in self._sources:
             if not source.waits:
                 continue
             commands = source.pop(replica.queue_max - len(replica.queue) - len(gathered))
-            for joint in source.join(commands):
+            # When memory is short, a deletion must not be refused with another client's write.
+            groups = [commands] if room > 0 else [dict([item]) for item in commands.items()]
+            for joint in chain.from_iterable(map(source.join, groups)):
                 self._trace_call(*joint[:2])
                 gathered.append(joint)
             if source.waits and not self._is_planned:
                 self._is_planned = True
                 self._clock.callLater(ROOM_SECONDS, partial(self.hand_over, as_planned=True))
-        if replica.founding is not None and replica.snapshot.charter is None:
-            # Servers of the first release may still vote and apply.
-            gathered = [(name, without_bounds(asked), since) for name, asked, since in gathered]
+        gathered = self._understood(list(self._that_fit(gathered, room)))
         if gathered:
             self.driver.run(replica.propose_updates, gathered)
+
+    def _that_fit(self, requests: Iterable[_Request], room: int) -> Iterator[_Request]:
+        """Yield *requests*, but refuse writes once the state has no *room* left in memory."""
+        machine = self._replica.newest_machine
+        for request in requests:
+            request_id, command, _ = request
+            padding = padding_of(command)
+            # Of another machine's commands, nobody knows which make room.
+            if padding >= room and machine.is_built_in and may_grow(machine, command):
+                self.answer(Answer(request_id=request_id, outcome=SHORT_OF_MEMORY))
+            else:
+                room -= padding
+                yield request
+
+    def _understood(self, requests: list[_Request]) -> list[_Request]:
+        """Return *requests* in a form that all servers know: older ones may still be members."""
+        replica = self._replica
+        if replica.founding is not None and replica.snapshot.charter is None:
+            requests = [(name, without_bounds(asked), since) for name, asked, since in requests]
+        is_outdated = replica.founding is None or not knows_fingerprints(replica.machine)
+        if is_outdated and replica.newest_machine.is_built_in:
+            requests = [(name, with_durations(asked), since) for name, asked, since in requests]
+        return requests
 
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""

@@ -16,6 +16,8 @@ from immutables import Map
 
 from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import quota_mib_of
+from multipaxos.machines.quota import MIB, size_of
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime import report
 from multipaxos.runtime.address import Address
@@ -166,6 +168,8 @@ def info_of(replica: BaseReplicatedValue, role: Role, *, port: int, uptime_secon
             "master": replica.master or "",
             "lease": _lease(replica, role),
             "queue_length": len(replica.queue),
+            "quota_used_bytes": size_of(value),
+            "quota_bytes": MIB * quota_mib_of(replica.snapshot.charter),
         },
     }
 

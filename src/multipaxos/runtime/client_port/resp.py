@@ -11,7 +11,7 @@ from typing import TypeAlias, assert_never
 import msgspec
 from typing_extensions import override
 
-from multipaxos.machines.sizes import TOO_LARGE, characters_of
+from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.values import result_to_plain
@@ -67,8 +67,6 @@ NO_ARRAY = b"*-1\r\n"
 """RESP2's null array: the reply of an aborted EXEC."""
 NOTHING = b"_\r\n"
 """RESP3's null."""
-RESULT_LOST = error("UNKNOWN it was applied, but its result was too large to be kept")
-"""Replaces the error that stands for such a result, because ERR says that nothing changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +110,7 @@ class Encoding:
             case None:
                 return self.null
             case Failure(text=text):
-                return RESULT_LOST if told == TOO_LARGE else error(text)
+                return error(f"UNKNOWN {RESULT_LOST}" if told == TOO_LARGE else text)
             case tuple():
                 return b"*%d\r\n%b" % (len(told), self.items(told))
             case _:

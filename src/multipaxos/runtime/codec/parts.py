@@ -34,6 +34,8 @@ The size of the cache of encoded links.
 A link is sent to several servers and saved on each, always with the same encoding. Two entries per
 server are enough, one in flight and one just decided; a process may host a few servers.
 """
+LONG_BYTES = 8 * 2**20
+"""A longer link displaces all others from the cache."""
 
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
@@ -111,7 +113,8 @@ def decode_link(written: bytes) -> links.Link:
 
 def _remember(link: links.Link, written: bytes) -> None:
     _newest[id(link)] = (link, written)
-    if len(_newest) > LINKS_MAX:
+    kept_max = LINKS_MAX if len(written) <= LONG_BYTES else 1
+    while len(_newest) > kept_max:
         _newest.popitem(last=False)
 
 

@@ -15,6 +15,8 @@ from multipaxos.runtime.client_port.request_reader import PIECE_BYTES, read_alon
 
 SOCKETS_TOGETHER = 128
 """A front reads this many sockets in one turn, so that votes and timers do not wait for long."""
+KEYS_MAX = 16
+"""An MGET of more keys goes back to the lender, which can send a long reply in pieces."""
 
 
 class Lender(Protocol):
@@ -88,7 +90,7 @@ class Front:
                 received = b""
             request = read_alone(received)
             command = None if request is None else plain_command(request, rules)
-            if command is None or command[0] in MAY_WALK:
+            if command is None or command[0] in MAY_WALK or _may_be_long(command):
                 self._give_back(client, unread=received)
             else:
                 client.is_waiting = True
@@ -144,3 +146,7 @@ class Front:
     def _give_back(self, client: _Client, *, unread: bytes = b"", unsent: bytes = b"") -> None:
         self.drop(client.number)
         self._lender.take_back(client.number, unread, unsent)
+
+
+def _may_be_long(command: Command) -> bool:
+    return len(command) > KEYS_MAX + 1 and command[0] == "MGET"

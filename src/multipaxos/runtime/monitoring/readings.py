@@ -12,6 +12,8 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import quota_mib_of
+from multipaxos.machines.quota import MIB, size_of
 from multipaxos.runtime.messenger.arrivals import Refusal
 from multipaxos.runtime.vitals import room_for
 from multipaxos.strategies.comparison import differing_peers
@@ -88,6 +90,7 @@ class Readings(Collector):
             "Key or certificate files that failed to reload; the old ones stay in use.",
             len(server.refused_files()),
         )
+        yield from self._quota()
         yield from self._room()
         yield self._certificate()
         yield self._datagrams_refused()
@@ -104,6 +107,21 @@ class Readings(Collector):
             "version": version("multipaxos"),
         }
         return InfoMetricFamily("multipaxos_server", "The server's identity.", about)
+
+    def _quota(self) -> Iterator[Metric]:
+        server, snapshot = self._server, self._server.replica.snapshot
+        used = "The size of the state, as the quota counts it."
+        yield _gauge("quota_used_bytes", used, size_of(snapshot.value))
+        yield _gauge(
+            "quota_bytes",
+            "The quota of the state; infinite until all servers are upgraded.",
+            MIB * quota_mib_of(snapshot.charter) or inf,
+        )
+        yield _gauge(
+            "memory_for_state_bytes",
+            "The size of the largest state that this server has memory for.",
+            server.requests.state_bytes_max,
+        )
 
     def _room(self) -> Iterator[Metric]:
         room = room_for(self._server.options.state_path)
