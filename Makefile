@@ -59,6 +59,7 @@ lint: test-venv  ## check the code against the rules in pyproject.toml
 
 types: test-venv  ## check the types
 	$(BIN)/mypy
+	MYPYPATH=example $(BIN)/mypy --cache-dir=.mypy_cache/example example
 
 layers: test-venv  ## check who imports whom
 	$(BIN)/lint-imports --no-cache --no-logo

@@ -26,6 +26,7 @@ NAMES = {
     "multipaxos.instruments.cli": (
         "cluster",
         "demo",
+        "example",
         "simulate",
         "explore",
         "practice",

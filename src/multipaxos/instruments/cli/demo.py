@@ -13,6 +13,7 @@ from multipaxos.instruments.cli.demo_cluster import DemoCluster, StepFailedError
 from multipaxos.instruments.cli.demo_steps import STEPS
 from multipaxos.instruments.cli.narration import Narrator
 from multipaxos.instruments.cli.processes import interrupt_at_end
+from multipaxos.instruments.example import example_folder
 
 
 @click.command(short_help="Watch three servers agree, fail and recover.")
@@ -43,7 +44,15 @@ def _run(narrator: Narrator) -> int:
                 return EXIT_FAILED
     narrator.end(f"All {len(STEPS)} steps were verified by asking the servers.")
     narrator.next("Next, step through runs like this in your browser", f"{_program()} lab")
+    narrator.next("Or read a whole multi-Paxos, small enough for one sitting", _example())
     return 0
+
+
+def _example() -> str:
+    """Return the example's guide if it is here, else the command that writes a copy."""
+    guide = Path("example/README.md")
+    is_here = guide.resolve().parent == example_folder()
+    return str(guide) if is_here else f"{_program()} example my-paxos"
 
 
 def _program() -> str:

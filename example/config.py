@@ -1,0 +1,12 @@
+"""Who is in the cluster, where each server listens, and where it keeps its state."""
+
+import os
+from pathlib import Path
+
+FIRST_PORT = int(os.environ.get("PAXOS_PORT", "7401"))
+
+# Each server's name, with its IP address and UDP port. For five servers, write "ABCDE".
+PEERS = {uid: ("127.0.0.1", FIRST_PORT + index) for index, uid in enumerate("ABC")}
+
+# Beside this file, so that a server finds its state from whichever folder it is started.
+STATE_FILES = {uid: Path(__file__).with_name(f"{uid}.json") for uid in PEERS}

@@ -1,0 +1,33 @@
+"""``multipaxos example``: write a copy of the example, to run and to change."""
+
+import os
+import sys
+from pathlib import Path
+
+import click
+
+from multipaxos.cli.entry import BadInputError, FailedError
+from multipaxos.instruments.example import FILES, example_folder
+
+
+@click.command(short_help="Write a copy of the small example, to run and change.")
+@click.argument("directory", metavar="DIR")
+def example(directory: str) -> None:
+    """
+    Write a copy of the example into DIR: a whole multi-Paxos, small enough for one sitting.
+
+    DIR is created if it does not exist. No file is overwritten. The copy's README.md is the guide.
+    """
+    target = Path(os.path.expanduser(directory))  # noqa: PTH111 - Path's raises for an unknown user.
+    if taken := [name for name in FILES if os.path.lexists(target / name)]:
+        raise BadInputError(
+            f"{target} has a {taken[0]} already, so nothing was written. Name another directory."
+        )
+    try:
+        target.mkdir(parents=True, exist_ok=True)
+        for name in FILES:
+            (target / name).write_bytes((example_folder() / name).read_bytes())
+    except OSError as error:
+        raise FailedError(f"The example cannot be written to {target}: {error.strerror}.") from None
+    click.echo(f"Wrote the example to {target}. Read its README.md, or start a server there:")
+    click.echo(f"  {sys.executable} server.py A")

@@ -1,0 +1,23 @@
+"""Where the example's files are: inside an installed wheel, or at the root of a checkout."""
+
+from pathlib import Path
+
+FILES = (
+    "README.md",
+    "config.py",
+    "replicated_value.py",
+    "resolution_strategy.py",
+    "sync_strategy.py",
+    "master_strategy.py",
+    "server.py",
+    "messenger.py",
+    "client.py",
+)
+"""The example's files, in reading order."""
+
+
+def example_folder() -> Path:
+    """Return the folder that holds :data:`FILES`."""
+    here = Path(__file__).resolve().parent
+    installed = here / "example-files"
+    return installed if installed.is_dir() else here.parents[2] / "example"

@@ -1,0 +1,20 @@
+"""The code blocks of the example's README."""
+
+import re
+from textwrap import dedent
+
+from multipaxos.instruments.example import example_folder
+
+GUIDE = (example_folder() / "README.md").read_text(encoding="utf-8")
+
+
+def blocks(language: str, chapter: str = "") -> list[str]:
+    """Return the blocks of this *language* in a *chapter*, or in the whole guide."""
+    text = GUIDE.split(f"\n## {chapter}\n")[1].split("\n## ")[0] if chapter else GUIDE
+    return [dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", text, re.DOTALL)]
+
+
+def solution(file_name: str) -> str:
+    """Return the code that the guide gives for *file_name*."""
+    (block,) = (block for block in blocks("python") if block.startswith(f"# {file_name}\n"))
+    return block

@@ -1,0 +1,327 @@
+"""
+Directed runs of the example. Each asserts what should happen, and is run as a test.
+
+The numbers are those of the ancestor's defects in tests/defects. Defects 7 to 9, 11, 12, 21 and 22
+concern the messenger, and are in tests/live/test_example.py. Defect 23 lists the example's limits.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+from tests.example.cluster import Cluster
+
+from composable_paxos import Accept, Accepted, Nack, Prepare, ProposalID
+
+SCENARIOS: dict[str, Callable[[Any], None]] = {}
+
+
+def scenario(function: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Add *function* to SCENARIOS."""
+    SCENARIOS[function.__name__] = function
+    return function
+
+
+def plain(example: Any, uids: str = "ABC") -> Cluster:
+    """Start *uids* of three servers without a master."""
+    return Cluster(example, example.Server).start(uids)
+
+
+def with_master(example: Any) -> Cluster:
+    """Start three servers of which A has just become master."""
+    cluster = Cluster(example, example.MasterServer)
+    cluster.loses = lambda sent: isinstance(sent.message, Prepare) and sent.sender != "A"
+    cluster.start().run(1)
+    cluster.loses = lambda _: False
+    assert cluster.masters() == ["A"]
+    return cluster
+
+
+def lose(cluster: Cluster, *kinds: type) -> None:
+    """From now on, lose all messages of these *kinds*, and no others."""
+    cluster.loses = lambda sent: isinstance(sent.message, kinds)
+
+
+def sent(cluster: Cluster, kind: type, sender: str = "") -> list[Any]:
+    """Return the messages of this *kind* so far, from *sender* or from anyone."""
+    messages = [each.message for each in cluster.sent if sender in ("", each.sender)]
+    return [message for message in messages if isinstance(message, kind)]
+
+
+def history(cluster: Cluster) -> list[str]:
+    """Return the values of the links, without renewals."""
+    return [link.value for _, link in sorted(cluster.links.items()) if not link.is_renewal]
+
+
+@scenario
+def an_acceptance_is_a_promise_after_a_restart(example: Any) -> None:
+    """Defect 1."""
+    cluster = plain(example, "B")
+    host = cluster.hosts["B"]
+    host.server.receive("C", 1, Accept(proposal_id=ProposalID(5, "C"), value=example.Link("x")))
+    host.crash()
+    host.start()
+
+    host.server.receive("A", 1, Accept(proposal_id=ProposalID(3, "A"), value=example.Link("y")))
+
+    assert [nack.promised_id for nack in sent(cluster, Nack)] == [ProposalID(5, "C")]
+
+
+@scenario
+def numbers_go_on_after_a_restart(example: Any) -> None:
+    """Defect 2: even if the proposer's own acceptor never heard its Prepare."""
+    cluster = plain(example, "A")
+    lose(cluster, Prepare)
+    cluster.propose("A", "x")
+    cluster.crash()
+
+    cluster.start("A").propose("A", "y")
+
+    assert {prepare.proposal_id.number for prepare in sent(cluster, Prepare)} == {2, 3}
+
+
+@scenario
+def a_lost_accept_is_repeated_soon_and_not_forever(example: Any) -> None:
+    """Defects 3 and 4."""
+    cluster = plain(example)
+    lose(cluster, Accept)
+    cluster.propose("A", "x")
+    cluster.run(0.1)
+    lose(cluster)
+
+    cluster.run(0.3)
+    assert history(cluster) == ["x"]
+    cluster.sent.clear()
+    cluster.run(10)
+
+    assert {type(each.message) for each in cluster.sent} == {example.Sync}
+
+
+@scenario
+def asking_for_a_renewal_does_not_extend_the_lease(example: Any) -> None:
+    """Defect 5."""
+    cluster = with_master(example)
+
+    cluster.network.wires.partition(("A",), ("B", "C"))
+    cluster.run(8)
+
+    assert cluster.masters() in (["B"], ["C"])
+
+
+@scenario
+def a_restarted_master_does_not_use_number_one_again(example: Any) -> None:
+    """Defect 6."""
+    cluster = with_master(example)
+    lose(cluster, Accept)
+    cluster.propose("A", "x")
+    cluster.crash()
+    cluster.sent.clear()
+    lose(cluster)
+
+    cluster.start().run(1)
+
+    assert sent(cluster, Accept)[0].proposal_id == ProposalID(2, "A")
+
+
+@scenario
+def a_bid_from_before_a_crash_starts_no_lease(example: Any) -> None:
+    """A's renewal is chosen, and B waits it out. A restarts, bids again, and learns the old bid."""
+    cluster = with_master(example)
+    cluster.loses = lambda each: each.receiver == "A"
+    cluster.run(4)
+    cluster.crash("A")
+    cluster.loses = lambda each: each.sender == "A" and isinstance(each.message, Accept)
+
+    cluster.start().run(0.1)
+
+    assert cluster.masters() == []
+
+
+@scenario
+def a_renewal_that_is_learned_late_ends_in_time(example: Any) -> None:
+    """Defect 5: A learns of its own renewal seconds after the others, and is then cut off."""
+    cluster = with_master(example)
+    cluster.loses = lambda each: each.receiver == "A"
+    cluster.run(4)
+    cluster.loses = lambda each: each.sender == "A" and each.instance > 2
+
+    cluster.run(5)
+
+    assert cluster.hosts["A"].disk.instance >= 3
+    assert cluster.masters() in (["B"], ["C"])
+
+
+@scenario
+def a_catch_up_carries_the_value_and_the_lease(example: Any) -> None:
+    """Defects 10 and 22: a restarted follower leaves a live master alone."""
+    cluster = with_master(example)
+    cluster.crash("C")
+    cluster.propose("A", "x")
+    cluster.run(10)
+    cluster.sent.clear()
+
+    cluster.start().run(10)
+    cluster.propose("C", "y")
+
+    assert cluster.values()["C"] == "x"
+    assert cluster.hosts["C"].lines[-1] == "refused 'y': the master is A"
+    assert not sent(cluster, Prepare)
+
+
+@scenario
+def simultaneous_values_are_all_chosen(example: Any) -> None:
+    """Defect 13."""
+    cluster = plain(example)
+    values = [f"{uid}{count}" for count in range(5) for uid in "ABC"]
+
+    for value in values:
+        cluster.propose(value[0], value)
+    cluster.run(5)
+
+    assert sorted(history(cluster)) == sorted(values)
+
+
+@scenario
+def a_proposer_that_is_behind_catches_up_and_keeps_its_value(example: Any) -> None:
+    """Defects 13 and 20."""
+    cluster = plain(example, "AB")
+    for value in "xyz":
+        cluster.propose("A", value)
+    cluster.run(1)
+    lose(cluster, example.Sync)
+
+    cluster.start().propose("C", "late")
+    cluster.run(0.1)
+
+    assert history(cluster) == ["x", "y", "z", "late"]
+
+
+@scenario
+def an_acceptor_that_is_behind_asks_the_proposer(example: Any) -> None:
+    """B is needed for a majority, and has missed a link."""
+    cluster = plain(example)
+    cluster.network.wires.partition(("B",), ("A", "C"))
+    cluster.propose("A", "x")
+    cluster.run(0.1)
+    cluster.network.wires.partition(("C",), ("A", "B"))
+
+    cluster.propose("A", "y")
+    cluster.run(0.4)
+
+    assert history(cluster) == ["x", "y"]
+
+
+@scenario
+def a_flood_is_served_up_to_the_limit_of_the_queue(example: Any) -> None:
+    """Defect 14."""
+    cluster = plain(example)
+
+    for count in range(example.WAITING_MAX + 1):
+        cluster.propose("A", str(count))
+    assert cluster.hosts["A"].lines == ["refused '1000': 1000 values are waiting already"]
+    cluster.run(0.1)
+
+    assert history(cluster)[:20] == [str(count) for count in range(20)]
+
+
+@scenario
+def a_master_stays_master_whether_busy_or_idle(example: Any) -> None:
+    """Defect 15. Its renewals stay off the console."""
+    cluster = with_master(example)
+    cluster.sent.clear()
+
+    for tick in range(300):
+        if tick < 100:
+            cluster.propose("A", str(tick))
+        cluster.run(0.1)
+        assert cluster.masters() == ["A"]
+
+    assert not sent(cluster, Prepare)
+    assert cluster.hosts["B"].lines[-1].endswith("= '99' (master A)")
+
+
+@scenario
+def the_mode_can_be_switched_with_a_value_in_flight(example: Any) -> None:
+    """Defects 16 and 17: what was accepted is decided after a restart, without a request."""
+    cluster = with_master(example)
+    for value, server_class in (("x", example.Server), ("y", example.MasterServer)):
+        lose(cluster, Accepted)
+        cluster.propose("A", value)
+        cluster.run(0.1)
+        cluster.crash()
+        lose(cluster)
+
+        cluster.server_class = server_class
+        cluster.start().run(3)
+
+        assert set(cluster.values().values()) == {value}
+
+
+@scenario
+def a_stray_nack_starts_nothing(example: Any) -> None:
+    """Defect 18."""
+    cluster = plain(example)
+
+    for uid in "BC":
+        nack = Nack(acceptor=uid, proposal_id=ProposalID(2, "A"), promised_id=ProposalID(7, "C"))
+        cluster.hosts["A"].server.receive(uid, 1, nack)
+    cluster.run(5)
+
+    assert not sent(cluster, Prepare)
+
+
+@scenario
+def one_nack_of_three_does_not_end_a_round(example: Any) -> None:
+    """Defect 19."""
+    cluster = plain(example)
+    cluster.hosts["B"].server.receive("C", 1, Prepare(proposal_id=ProposalID(9, "C")))
+
+    cluster.propose("A", "x")
+    cluster.run(0.1)
+
+    assert history(cluster) == ["x"]
+    assert {prepare.proposal_id.number for prepare in sent(cluster, Prepare)} == {2}
+
+
+@scenario
+def one_nack_ends_a_round_if_the_third_server_is_down(example: Any) -> None:
+    """C got a high promise from B, and died."""
+    cluster = plain(example, "AB")
+    cluster.hosts["B"].server.receive("C", 1, Prepare(proposal_id=ProposalID(9, "C")))
+
+    cluster.propose("A", "x")
+    cluster.run(1)
+
+    assert history(cluster) == ["x"]
+
+
+@scenario
+def a_server_never_syncs_with_itself(example: Any) -> None:
+    """Defect 20. A cluster of one works too."""
+    three, one = plain(example), Cluster(example, example.Server, uids="A").start()
+
+    one.propose("A", "x")
+    for cluster in (three, one):
+        cluster.run(20)
+
+    assert all(each.sender != each.receiver for each in three.sent)
+    assert history(one) == ["x"]
+
+
+@scenario
+def backoff_ends_a_duel(example: Any) -> None:
+    """Every Accept is slow, so that a rival that retries at once always overtakes it."""
+    cluster = plain(example)
+
+    def delay_accepts(each: Any) -> bool:
+        if isinstance(each.message, Accept):
+            cluster.network.carry(each, delay_seconds=0.05)
+        return isinstance(each.message, Accept)
+
+    cluster.loses = delay_accepts
+
+    cluster.propose("A", "x")
+    cluster.run(0.025)
+    cluster.propose("B", "y")
+    cluster.run(10)
+
+    assert sorted(history(cluster)) == ["x", "y"]

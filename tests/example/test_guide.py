@@ -1,0 +1,121 @@
+"""The example's README and files are what they claim. tests/live runs the README's sessions."""
+
+import ast
+import re
+import subprocess
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from tests.example.guide import GUIDE, blocks, solution
+from tests.example.loading import load
+from tests.example.random_runs import failures
+
+from multipaxos.cli import main
+from multipaxos.instruments.example import FILES, example_folder
+
+ROOT = Path(__file__).parents[2]
+SOURCES = [example_folder() / name for name in FILES if name.endswith(".py")]
+
+
+def test_the_folder_holds_the_listed_files_only() -> None:
+    """A copy lacks nothing."""
+    found = {path.name for path in example_folder().iterdir() if path.suffix in (".py", ".md")}
+
+    assert found == set(FILES)
+
+
+def test_it_imports_only_the_roles_twisted_and_msgspec() -> None:
+    """It owes nothing to the service."""
+    imported = set()
+    for node in (n for path in SOURCES for n in ast.walk(ast.parse(path.read_bytes()))):
+        if isinstance(node, ast.Import):
+            imported |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            imported.add(str(node.module))
+
+    outside = {name.partition(".")[0] for name in imported} - {path.stem for path in SOURCES}
+    assert outside - sys.stdlib_module_names == {"composable_paxos", "msgspec", "twisted"}
+
+
+@pytest.mark.parametrize("quote", blocks("python", "Why it is safe"))
+def test_quoted_lines_are_in_the_source(quote: str) -> None:
+    """The argument is about the code as it is."""
+    paths = [*SOURCES, ROOT / "src/composable_paxos/paxos.py"]
+    source = " ".join(word for path in paths for word in path.read_text("utf-8").split())
+
+    assert " ".join(quote.split()) in source
+
+
+def test_named_paths_exist() -> None:
+    """The way to the service leads somewhere."""
+    paths = re.findall(r"`((?:src|docs)/[\w./-]+)`", GUIDE)
+
+    assert paths
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_the_mixins_print_21(capsys: pytest.CaptureFixture[str]) -> None:
+    """As the comment in that block says."""
+    (block,) = blocks("python", "Read it")
+
+    exec(block, {})  # noqa: S102
+
+    assert capsys.readouterr().out == "21\n"
+
+
+@pytest.mark.parametrize(
+    "file_name, mixin",
+    [("take_turns.py", "TakeTurns"), ("greeting.py", "Greeting"), ("answering.py", "Answering")],
+)
+def test_a_solution_survives_random_runs(file_name: str, mixin: str) -> None:
+    """With and without a master."""
+    example = load(
+        extra=solution(file_name)
+        + "import server\n"
+        + f"class Server({mixin}, server.Server): pass\n"
+        + "class MasterServer(server.MasterStrategy, Server): pass\n"
+    )
+
+    for master in (False, True):
+        assert list(failures(example, master=master, seeds=range(3))) == []
+
+
+def test_a_copy_never_overwrites_a_change(tmp_path: Path) -> None:
+    """The second copy into one directory is refused."""
+    copy = tmp_path / "my paxos"
+    assert CliRunner().invoke(main, ["example", str(copy)]).exit_code == 0
+    assert {path.name for path in copy.iterdir()} == set(FILES)
+    (copy / "server.py").write_text("mine")
+
+    again = CliRunner().invoke(main, ["example", str(copy)])
+
+    assert (again.exit_code, (copy / "server.py").read_text()) == (2, "mine")
+    assert "already, so nothing was written" in again.output
+
+
+def test_a_copy_into_a_file_is_refused(tmp_path: Path) -> None:
+    """With a sentence."""
+    (tmp_path / "file").touch()
+
+    refused = CliRunner().invoke(main, ["example", str(tmp_path / "file")])
+
+    assert refused.exit_code == 1
+    assert "cannot be written to" in refused.output
+
+
+def test_a_wheel_writes_a_copy_too(tmp_path: Path) -> None:
+    """The example travels inside the package."""
+    build = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", str(tmp_path)]
+    subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as wheel:
+        wheel.extractall(tmp_path / "site")
+    (tmp_path / "site/multipaxos/instruments/example-files/config.py").write_text("from the wheel")
+
+    copy = [sys.executable, "-m", "multipaxos", "example", "../copy"]
+    subprocess.run(copy, cwd=tmp_path / "site", check=True, capture_output=True)
+
+    assert {path.name for path in (tmp_path / "copy").iterdir()} == set(FILES)
+    assert (tmp_path / "copy/config.py").read_text() == "from the wheel"

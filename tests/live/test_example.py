@@ -1,0 +1,312 @@
+"""The example as real processes: its README's sessions, and what its messenger must withstand."""
+
+import json
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from tests.example.guide import blocks, solution
+
+from multipaxos.cli import main
+from multipaxos.instruments.cli.processes import free_ports, wait_until
+
+pytestmark = pytest.mark.live
+WAIT_SECONDS_MAX = 60
+
+
+class Copy:
+    """A copy of the example in *folder*, on free ports, and the servers that run from it."""
+
+    def __init__(self, folder: Path) -> None:
+        assert CliRunner().invoke(main, ["example", str(folder)]).exit_code == 0
+        self.folder = folder
+        self.ports = dict(zip("ABC", free_ports(3, socket.SOCK_DGRAM), strict=True))
+        self.edit("config.py", "FIRST_PORT + index", f"{self.ports}[uid]")
+        self.servers: dict[str, subprocess.Popen[bytes]] = {}
+
+    def edit(self, name: str, old: str, new: str) -> None:
+        """Replace *old* by *new* in the file *name*."""
+        text = (self.folder / name).read_text(encoding="utf-8")
+        assert old in text
+        (self.folder / name).write_text(text.replace(old, new), encoding="utf-8")
+
+    def start(self, uids: str, *options: str, **environment: str) -> None:
+        """Start servers, and wait until they listen."""
+        for uid in uids:
+            with (self.folder / f"{uid}.log").open("wb") as log:
+                self.servers[uid] = subprocess.Popen(
+                    [sys.executable, "server.py", *options, uid],
+                    cwd=self.folder,
+                    env=os.environ | environment,
+                    stdout=log,
+                    stderr=log,
+                )
+        self.expect(uids, "is listening")
+
+    def kill(self, uids: str) -> None:
+        """End servers with kill -9."""
+        for uid in uids:
+            server = self.servers.pop(uid)
+            server.kill()
+            server.wait()
+            assert "Traceback" not in self.console(uid)
+
+    def run(self, *words: str) -> tuple[int, str]:
+        """Run a Python program to its end; return its exit code and all that it printed."""
+        done = subprocess.run(
+            [sys.executable, *words],
+            cwd=self.folder,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=WAIT_SECONDS_MAX,
+        )
+        assert "Traceback" not in done.stderr, done.stderr
+        return done.returncode, done.stdout + done.stderr
+
+    def send(self, uid: str, datagram: bytes, *, port: int = 0) -> None:
+        """Send *datagram* to *uid* from *port*, or from any."""
+        with socket.socket(type=socket.SOCK_DGRAM) as udp:
+            udp.bind(("127.0.0.1", port))
+            udp.sendto(datagram, ("127.0.0.1", self.ports[uid]))
+
+    def propose(self, uid: str, value: str) -> None:
+        """Do what client.py does, without starting a process."""
+        self.send(uid, json.dumps([0, "Propose", {"value": value}]).encode())
+
+    def console(self, uid: str) -> str:
+        """Return what *uid* has printed since its last start."""
+        return (self.folder / f"{uid}.log").read_text(encoding="utf-8", errors="replace")
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        """Wait for *condition*, or fail with all consoles."""
+        is_met = wait_until(lambda: bool(condition()), seconds=WAIT_SECONDS_MAX)
+        assert is_met, "\n".join(map(self.console, self.servers))
+
+    def expect(self, uids: str, text: str) -> None:
+        """Wait until all of *uids* have printed *text*."""
+        self.wait(lambda: all(text in self.console(uid) for uid in uids))
+
+    def master(self) -> str:
+        """Wait until the running servers have decided on one of them as master, and return it."""
+
+        def named() -> set[str]:
+            line = r"^link \d+ = .*\(master (.)\)$"
+            found = [re.findall(line, self.console(uid), re.MULTILINE) for uid in self.servers]
+            return {each[-1] if each else "" for each in found}
+
+        self.wait(lambda: len(named()) == 1 and named() <= set(self.servers))
+        return named().pop()
+
+
+@pytest.fixture
+def copy(tmp_path: Path) -> Iterator[Copy]:
+    """Give a fresh copy, and end its servers afterwards."""
+    copy = Copy(tmp_path / "my paxos")
+    yield copy
+    copy.kill("".join(copy.servers))
+
+
+@pytest.mark.parametrize("session", blocks("console"), ids=lambda _: "session")
+def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) -> None:
+    """Servers are stopped with kill -9. If B is elected master, A and B swap names."""
+    names: dict[int, int] = {}
+    for written in session.splitlines():
+        line = written.translate(names).replace("Bccept", "Accept")
+        command, _, comment = line.removeprefix("$ ").partition("# ")
+        match shlex.split(command):
+            case ["python", "server.py", *options, uid]:
+                copy.start(uid, *options)
+            case ["python", "client.py", *arguments]:
+                assert copy.run("client.py", *arguments)[0] == 0
+            case ["rm", name]:
+                (copy.folder / name).unlink()
+            case [] if comment.startswith("Stop"):
+                copy.kill("".join(re.findall(r"\b[ABC]\b", comment.partition(",")[0])))
+            case [] if comment.startswith("Wait"):
+                names = str.maketrans("AB", "BA") if copy.master() == "B" else {}
+            case _:
+                pytest.fail(f"unknown step: {line}")
+        if command and comment:
+            who, text = re.split(r" prints?: ", comment)
+            copy.expect(who.replace(" and ", ""), text)
+
+
+def test_the_console_shows_the_lines_of_the_guide(copy: Copy) -> None:
+    """And no routine ones; a verbose server shows those too."""
+    copy.start("A", "--verbose")
+    copy.start("B")
+
+    copy.propose("A", "hello")
+    copy.expect("B", "link 1 = 'hello'")
+    copy.expect("A", "B -> A  link 2  Sync 2")
+
+    (shown,) = blocks("text")
+    assert set(shown.splitlines()) <= set(copy.console("B").splitlines())
+    assert "Sync" not in copy.console("B")
+
+
+def test_the_value_survives_kills_and_switches_of_the_mode(copy: Copy) -> None:
+    """Plain, then with a master that is killed and replaced, then plain again."""
+    copy.start("AB")
+    copy.propose("A", "one")
+    copy.expect("AB", "link 1 = 'one'")
+    copy.kill("AB")
+
+    copy.start("ABC", "--master")
+    first = copy.master()
+    copy.expect("ABC", "= 'one' (master ")
+    copy.kill(first)
+    second = copy.master()
+    copy.propose(second, "two")
+    copy.expect("".join(copy.servers), f"= 'two' (master {second})")
+    copy.kill("".join(copy.servers))
+
+    copy.start(first + second)
+    copy.expect(first, "= 'two'")
+    copy.propose(first, "three")
+    copy.expect(first + second, "= 'three'\n")
+
+
+def test_the_solutions_of_the_guide_work_together(copy: Copy) -> None:
+    """Each is one new file, and is switched on in server.py."""
+    for name, mixin in (
+        ("take_turns", "TakeTurns"),
+        ("greeting", "Greeting"),
+        ("answering", "Answering"),
+    ):
+        (copy.folder / f"{name}.py").write_text(solution(f"{name}.py"), encoding="utf-8")
+        copy.edit("server.py", "class Server(", f"from {name} import *\nclass Server({mixin}, ")
+    last_line = (copy.folder / "client.py").read_text(encoding="utf-8").splitlines()[-1]
+    waiting = solution("client.py").replace("(5)", f"({WAIT_SECONDS_MAX})")
+    copy.edit("client.py", last_line.strip(), waiting.replace("\n", "\n        "))
+
+    copy.start("A")
+    copy.start("B")
+
+    copy.expect("A", "B is up, and knows ''")
+    assert copy.run("client.py", "A", "hello") == (0, '[2,"Chosen",{"number":1}]\n')
+
+
+def test_each_bad_datagram_gets_a_sentence_and_changes_nothing(copy: Copy) -> None:
+    """Defect 11: a stranger cannot vote or catch a server up; a peer's garbage is refused too."""
+    copy.start("AB")
+    catch_up = b'[9, "CatchUp", {"number": 999999999999, "link": {"value": "forged"}}]'
+    garbage = [
+        *(b"", b"\xff\x00", b"{}", b"[1]", b'[1, "Sync", ' + b"[" * 8000, b'["1", "Sync", {}]'),
+        *(b'[1, "", {}]', b'[1, "Nothing", {}]', b'[1, "prepare", {}]', b'[1, "Prepare", {}]'),
+        b'[1, "Accept", {"proposal_id": [9, "C"], "value": 5}]',
+        b'[1, "Accept", {"proposal_id": [9, "C"], "value": null}]',
+        b'[0, "Propose", {"value": null}]',
+        b'[0, "Propose", {"value": "\xff"}]',
+        b'[0, "Propose", {"value": "' + b"x" * 1001 + b'"}]',
+    ]
+
+    copy.send("A", catch_up)
+    for datagram in garbage:
+        copy.send("A", datagram, port=copy.ports["C"])
+    copy.propose("A", "x")
+
+    copy.expect("AB", "link 1 = 'x'")
+    assert copy.console("A").count("ignored a datagram from") == len(garbage) + 1
+
+
+def test_the_longest_value_fits_every_message_and_any_terminal(copy: Copy) -> None:
+    """Defect 12. JSON needs six bytes for a control character."""
+    copy.start("AB", PYTHONIOENCODING="ascii")
+
+    assert copy.run("client.py", "A", "\x1b" * 999 + "é")[0] == 0
+    refused = copy.run("client.py", "A", "x" * 1001)
+
+    copy.expect("AB", "link 1 = '" + r"\x1b" * 999 + r"\xe9'")
+    assert refused == (1, "Nothing was sent: a value may have at most 1000 characters.\n")
+
+
+def test_a_damaged_state_file_stops_the_start(copy: Copy) -> None:
+    """Defects 8 and 22: it never counts as a missing one, and is left as it is."""
+    copy.start("AB")
+    copy.propose("A", "x")
+    copy.expect("A", "link 1 = 'x'")
+    copy.kill("AB")
+    file = copy.folder / "A.json"
+    good = file.read_bytes()
+
+    for damaged in (b"", good[:40], b"[{}, 0]", good.replace(b'"instance":2', b'"instance":1')):
+        file.write_bytes(damaged)
+        code, printed = copy.run("server.py", "A")
+        assert (code, file.read_bytes()) == (1, damaged)
+        assert "A.json is damaged" in printed
+
+    file.write_bytes(json.dumps(json.loads(good), indent=2).replace("\n", "\r\n").encode())
+    copy.start("A")
+    copy.expect("A", "resuming from A.json: link 1 = 'x'")
+
+
+def test_a_second_server_on_one_file_or_port_is_refused(copy: Copy) -> None:
+    """Defect 22."""
+    copy.start("A")
+    copy.edit("config.py", str(copy.ports), str(copy.ports | {"A": 0, "B": copy.ports["A"]}))
+
+    on_file, on_port = copy.run("server.py", "A"), copy.run("server.py", "B")
+
+    assert (on_file[0], on_port[0]) == (1, 1)
+    assert "Is A running already?" in on_file[1]
+    assert f"Cannot listen on 127.0.0.1:{copy.ports['A']}" in on_port[1]
+
+
+def test_a_failed_save_stops_the_server_before_it_votes(copy: Copy) -> None:
+    """Defect 7."""
+    (copy.folder / "B.new").mkdir()
+    copy.start("AB")
+
+    copy.propose("A", "x")
+
+    assert copy.servers["B"].wait(WAIT_SECONDS_MAX) == 1
+    assert "Cannot save" in copy.console("B")
+    assert "Promise" not in copy.console("B")
+
+
+def test_a_failed_send_is_a_lost_message(copy: Copy) -> None:
+    """Defect 21. Nothing can be sent to port 0."""
+    copy.edit("config.py", str(copy.ports), str(copy.ports | {"A": 0}))
+    copy.start("BC")
+
+    copy.propose("B", "x")
+
+    copy.expect("BC", "link 1 = 'x'")
+    assert "could not send to A" in copy.console("B")
+
+
+def test_timers_ignore_the_time_of_day(copy: Copy) -> None:
+    """Defect 9. With a wall clock that stands still, a server keeps sending syncs."""
+    copy.edit("server.py", "import argparse", "import argparse, time\ntime.time = lambda: 0.0")
+
+    copy.start("A", "--verbose")
+
+    copy.wait(lambda: copy.console("A").count("Sync") >= 2)
+
+
+def test_it_uses_only_what_windows_has(copy: Copy) -> None:
+    """Emulated: no fcntl, no fsync of a folder, and a stand-in for msvcrt."""
+    windows = """
+import argparse, os, sys, types
+import msgspec, twisted.internet.reactor
+sys.platform, sys.modules["fcntl"] = "win32", None
+sys.modules["msvcrt"] = types.SimpleNamespace(LK_NBLCK=2, locking=lambda *_: print("locked"))
+real_open = os.open
+os.open = lambda path, *rest: 1 / 0 if os.path.isdir(path) else real_open(path, *rest)
+"""
+    copy.edit("server.py", "import argparse", windows)
+    copy.start("AB")
+
+    copy.propose("A", "x")
+
+    copy.expect("AB", "link 1 = 'x'")
+    copy.expect("AB", "locked")
