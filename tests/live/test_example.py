@@ -117,9 +117,13 @@ def copy(tmp_path: Path) -> Iterator[Copy]:
 @pytest.mark.parametrize("session", blocks("console"), ids=lambda _: "session")
 def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) -> None:
     """Servers are stopped with kill -9. If B is elected master, A and B swap names."""
-    names: dict[int, int] = {}
+    is_swapped = False
     for written in session.splitlines():
-        line = written.translate(names).replace("Bccept", "Accept")
+        line = (
+            re.sub(r"\b[AB]\b", lambda n: "AB".replace(n[0], ""), written)
+            if is_swapped
+            else written
+        )
         command, _, comment = line.removeprefix("$ ").partition("# ")
         match shlex.split(command):
             case ["python", "server.py", *options, uid]:
@@ -131,7 +135,7 @@ def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) ->
             case [] if comment.startswith("Stop"):
                 copy.kill("".join(re.findall(r"\b[ABC]\b", comment.partition(",")[0])))
             case [] if comment.startswith("Wait"):
-                names = str.maketrans("AB", "BA") if copy.master() == "B" else {}
+                is_swapped = copy.master() == "B"
             case _:
                 pytest.fail(f"unknown step: {line}")
         if command and comment:

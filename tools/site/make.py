@@ -25,7 +25,8 @@ def main() -> int:
     """Build the site, and say where it is."""
     shutil.rmtree(BUILD, ignore_errors=True)
     source = BUILD / "source"
-    documents = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "benchmarks/README.md"]
+    documents = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+    documents += [ROOT / "example/README.md", ROOT / "benchmarks/README.md"]
     for path in documents:
         put(source / path.relative_to(ROOT), as_site(path.read_text(encoding="utf-8")))
     shutil.copytree(ROOT / "docs/pictures", source / "docs/pictures")

@@ -55,7 +55,7 @@ def strategy_options(command: F) -> F:
         is_eager=True,
         expose_value=False,
         callback=_note_plain,
-        help="Run the textbook protocol, with what safety needs and no shortcuts for speed.",
+        help="Run only the strategies that safety needs, with no shortcuts for speed.",
     )
     added = click.option(
         "--with",
