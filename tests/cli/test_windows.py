@@ -41,6 +41,7 @@ EXIT_CODES = {
     "lab --save run.html run.jsonl": 0,
     "practice start quorum": 0,
     "practice check quorum": 1,
+    "example my-paxos": 0,
     "keygen key": 0,
     "keygen key --next --force": 0,
 }
