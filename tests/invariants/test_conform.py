@@ -715,3 +715,46 @@ def test_a_search_that_gives_up_is_neither_yes_nor_no(tmp_path: Path, files: Fil
     assert sum(" holds " in line for line in output.splitlines()) == 10
     assert "I11 Linearizable: cannot tell whether" in output
     assert "I11 Linearizable" not in judge(paths).judged
+
+
+@pytest.mark.parametrize("uids", ["ABC", "B"])
+def test_votes_without_saves_are_not_judged(tmp_path: Path, files: Files, uids: str) -> None:
+    """The checks rest on the saves, so without them nothing can be said to hold."""
+    for uid in uids:
+        files[uid] = [line for line in files[uid] if line["kind"] != "saved"]
+
+    verdict = verdict_on(tmp_path, files)
+
+    assert "are missing" in verdict.not_judged["I3 PromiseKept"]
+    assert verdict.violation is not None or "I1 Agreement" not in verdict.judged
+
+
+def test_two_values_without_saves_break_agreement(tmp_path: Path, files: Files) -> None:
+    """Reported acceptances count, whatever their values look like."""
+    files = {uid: lines[:1] for uid, lines in files.items()}
+    for uids, number, value in (("AB", "2.A", "x"), ("BC", "3.C", "z")):
+        vote = {"kind": "accepted", "instance": 1, "text": "", "proposal_id": number}
+        for uid in uids:
+            files[uid].append({"time": int(number[0]), "server": uid, **vote, "value": value})
+
+    assert violated(tmp_path, files).startswith("I1 Agreement at link 1: two values are chosen")
+
+
+def test_a_decision_that_no_save_shows_is_not_judged(tmp_path: Path, files: Files) -> None:
+    """A server says that it resolved another value than the saved votes chose."""
+    resolved = next(line for line in files["A"] if line["kind"] == "resolved")
+    resolved["link"] = {"type": "Nothing"}
+
+    assert "I1 Agreement" not in verdict_on(tmp_path, files).judged
+
+
+def test_traces_without_any_save_are_not_judged(tmp_path: Path, files: Files) -> None:
+    """Nothing in them could have broken a rule of the votes."""
+    verdict = verdict_on(tmp_path, {uid: lines[:1] for uid, lines in files.items()})
+
+    assert verdict.not_judged["I1 Agreement"] == "the traces have no save"
+
+
+def test_whole_traces_are_judged(tmp_path: Path, files: Files) -> None:
+    """Repeated votes and decisions that are saved late need no save of their own."""
+    assert not any("save" in why for why in verdict_on(tmp_path, files).not_judged.values())

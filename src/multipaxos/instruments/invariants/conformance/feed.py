@@ -1,5 +1,6 @@
 """Feeds trace events to the checkers."""
 
+import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -25,6 +26,7 @@ from multipaxos.trace import (
     parse_message,
     parse_proposal,
     parse_request,
+    plain,
     unplain,
 )
 from multipaxos.trace.quorums import quorums_of
@@ -48,6 +50,21 @@ def _vote_of(kind: str, fields: Any) -> Event:
     return Event(kind=EventKind(kind), template="", details=details)
 
 
+def _link_or_text(value: object) -> Any:
+    """Return the link in *value*; for another program's value, a text that compares like it."""
+    try:
+        return parse_link(value)
+    except ValueError:
+        return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+
+
+def _needs_a_save(line: Line) -> bool:
+    fields: Any = line.event.fields
+    if line.event.kind == "sent":
+        return fields["message"]["type"] in {"Promise", "Accept", "Accepted"}
+    return line.event.kind in {"promised", "accepted", "resolved", "learned", "caught up"}
+
+
 class TracedServer:
     """
     One server, as its trace shows it.
@@ -55,6 +72,8 @@ class TracedServer:
     State: the *check* of its process, once that has started; the *saved* line whose event is not
     complete yet; the lease that it claims, until the time *trusts_until* of the trace, at a clock's
     *rate*; and whether its disk *may hold more* than was seen: until its next save.
+
+    *unbacked* holds the first line that shows it taking part without a save to back that up.
     """
 
     def __init__(self, uid: PeerID, invariants: Invariants, disk: TracedDisk, gaps: Gaps) -> None:
@@ -64,6 +83,7 @@ class TracedServer:
         self.disk = disk
         self.check: ServerCheck | None = None
         self.may_hold_more = False
+        self.unbacked: Line | None = None
         self.trusts_until = 0.0
         self.rate = 1.0
         self._gaps = gaps
@@ -84,6 +104,8 @@ class TracedServer:
                 self.saved = line
             case "promised" | "accepted" if self.saved is not None:
                 self._votes.append(_vote_of(kind, fields))
+            case "promised" | "accepted":
+                self._take_unsaved(line)
             case "caught up":
                 # Votes that follow may belong to the same save.
                 self._caught_up.append(fields)
@@ -95,6 +117,21 @@ class TracedServer:
                 self._process().delivered(envelope_of(fields))
             case _:
                 self._take_lease(line, now)
+
+    def _take_unsaved(self, line: Line) -> None:
+        """Take a vote that comes without a save, as it should only if it repeats a saved one."""
+        fields: Any = line.event.fields
+        link, number = fields["instance"], parse_proposal(fields["proposal_id"])
+        state, is_acceptance = self.disk.state, line.event.kind == "accepted"
+        if state is not None and link <= state.instance:
+            saved = state.acceptor.accepted_id if is_acceptance else state.acceptor.promised_id
+            if link < state.instance or number <= saved:
+                return
+        if not self.may_hold_more:
+            self.unbacked = self.unbacked or line
+        if is_acceptance:
+            value = _link_or_text(fields["value"])
+            self.invariants.votes.accepted(link, number, value, self.uid, life=self.disk.life)
 
     def _take_lease(self, line: Line, now: Callable[[], float]) -> None:
         fields: Any = line.event.fields
@@ -246,6 +283,7 @@ class Feed:
         self._unfinished: TracedServer | None = None
         self._charters: dict[int, Charter] = {}
         self._has_sizes = False
+        self._gaps = gaps
         self.invariants.votes.charter_before = self._charter_before
 
     def take(self, line: Line) -> None:
@@ -257,6 +295,19 @@ class Feed:
         """Treat the last events as complete. Raises as :meth:`take` does."""
         with self._impossible_refused(self.line):
             self._finish()
+        for link, lines in self.by_link.items():
+            self._find_unbacked_decisions(link, lines)
+
+    def _find_unbacked_decisions(self, link: int, lines: Sequence[Line]) -> None:
+        """Note the servers that report a decision of *link* which the saved votes do not show."""
+        chosen = self.invariants.chosen.get(link)
+        if chosen is None and self.invariants.votes.record(link).unseen:
+            return
+        value = None if chosen is None else plain(chosen.value)
+        for line in lines:
+            if line.event.kind in ("resolved", "learned") and line.event.fields["link"] != value:
+                server = self.servers[line.event.server]
+                server.unbacked = server.unbacked or line
 
     @contextmanager
     def _impossible_refused(self, line: Line | None) -> Iterator[None]:
@@ -284,6 +335,8 @@ class Feed:
         if server is None:
             return
         self._note(line)
+        if event.server in self._gaps.without_saves and _needs_a_save(line):
+            server.unbacked = server.unbacked or line
         if event.kind == "members":
             charter: Charter = unplain(event.fields["charter"], Charter)
             self._charters.setdefault(charter.since, charter)

@@ -27,13 +27,15 @@ class Gaps:
 
     *missing* servers have no trace and may have voted on any link. *ranges* are half open, by
     server. *first_link* is the lowest link in any save. *may_know_more* holds the ``started`` lines
-    of processes whose disks may contain an untraced save.
+    of processes whose disks may contain an untraced save. *without_saves* holds the servers whose
+    traces show no save at all.
     """
 
     missing: tuple[str, ...] = ()
     ranges: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
     first_link: int | None = None
     may_know_more: set[str] = field(default_factory=set)
+    without_saves: set[str] = field(default_factory=set)
 
     def begin_at(self, link: int) -> None:
         """Note that a save tells of *link*."""
@@ -95,7 +97,9 @@ def _find_of_server(gaps: Gaps, uid: str, lines: Sequence[Line], *, is_older: bo
                 gap_from = None
         elif event.kind in ALIVE:
             newest.is_complete = True
-    if newest.is_there and not newest.is_complete:
+    if not newest.is_there:
+        gaps.without_saves.add(uid)
+    elif not newest.is_complete:
         # That save may also hold votes on the links that it closed.
         gaps.ranges.setdefault(uid, []).append((newest.lowest, newest.highest))
 

@@ -42,6 +42,16 @@ from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import TraceEvent
 
 LINES_SHOWN = 12
+JUDGED_BY_SAVES = (
+    AGREEMENT,
+    ONE_VALUE_PER_NUMBER,
+    PROMISE_KEPT,
+    VALUE_IS_SAFE,
+    ACCEPTED_WITHIN_PROMISE,
+    RESOLVED_MEANS_CHOSEN,
+    SAVED_BEFORE_SENT,
+    APPLIED_ONCE,
+)
 
 
 @dataclass(slots=True)
@@ -152,6 +162,7 @@ class _Judge:
         verdict.history = feed.calls.history(self._links())
         if verdict.violation is None and LINEARIZABLE not in verdict.not_judged:
             self._check_history()
+        self._limit_to_saves()
         self._count()
         return verdict
 
@@ -210,10 +221,11 @@ class _Judge:
         if not self.is_whole:
             if not (isinstance(inner(self.machine), Register) and self.feed.calls.are_bare):
                 verdict.not_judged.setdefault(LINEARIZABLE, "the state at the beginning is unknown")
-            begins = "no link" if gaps.first_link is None else f"link {gaps.first_link}"
             verdict.remarks.append(
-                f"The traces begin at {begins}: the earlier state of the chain is not known, "
-                "and values are compared only from there on."
+                "The traces have no save, so the state of the chain is not known."
+                if gaps.first_link is None
+                else f"The traces begin at link {gaps.first_link}: the earlier state of the chain "
+                "is not known, and values are compared only from there on."
             )
         cut = [source.path for source in self.sources if source.is_cut]
         if cut:
@@ -221,6 +233,24 @@ class _Judge:
                 f"The last line of {in_words([str(path) for path in cut])} is cut off, as a killed "
                 "process leaves it: it was left out."
             )
+
+    def _limit_to_saves(self) -> None:
+        """Give no verdict that rests on saves which the traces leave out."""
+        verdict = self.verdict
+        unbacked = {uid: each.unbacked for uid, each in self.feed.servers.items() if each.unbacked}
+        if unbacked:
+            names = in_words(list(unbacked))
+            why = f"saves of {names} are missing"
+            verdict.remarks.append(
+                f"The traces show {names} taking part without the saves that record it, first at "
+                f'{next(iter(unbacked.values())).place}. The checks rely on "saved" events.'
+            )
+        elif self.gaps.first_link is None:
+            why = "the traces have no save"
+        else:
+            return
+        broken = None if verdict.violation is None else verdict.violation.name
+        verdict.not_judged |= {name: why for name in JUDGED_BY_SAVES if name != broken}
 
     def _count(self) -> None:
         verdict, merge = self.verdict, self.merge
