@@ -145,6 +145,9 @@ class Stage:
             raise StorageError("the disk is full")
         self.log.append("save")
 
+    def check(self) -> None:
+        """Find nothing wrong."""
+
     def history(self, count: int) -> list[DecidedLink]:
         """Return nothing."""
         return [][:count]

@@ -1,6 +1,9 @@
 """A server's start-up options."""
 
-from dataclasses import dataclass
+import socket
+from dataclasses import dataclass, replace
+from functools import cache
+from ipaddress import ip_address
 from pathlib import Path
 
 from multipaxos.composition import strategy_names
@@ -11,6 +14,8 @@ from multipaxos.runtime.storage.base import SUFFIXES, kind_in
 
 KEEPS_UP = ("sync",)
 """Strategies that stay on: without them, a server whose vote is needed could lag forever."""
+
+ALL_ADDRESSES = {4: "0.0.0.0", 6: "::"}  # noqa: S104 - only if the user asks for it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,8 +63,25 @@ class ServerOptions:
 
     @property
     def peer_address(self) -> Address:
-        """Where the server listens for peers."""
-        return self._own(self.config.server(self.uid).peer)
+        """
+        Where the server listens for peers. Raises NotStartedError if it could not reach them.
+
+        It also sends from there, so the address must have their version of IP.
+        """
+        configured = self.config.server(self.uid).peer
+        if self.listen is None:
+            return configured
+        listen, versions = ip_address(self.listen), _ip_versions(configured.host)
+        if listen.version in versions or not versions:
+            return replace(configured, host=self.listen)
+        if listen.is_unspecified:
+            return replace(configured, host=ALL_ADDRESSES[min(versions)])
+        if len(self.config.servers) > 1:
+            raise NotStartedError(
+                f"--listen {listen} is an IPv{listen.version} address, but the servers use "
+                f"IPv{min(versions)}, as in {configured}: name an address of that kind"
+            )
+        return replace(configured, host=self.listen)
 
     @property
     def client_address(self) -> Address:
@@ -89,7 +111,21 @@ class ServerOptions:
         return self.directory / f"{self.uid}{SUFFIXES[self.storage]}"
 
     def _own(self, address: Address) -> Address:
-        return address if self.listen is None else Address(host=self.listen, port=address.port)
+        if self.listen is None:
+            return address
+        # For TCP, "::" includes IPv4.
+        is_everywhere = self.listen == ALL_ADDRESSES[4]
+        return replace(address, host=self.peer_address.host if is_everywhere else self.listen)
+
+
+@cache
+def _ip_versions(host: str) -> frozenset[int]:
+    """Return the versions of IP in which *host* has an address; none if it cannot be looked up."""
+    try:
+        found = socket.getaddrinfo(host, None)
+    except OSError:
+        return frozenset()
+    return frozenset(6 if family == socket.AF_INET6 else 4 for family, *_ in found)
 
 
 class NotStartedError(MultipaxosError):

@@ -38,6 +38,9 @@ class Storage(Protocol):
         Raises StorageError if that cannot be promised; then the server must stop.
         """
 
+    def check(self) -> None:
+        """Raise StorageError if another program has taken the files away. Not during a save."""
+
     def history(self, count: int) -> list[DecidedLink]:
         """Return the newest *count* stored decided links, oldest first."""
 

@@ -173,6 +173,9 @@ class SimulatedStorage:
         """Keep *save*; StorageError when the disk is full or fails."""
         self._disk.write(self, save)
 
+    def check(self) -> None:
+        """Do nothing: no other program uses this disk."""
+
     def history(self, count: int) -> list[DecidedLink]:
         """Return the newest *count* decided links, the oldest of them first."""
         return self._disk.history[-count:] if count else []
