@@ -53,12 +53,12 @@ def test_what_protects_the_others_cannot_be_left_out(name: str) -> None:
 
     assert str(caught.value) == (
         f"'{name}' cannot be left out; these can: express, expiry, vouching, recovery, upgrade, "
-        "reads, master, detours, forwarding, replay, parts, comparison, sync, resolution, "
-        "batching, courtesy, brevity, group-commit"
+        "strangers, reads, master, detours, forwarding, replay, parts, comparison, sync, "
+        "resolution, batching, courtesy, brevity, group-commit"
     )
 
 
-PLAIN = ("expiry", "rejoin", "forwarding", "lease", "sync", "resolution")
+PLAIN = ("expiry", "strangers", "rejoin", "forwarding", "lease", "sync", "resolution")
 
 
 def test_a_plain_server_has_the_textbook_and_what_safety_needs() -> None:
@@ -67,15 +67,15 @@ def test_a_plain_server_has_the_textbook_and_what_safety_needs() -> None:
 
     assert names == PLAIN
     assert strategy_names(master=True, without=(SHORTCUTS,)) == (
-        *PLAIN[:2],
+        *PLAIN[:3],
         "reads",
         "master",
-        *PLAIN[2:],
+        *PLAIN[3:],
     )
     assert strategy_names(master=False, without=(SHORTCUTS,), extra=("replay",)) == (
-        *PLAIN[:4],
+        *PLAIN[:5],
         "replay",
-        *PLAIN[4:],
+        *PLAIN[5:],
     )
     assert not [layer for layer in compose(names).__mro__ if "speed" in layer.__module__]
 
@@ -109,9 +109,9 @@ def test_an_unknown_strategy_is_refused_with_the_list_of_those_there_are() -> No
 
     assert str(caught.value) == (
         "there is no strategy 'batch'; the strategies are "
-        "fixed-order, flexible-quorums, express, expiry, vouching, recovery, upgrade, rejoin, "
-        "reads, master, detours, forwarding, lease, replay, parts, comparison, sync, resolution, "
-        "batching, courtesy, brevity, group-commit, thrifty. Write your own as "
+        "fixed-order, flexible-quorums, express, expiry, vouching, recovery, upgrade, strangers, "
+        "rejoin, reads, master, detours, forwarding, lease, replay, parts, comparison, sync, "
+        "resolution, batching, courtesy, brevity, group-commit, thrifty. Write your own as "
         "package.module:Class"
     )
 

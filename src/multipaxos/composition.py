@@ -34,6 +34,7 @@ from multipaxos.strategies.reads import LocalReads
 from multipaxos.strategies.recovery import Recovering
 from multipaxos.strategies.rejoin import Rejoining
 from multipaxos.strategies.resolution import Resolving
+from multipaxos.strategies.strangers import MeetingStrangers
 from multipaxos.strategies.sync import Synchronization
 from multipaxos.strategies.thrifty import Thrifty
 from multipaxos.strategies.upgrade import Upgrading
@@ -47,6 +48,7 @@ ORDER: tuple[type[BaseReplicatedValue], ...] = (
     Vouching,
     Recovering,
     Upgrading,
+    MeetingStrangers,
     Rejoining,
     LocalReads,
     MasterLease,

@@ -8,6 +8,7 @@ from multipaxos.cli.status import json_of, lines_of
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
 
 SERVES: dict[str, Any] = {
+    "chain": "9c61",
     "phase": "serving",
     "link": 12,
     "state": "register",
@@ -34,6 +35,13 @@ OTHER = OtherServerError("127.0.0.1:7003 is server C of cluster x, the configura
 def shown(width: int, **found: dict[str, Any] | ClientError) -> list[str]:
     """Return the lines for servers of these names."""
     return [line.plain for line in lines_of(found, width)]
+
+
+def test_servers_on_different_chains_are_an_alarm() -> None:
+    """Each may have a master, and look healthy by itself."""
+    lines = shown(100, A={**SERVES, "chain": "07be"}, B=SERVES, C=SERVES)
+
+    assert lines[-1] == "The servers keep different chains: 07be at A; 9c61 at B, C."
 
 
 def test_table_fits_80_columns() -> None:

@@ -7,11 +7,9 @@ address must fit, and numbers must be plausible.
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, cast
 
 import pytest
 from tests.defects.support import WatchedCluster
-from twisted.internet.task import Clock
 
 from composable_paxos import Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Founding, Nothing, Snapshot
@@ -47,9 +45,13 @@ def messenger(
 ) -> PeerMessenger:
     """Return the messenger of *uid*, which knows the others' addresses and has no socket."""
     said = [] if refused is None else refused
-    new = PeerMessenger(CONFIG, uid, on_envelopes, lambda reason, _: said.append(reason))
-    new._addresses.start(cast("Any", Clock()), 0)  # noqa: SLF001 - what listen() does
-    return new
+    return PeerMessenger(
+        CONFIG,
+        uid,
+        on_envelopes,
+        lambda reason, _: said.append(reason),
+        position=lambda: (FOUNDED_CHAIN, 1),
+    )
 
 
 def test_a_message_of_a_known_sender_from_its_address_is_taken() -> None:

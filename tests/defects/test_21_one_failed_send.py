@@ -1,9 +1,8 @@
 """Defect 21: one failed send ended a server's timers for good."""
 
-from typing import Any, cast
+from typing import Any
 
 from tests.defects.support import WatchedCluster
-from twisted.internet.task import Clock
 from typing_extensions import override
 
 from composable_paxos import Accept, PeerID, ProposalID
@@ -20,9 +19,7 @@ CONFIG = built_in_config(3, cluster=CLUSTER)
 
 def closed_messenger(uid: PeerID) -> PeerMessenger:
     """Return the real messenger of *uid*, whose socket is closed: every send fails."""
-    messenger = PeerMessenger(CONFIG, uid, lambda _: None, lambda *_: None)
-    messenger._addresses.start(cast("Any", Clock()), 0)  # noqa: SLF001 - what listen() does
-    return messenger
+    return PeerMessenger(CONFIG, uid, lambda _: None, lambda *_: None)
 
 
 class UnpluggedCluster(WatchedCluster):

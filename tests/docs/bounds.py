@@ -173,6 +173,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 INTERNAL = frozenset(
     {
         "TIME_MAX",
+        "STRANGERS_MAX",
         "WHOLE_CHARACTERS_MAX",
         "ARGUMENT_BYTES_MAX",
         "AT_ONCE_MAX",

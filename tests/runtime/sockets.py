@@ -13,7 +13,7 @@ from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.chain.messages import Envelope, Sync
+from multipaxos.chain.messages import Envelope, Sync, WhereAreYou
 from multipaxos.runtime.cluster_key import NO_KEY, Keys
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.config import Config, built_in_config
@@ -228,6 +228,7 @@ class Server:
     look_up: Any = None
     tcp_only: bool = False
     keys: Keys = NO_KEY
+    position: tuple[str, int] = ("", 0)
 
     def __post_init__(self) -> None:
         """Listen."""
@@ -243,11 +244,17 @@ class Server:
             lambda reason, address: self.refused.append((reason, address)),
             addresses=self.look_up
             and PeerAddresses(peers, run_in_thread=run_in_thread, look_up=self.look_up),
+            position=lambda: self.position,
+            ask=self.ask,
             tcp_only=self.tcp_only,
             rng=Random(1),
         )
         self.messenger.seals.take(self.keys)
         self.messenger.listen(self.reactor)
+
+    def ask(self, uid: str) -> None:
+        """Ask *uid* where it is, as the protocol would."""
+        self.messenger.send(replace(from_a(WhereAreYou(birth="4f1c")), receiver=uid))
 
     def arrive(self, envelope: Envelope, address: tuple[str, int] = B_ADDRESS) -> None:
         """Let a datagram arrive."""

@@ -24,6 +24,7 @@ from multipaxos.runtime.messenger.frames import (
 )
 from multipaxos.runtime.messenger.peer_messenger import ListenError, PeerMessenger
 from multipaxos.runtime.messenger.peers import RESOLVE_SECONDS
+from multipaxos.runtime.messenger.stream_port import STRANGERS_MAX
 from multipaxos.runtime.messenger.stream_sender import RETRY_SECONDS_MAX
 
 FOUNDING = Founding(chain_id="c", machine_kind="register", founders=())
@@ -387,11 +388,26 @@ def test_a_message_must_come_from_its_senders_host() -> None:
     ]
 
 
-def test_a_stranger_is_not_let_in() -> None:
-    """Nothing is gathered for a host that has no server of the cluster."""
+def test_little_is_gathered_for_a_stranger() -> None:
+    """It may be a new member that has a question, but no long message."""
     server = three_hosts()
+    connection = server.port.connect("127.0.0.9")
+    assert connection is not None
+
+    connection.arrive(framed(b"x" * 100_000)[:-1])
+
+    assert connection.disconnected
+    assert set(server.messenger.refused) == {Refusal.WRONG_ADDRESS}
+
+
+def test_few_strangers_are_let_in() -> None:
+    """They leave room for the peers."""
+    server = three_hosts()
+    for _ in range(STRANGERS_MAX):
+        assert server.port.connect("127.0.0.9") is not None
 
     assert server.port.connect("127.0.0.9") is None
+    assert server.port.connect("127.0.0.2") is not None
 
     assert server.messenger.refused == {Refusal.WRONG_ADDRESS: 1}
     assert server.refused == [

@@ -17,6 +17,7 @@ from twisted.internet.error import CannotListenError
 from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Nothing
 from multipaxos.chain.messages import Envelope, Sync
+from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.config import Address, Config, ServerConfig, built_in_config
 from multipaxos.runtime.messenger.arrivals import Refusal
@@ -450,7 +451,8 @@ def test_a_server_that_moves_after_another_was_added_is_found() -> None:
     names.known["b.example.com"] = (("10.0.0.2", 7102),)
     server = Server(named_config(), look_up=names)
     server.reactor.run_threads()
-    server.messenger.know({"D": Address(host="10.0.0.4", port=7104)})
+    added = Member(uid="D", peer="10.0.0.4:7104")
+    server.messenger.follow(Charter(members=(added,), rules=Rules(sessions_max=1), since=1))
 
     names.known["b.example.com"] = (("10.0.0.9", 7102),)
     server.reactor.advance(RESOLVE_SECONDS)

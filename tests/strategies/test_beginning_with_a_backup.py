@@ -8,7 +8,7 @@ from tests.chain.support import Hand, events, refusals, sent
 from tests.strategies.support import MASTER, PLAIN, instances, link_of_call, result_of, traced
 
 from composable_paxos import PeerID, Prepare, ProposalID
-from multipaxos.chain.effects import Outbox
+from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Backup, Snapshot
 from multipaxos.chain.messages import QUOTA_RELEASE, IAmAt
@@ -190,6 +190,7 @@ def test_a_founder_with_a_backup_votes_for_no_other() -> None:
 def test_no_chain_begins_with_a_backup_beside_an_older_version() -> None:
     """It would take link 0 for a beginning without data."""
     hand = founder()
+    hand.timeout(Timer.GRACE)
     tell(hand, "B", release=QUOTA_RELEASE)
 
     outbox = tell(hand, "C", release=QUOTA_RELEASE - 1)

@@ -152,8 +152,8 @@ class TwinDriver(Driver):
         RunPlan(seed=1, faults="none", master=True, state="dictionary", seconds=5, rate=20),
         RunPlan(seed=2, faults="calm", master=True, servers=5, seconds=5, rate=20),
         RunPlan(seed=3, faults="rough", master=True, state="dictionary", seconds=5, rate=20),
-        RunPlan(seed=4, faults="cruel", master=True, state="dictionary", seconds=10, spares=1),
-        RunPlan(seed=25, faults="calm", master=True, seconds=2, rate=100, reads=0.1),
+        RunPlan(seed=5, faults="cruel", master=True, state="dictionary", seconds=10, spares=1),
+        RunPlan(seed=25, faults="calm", master=True, seconds=3, rate=100, reads=0.1),
     ],
     ids=lambda plan: f"{plan.seed}-{plan.faults}",
 )

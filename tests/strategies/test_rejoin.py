@@ -270,10 +270,12 @@ def test_two_lives_do_not_use_the_same_number_for_link_0() -> None:
 
 
 def test_a_single_server_founds_alone() -> None:
-    """It is all servers."""
+    """It is all servers, unless another one speaks up in time."""
     hand = Hand(compose(PLAIN), servers="A", memoryless=True)
+    hand.start()
 
-    outbox = hand.start()
+    hand.timeout(Timer.GRACE)
+    outbox = hand.timeout(Timer.REJOIN)
 
     assert outbox.save is not None
     assert hand.state.founding is not None

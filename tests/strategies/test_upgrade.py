@@ -93,6 +93,7 @@ def test_a_new_chain_has_the_rules_that_all_founders_know(
     """So servers of two releases can found one."""
     hand = Hand(SERVER, memoryless=True)
     hand.start()
+    hand.timeout(Timer.GRACE)
 
     report(hand, None, B=RELEASE, C=release)
 

@@ -37,6 +37,8 @@ class Timer(StrEnum):
     TELL = "tell"
     COMPARE = "compare"
     REJOIN = "rejoin"
+    GRACE = "grace"
+    GREETING = "greeting"
     VOUCH = "vouch"
     DOUBT = "doubt"
     UPGRADE = "upgrade"

@@ -16,13 +16,14 @@ RELEASE = 3
 The protocol release that servers announce to each other.
 
 Release 0 has no charter; 1 reports no clock and cannot found a chain from a backup; 2 has no quota,
-and only version 2 of the built-in machines. New messages and links are sent only if all their
-receivers understand them.
+only version 2 of the built-in machines, and names no voters. New messages and links are sent only
+if all their receivers understand them.
 """
 CHARTER_RELEASE = 1
 CLOCK_RELEASE = 2
 BACKUP_RELEASE = 2
 QUOTA_RELEASE = 3
+VOTERS_RELEASE = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,7 +122,7 @@ class IAmAt:
     is the newest vote of the asking server that it knows: link and proposal. *release* is its
     protocol; *founders* matter to older ones only. One that *has a backup* wants to begin the chain
     with that. *clock* is what its clock shows, in seconds; None if the asking server would not
-    understand that.
+    understand that. It names its *voters* only to a server on another chain.
     """
 
     asked_in: str
@@ -134,6 +135,7 @@ class IAmAt:
     heard: tuple[int, ProposalID] | None = None
     has_backup: bool = False
     clock: float | None = None
+    voters: tuple[PeerID, ...] = ()
 
 
 ChainMessage: TypeAlias = (

@@ -807,7 +807,11 @@ class BaseReplicatedValue(ChainPosition):
     def ask_around(self) -> None:
         """Ask every other server where it is."""
         for uid in self.peers:
-            self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE))
+            self.ask_where(uid)
+
+    def ask_where(self, uid: PeerID) -> None:
+        """Ask *uid* where it is."""
+        self.send(uid, WhereAreYou(birth=self.birth, release=RELEASE))
 
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
         """Handle the question of a server that may know no chain."""
@@ -824,9 +828,13 @@ class BaseReplicatedValue(ChainPosition):
         return tuple(uid for uid in self.peers if uid not in self.whereabouts)
 
     def newborn(self) -> Founders:
-        """Return the servers that answered, and this one, each with its present life."""
-        born = {uid: at.birth for uid, at in self.whereabouts.items()}
+        """Return the voters that answered, and this one, each with its present life."""
+        born = {uid: at.birth for uid, at in self.whereabouts.items() if uid in self.voters}
         return tuple(sorted({**born, self.uid: self.birth}.items()))
+
+    def may_found_yet(self) -> bool:
+        """Tell whether to found a chain once no configured server knows one. True by default."""
+        return True
 
     def newest_vote_of(self, uid: PeerID) -> tuple[int, ProposalID] | None:  # noqa: ARG002
         """Return the link and proposal of the newest vote seen from *uid*."""

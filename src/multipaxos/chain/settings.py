@@ -40,7 +40,7 @@ class Settings:
     rejoin_seconds: float = 0.5
     """How often a server without a vote (new, restarted or expected) asks the others."""
     founding_grace_seconds: float = 1.0
-    """No effect; accepted so that older configuration files still load."""
+    """How long a server without state listens for members of an existing chain before founding."""
     settle_seconds: float = 0.1
     """How long decided links may stay unsaved when no vote follows to be saved with them."""
     compare_seconds: float = 2.0

@@ -16,6 +16,8 @@ WIDTH_MIN = 20
 
 def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict[str, str]:
     """Return the description of each cluster-wide alarm, by name."""
+    if split := split_of(found):
+        return {"MultipaxosStatesDiffer": split}
     statuses = {uid: each for uid, each in found.items() if not isinstance(each, ClientError)}
     told = [each for each in statuses.values() if each.get("members")]
     if not told:
@@ -38,6 +40,16 @@ def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict
     if spare == 0 and missing:
         return {"MultipaxosNoSpareServer": f"one more failure, and nothing can be decided: {rule}"}
     return {}
+
+
+def split_of(found: Mapping[str, dict[str, Any] | ClientError]) -> str:
+    """Describe which serving servers keep which chain; empty if all keep the same."""
+    keepers: dict[str, list[str]] = {}
+    for uid, status in found.items():
+        if not isinstance(status, ClientError) and status["phase"] == "serving":
+            keepers.setdefault(status["chain"], []).append(uid)
+    kept = "; ".join(f"{printable(chain)} at {_names(uids)}" for chain, uids in keepers.items())
+    return f"the servers keep different chains: {kept}" if len(keepers) > 1 else ""
 
 
 def alarm_lines(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> Iterator[Text]:

@@ -11,8 +11,9 @@ from typing import Any
 import click
 from rich.text import Text
 
-from multipaxos.cli.alarms import alarm_lines, alarms_of_cluster
+from multipaxos.cli.alarms import alarm_lines, alarms_of_cluster, split_of
 from multipaxos.cli.entry import EXIT_FAILED
+from multipaxos.cli.opening import as_addresses_say, read_via
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
     config_option,
@@ -55,9 +56,12 @@ def status(
     "promised" and "accepted" refer to the link in progress, the one after "link". Any alarms
     are listed below.
 
-    Exit code 0: at least one of these servers answered. Exit code 1: none did.
+    Exit code 0: at least one of these servers answered. Exit code 1: none did, or they keep
+    different chains.
     """
     config = read_config(config_path, password_path)
+    if uids:
+        config = as_addresses_say(config, read_via(",".join(uids)))
     servers = find_servers(config, ",".join(uids) or None)
     reach = Reach(config=config, servers=servers, timeout_seconds=timeout_seconds)
     found = ask_all(reach) if uids else ask_everybody(reach)[1]
@@ -67,24 +71,29 @@ def status(
         console = open_console()
         for line in lines_of(found, console.width):
             console.print(line)
-    if all(isinstance(answer, ClientError) for answer in found.values()):
+    if all(isinstance(answer, ClientError) for answer in found.values()) or split_of(found):
         context.exit(EXIT_FAILED)
 
 
 def ask_everybody(reach: Reach) -> tuple[Reach, dict[str, dict[str, Any] | ClientError]]:
-    """Return the statuses of all servers, including unconfigured members, and how to reach them."""
+    """Return the statuses of all servers, also of members that the configuration lacks."""
     found = ask_all(reach)
-    others = {}
-    for status in found.values():
-        members = () if isinstance(status, ClientError) else status.get("members") or ()
-        for member in members:
-            if member["client"] is not None and member["uid"] not in reach.servers:
+    statuses = [each for each in found.values() if not isinstance(each, ClientError)]
+    told = {}
+    for status in sorted(statuses, key=lambda status: status["link"]):
+        for member in status.get("members") or ():
+            if member["client"] is not None:
                 where = parse_address(member["client"], member["uid"])
                 identity = Identity(reach.config.cluster, member["uid"])
-                others[member["uid"]] = Server((where.host, where.port), identity)
-    if others:
-        found |= ask_all(replace(reach, servers=others))
-    return replace(reach, servers={**reach.servers, **others}), found
+                told[member["uid"]] = Server((where.host, where.port), identity)
+    others = {uid: server for uid, server in told.items() if server != reach.servers.get(uid)}
+    answers = ask_all(replace(reach, servers=others)) if others else {}
+    for uid, answer in answers.items():
+        # The chain's address counts, unless only the configured one can be reached from here.
+        if not (isinstance(answer, ClientError) and isinstance(found.get(uid), dict)):
+            found[uid] = answer
+            reach = replace(reach, servers={**reach.servers, uid: others[uid]})
+    return reach, found
 
 
 def ask_all(reach: Reach) -> dict[str, dict[str, Any] | ClientError]:

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any
@@ -14,6 +15,7 @@ from multipaxos.machines.state_machine import StateMachine, UnknownVersionError
 from multipaxos.runtime.beginning import beginning_path, read_beginning
 from multipaxos.runtime.client_port.commands import TABLE, YIELDING
 from multipaxos.runtime.clock import BootTimeClock
+from multipaxos.runtime.messenger.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import Storage
@@ -140,9 +142,14 @@ def _make_replica(
         replica_class = compose(options.strategies)
     except UnknownStrategyError as error:
         raise NotStartedError(str(error)) from error
+    settings = options.config.settings
+    if options.transport == "tcp":
+        # A member that could not connect pauses before it tries again.
+        grace_seconds = settings.founding_grace_seconds + RETRY_SECONDS_MAX
+        settings = replace(settings, founding_grace_seconds=grace_seconds)
     return replica_class(
         membership=options.config.membership(options.uid),
-        settings=options.config.settings,
+        settings=settings,
         machine=machine,
         state=state,
         rng=SystemRandom(),

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from multipaxos.machines.charter import Charter
+from multipaxos.runtime.address import address_or_none
 from multipaxos.runtime.config import Config
 
 
@@ -19,6 +20,15 @@ def differences(config: Config, charter: Charter | None) -> Iterator[str]:
     lost = [m.uid for m in charter.members if not m.peer and m.uid not in config.servers]
     if lost:
         yield f"the addresses of {', '.join(lost)} are unknown: list them in the configuration, too"
+    for member in charter.members:
+        listed = config.servers.get(member.uid)
+        told = (address_or_none(member.peer), address_or_none(member.client))
+        if member.peer and listed is not None and told != (listed.peer, listed.client):
+            yield (
+                f"the configuration has {member.uid} at {listed.peer} and {listed.client}; the "
+                f"chain has it at {member.peer} and {member.client}, which counts unless it "
+                "answers only at the configured peer address"
+            )
     configured, kept = config.settings.sessions_max, charter.rules.sessions_max
     if configured != kept:
         yield (

@@ -43,21 +43,16 @@ class Addresses:
 NOWHERE = Addresses(peer=None, client=None)
 
 
-def addresses(charter: Charter | None, config: Config) -> dict[PeerID, Addresses]:
-    """Return each server's addresses; the configuration overrides the charter."""
-    told = () if charter is None else charter.members
-    return {
-        **{
-            member.uid: Addresses(
-                peer=address_or_none(member.peer), client=address_or_none(member.client)
-            )
-            for member in told
-        },
-        **{
-            uid: Addresses(peer=server.peer, client=server.client)
-            for uid, server in config.servers.items()
-        },
-    }
+def addresses(
+    charter: Charter | None, config: Config, peer_in_use: Callable[[PeerID], Address | None]
+) -> dict[PeerID, Addresses]:
+    """Return each server's addresses: the charter's, unless its peer address is not in use."""
+    found = {uid: Addresses(peer=at.peer, client=at.client) for uid, at in config.servers.items()}
+    for member in () if charter is None else charter.members:
+        told = Addresses(peer=address_or_none(member.peer), client=address_or_none(member.client))
+        if member.uid not in found or (told.peer and told.peer == peer_in_use(member.uid)):
+            found[member.uid] = told
+    return found
 
 
 def status(

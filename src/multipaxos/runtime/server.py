@@ -13,11 +13,9 @@ from multipaxos.chain.links import Chosen, DecidedLink
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS
-from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime import report
-from multipaxos.runtime.address import address_or_none
 from multipaxos.runtime.alarms import alarms_of
 from multipaxos.runtime.change_log import ChangeLog
 from multipaxos.runtime.client_port import resp
@@ -114,6 +112,8 @@ class Server:
             options.uid,
             self._receive,
             self.observer.datagram_refused,
+            position=lambda: (replica.chain_id, replica.instance),
+            ask=lambda uid: self.driver.run(replica.ask_where, uid),
             tcp_only=options.transport == "tcp",
             uses_templates=isinstance(replica, Express),
             rng=replica.rng,
@@ -156,7 +156,7 @@ class Server:
             on_halt=on_halt,
             on_changes=self.change_log.take,
             on_fault=self._stop_for_fault,
-            on_charter=self._find_members,
+            on_charter=self.messenger.follow,
             on_warning=tell,
             worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
             on_idle=self.requests.hand_over,
@@ -238,6 +238,7 @@ class Server:
             self._tcp.stopListening()
             self._tcp = None
         self.port.finish()
+        self.driver.run(self.replica.prepare_to_stop)
         self._await_clients(FINISHING_LOOKS, then)
 
     def stop(self) -> None:
@@ -392,7 +393,8 @@ class Server:
 
     def addresses(self) -> dict[PeerID, report.Addresses]:
         """Return each server's addresses, where known."""
-        return report.addresses(self.replica.snapshot.charter, self.config)
+        charter, book = self.replica.snapshot.charter, self.messenger.address_book
+        return report.addresses(charter, self.config, book.address_of)
 
     def info(self) -> Info:
         """Return the server's sections of the INFO reply."""
@@ -449,7 +451,7 @@ class Server:
         )
 
     def _await_clients(self, looks: int, then: Callable[[], None]) -> None:
-        if self.port.connections and looks and not self.driver.halted:
+        if (self.port.connections or self.replica.queue) and looks and not self.driver.halted:
             seconds = FINISHING_SECONDS_MAX / FINISHING_LOOKS
             self.reactor.callLater(seconds, lambda: self._await_clients(looks - 1, then))
         else:
@@ -492,11 +494,6 @@ class Server:
 
     def _ask_around(self) -> None:
         self.driver.run(self.replica.ask_around)
-
-    def _find_members(self, charter: Charter) -> None:
-        """Take the addresses of members that the configuration does not list from the chain."""
-        peers = {member.uid: address_or_none(member.peer) for member in charter.members}
-        self.messenger.know({uid: where for uid, where in peers.items() if where is not None})
 
     def _newest_links(self, count: int) -> list[DecidedLink]:
         # Include unsaved links: a client may know of one that is only saved with the next vote.

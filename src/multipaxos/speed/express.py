@@ -44,6 +44,7 @@ from multipaxos.strategies.reads import LocalReads
 from multipaxos.strategies.recovery import Recovering
 from multipaxos.strategies.rejoin import Rejoining
 from multipaxos.strategies.resolution import Resolving
+from multipaxos.strategies.strangers import MeetingStrangers
 from multipaxos.strategies.sync import Synchronization
 from multipaxos.strategies.upgrade import Upgrading
 from multipaxos.strategies.vouching import Vouching
@@ -59,6 +60,7 @@ class Express(
     Vouching,
     Recovering,
     Upgrading,
+    MeetingStrangers,
     Rejoining,
     LocalReads,
     MasterLease,
@@ -88,9 +90,9 @@ class Express(
     strategy = Strategy(
         "express",
         needs=(
-            *("expiry", "vouching", "recovery", "upgrade", "rejoin", "reads", "master", "detours"),
-            *("forwarding", "lease", "replay", "parts", "comparison", "sync", "resolution"),
-            *("batching", "courtesy", "brevity", "group-commit"),
+            *("expiry", "vouching", "recovery", "upgrade", "strangers", "rejoin", "reads"),
+            *("master", "detours", "forwarding", "lease", "replay", "parts", "comparison", "sync"),
+            *("resolution", "batching", "courtesy", "brevity", "group-commit"),
         ),
         is_plain=False,
         for_masters=True,

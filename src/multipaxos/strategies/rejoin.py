@@ -1,6 +1,6 @@
 """Rejoining: how a server becomes a member, of a new chain or of one that exists."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 from zlib import crc32
@@ -18,6 +18,7 @@ from multipaxos.chain.messages import (
     CLOCK_RELEASE,
     QUOTA_RELEASE,
     RELEASE,
+    VOTERS_RELEASE,
     CatchUp,
     Envelope,
     Forward,
@@ -151,6 +152,8 @@ class Rejoining(BaseReplicatedValue):
         super().receive_where_are_you(envelope, message)
         if self.is_outsider and not envelope.chain_id:
             return  # Its state may be stale: only members tell newcomers about their chain.
+        is_on_other_chain = self.chain_id and envelope.chain_id not in ("", self.chain_id)
+        names_voters = is_on_other_chain and message.release >= VOTERS_RELEASE
         self.send(
             envelope.sender,
             IAmAt(
@@ -166,6 +169,7 @@ class Rejoining(BaseReplicatedValue):
                 heard=self.newest_vote_of(envelope.sender) if message.release else None,
                 has_backup=self.backup is not None and message.release >= BACKUP_RELEASE,
                 clock=round(self.now, 6) if message.release >= CLOCK_RELEASE else None,
+                voters=self.voters if names_voters else (),
             ),
         )
 
@@ -173,6 +177,8 @@ class Rejoining(BaseReplicatedValue):
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         super().receive_i_am_at(envelope, message)
         if message.asked_in == self.birth:
+            # The newest answer goes last.
+            self.whereabouts[envelope.sender] = self.whereabouts.pop(envelope.sender)
             self._consider_founding()
 
     # -- link 0 ------------------------------------------------------------------------------------
@@ -195,7 +201,9 @@ class Rejoining(BaseReplicatedValue):
                     "new cluster: stop all servers, and start them without state"
                 )
             elif not self._is_of_another_kind(founding):
-                self.ask_for_help(max(known, key=lambda u: self.whereabouts[u].may_have_voted_on))
+                # Of the furthest, the one that answered last: another may have died since.
+                links = {uid: self.whereabouts[uid].may_have_voted_on for uid in reversed(known)}
+                self.ask_for_help(max(links, key=links.__getitem__))
         elif self.waits_for():
             self._note_wait(f"knows no chain: waits for word of {', '.join(self.waits_for())}")
         elif older := self._too_old_to_found():
@@ -207,7 +215,7 @@ class Rejoining(BaseReplicatedValue):
                 if self.backup is None
                 else f"founds no chain, for {names} was given a backup, too: leave one of them"
             )
-        else:
+        elif self.may_found_yet():
             self._found()
 
     def _too_old_to_found(self) -> Sequence[PeerID]:
@@ -216,7 +224,7 @@ class Rejoining(BaseReplicatedValue):
         needed = CHARTER_RELEASE if self.backup is None else QUOTA_RELEASE
         return [uid for uid, at in self.whereabouts.items() if at.release < needed]
 
-    def _with_chain(self) -> Mapping[PeerID, Founding]:
+    def _with_chain(self) -> dict[PeerID, Founding]:
         """Return link 0 of each peer that knows it, except for superseded chains."""
         answers = self.whereabouts.values()
         return {

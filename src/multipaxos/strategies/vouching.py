@@ -161,7 +161,7 @@ class Vouching(BaseReplicatedValue):
             self._reported = self.instance
         super().send(receiver, message)
 
-    def is_own_echo(self, heard: tuple[int, ProposalID]) -> bool:
+    def _is_own_echo(self, heard: tuple[int, ProposalID]) -> bool:
         """
         Tell whether a peer may have concluded *heard* from this server's messages since its start.
 
@@ -176,7 +176,7 @@ class Vouching(BaseReplicatedValue):
         is_other_chain = bool(self.chain_id) and envelope.chain_id != self.chain_id
         if self.waits and message.asked_in == self.birth and not is_other_chain:
             heard = message.heard
-            if heard is not None and heard > self._remembered and not self.is_own_echo(heard):
+            if heard is not None and heard > self._remembered and not self._is_own_echo(heard):
                 self._begin_anew(envelope.sender, heard)
             elif message.founding == self.founding:
                 self.vouched.add(envelope.sender)

@@ -170,6 +170,7 @@ def _chain_to_wire(  # noqa: C901, PLR0911 - one case per message
                 heard=None if heard is None else (heard[0], heard[1]),
                 has_backup=message.has_backup,
                 clock=message.clock,
+                voters=message.voters,
             )
         case _:
             assert_never(message)
@@ -271,6 +272,7 @@ def _chain_from_wire(  # noqa: C901, PLR0911 - one case per message
                 heard=None if heard is None else (heard[0], ProposalID(*heard[1])),
                 has_backup=datagram.has_backup,
                 clock=datagram.clock,
+                voters=datagram.voters,
             )
         case _:
             assert_never(datagram)

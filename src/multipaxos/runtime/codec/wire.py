@@ -292,7 +292,7 @@ class IAmAt(Datagram, tag="i_am_at", kw_only=True):
 
     Optional fields: ``"heard":[12,[2,"A"]]``, the receiver's newest vote that the sender knows of;
     ``"has_backup":true``, if the sender is to start a chain from a backup; ``"clock":86400.25``, if
-    the receiver supports it.
+    the receiver supports it; ``"voters":["A","B"]``, if the receiver is on another chain.
 
     ``{"type":"i_am_at",…,"asked_in":"…","birth":"…","newborn":false,"voted":12,"founders":[…],
     "founding":{…}}``
@@ -307,6 +307,7 @@ class IAmAt(Datagram, tag="i_am_at", kw_only=True):
     heard: tuple[Integer, Proposal] | None = None
     has_backup: bool = False
     clock: Seconds | None = None
+    voters: Annotated[tuple[Uid, ...], Meta(max_length=SERVERS_MAX)] = ()
 
 
 AnyDatagram: TypeAlias = (

@@ -45,6 +45,11 @@ class FrameReader:
         """Start with an empty buffer."""
         self._buffer = bytearray()
 
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of what has not been returned yet."""
+        return len(self._buffer)
+
     def feed(self, received: bytes) -> None:
         """Add the bytes that were *received*."""
         self._buffer += received

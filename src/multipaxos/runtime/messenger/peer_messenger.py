@@ -6,7 +6,7 @@ Both transports use the host and port of the configured peer address.
 
 import socket
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from random import Random, SystemRandom
 from typing import Any
@@ -17,6 +17,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Prepare
 from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
+from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import (
     MalformedDatagramError,
     decode_envelope,
@@ -24,14 +25,16 @@ from multipaxos.runtime.codec import (
     templates,
 )
 from multipaxos.runtime.config import Address, Config
+from multipaxos.runtime.messenger.address_book import AddressBook
 from multipaxos.runtime.messenger.arrivals import Arrivals, Arrived, Refusal
 from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.messenger.peers import PeerAddresses, SocketAddress, look_up_own
-from multipaxos.runtime.messenger.questions import Questions
+from multipaxos.runtime.messenger.questions import Questions, port_in
 from multipaxos.runtime.messenger.seals import MARK, SealError, Seals
 from multipaxos.runtime.messenger.stream_port import StreamPort
 from multipaxos.runtime.messenger.stream_sender import Message, StreamSender
 from multipaxos.runtime.reactor import Reactor
+from multipaxos.runtime.readiness import Position
 
 BUFFER_BYTES = 4 * 2**20
 """The requested socket buffer size; the system may grant less. Datagrams that overflow are lost."""
@@ -56,21 +59,24 @@ class PeerMessenger:
     datagrams but still accepts them, so servers need not agree on this setting.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
-    and come from a peer's address in that peer's own name. This keeps out stray messages. With a
-    cluster key, the *seals* also keep out attackers who can forge addresses: a message without a
-    valid seal is not even parsed.
+    and come in its sender's own name, from an address that the *address book* accepts; *position*
+    returns this server's chain and link for that, and *ask* has it ask a stranger where it is. This
+    keeps out stray messages. With a cluster key, the *seals* also keep out attackers: a message
+    without a valid seal is not even parsed.
 
     State: counts of *refused* messages by reason, including those that could not be sent. A refusal
     never raises or stops the server; *on_refused* receives the reason and the remote address.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - its callbacks and options
         self,
         config: Config,
         uid: str,
         on_envelopes: Callable[[Sequence[Envelope]], None],
         on_refused: Callable[[str, str], None],
         *,
+        position: Callable[[], Position] = lambda: ("", 0),
+        ask: Callable[[str], None] = lambda _: None,
         addresses: PeerAddresses | None = None,
         tcp_only: bool = False,
         uses_templates: bool = False,
@@ -78,16 +84,18 @@ class PeerMessenger:
     ) -> None:
         self._uid = uid
         self._own = config.server(uid).peer
-        self._addresses = addresses or PeerAddresses(
+        configured = addresses or PeerAddresses(
             {peer: server.peer for peer, server in config.servers.items() if peer != uid}
         )
+        self.address_book = AddressBook(configured, position)
         self._cluster = config.cluster
         self._encode = templates.encode_envelope if uses_templates else encode_envelope
         self._decode = templates.decode_envelope if uses_templates else decode_envelope
         self.seals = Seals(config.cluster, uid)
-        self._questions = Questions()
+        self._questions = Questions(self._own.port)
         self._on_envelopes = on_envelopes
         self._on_refused = on_refused
+        self._ask = ask
         self.refused: Counter[Refusal] = Counter()
         self.udp = Datagrams(self)
         self.stream_port = StreamPort(self)
@@ -114,45 +122,45 @@ class PeerMessenger:
                 f"{why_not_listening(error)}"
             ) from error
         self._stream_sender.start(reactor, own[0])
-        self._addresses.start(reactor, family)
+        self.address_book.start(reactor, family)
 
     def close(self) -> None:
         """Stop receiving and sending."""
-        self._addresses.stop()
+        self.address_book.stop()
         self._stream_sender.close()
         self.stream_port.close()
         self.udp.close()
 
-    def know(self, peers: Mapping[str, Address]) -> None:
-        """Add *peers*, which have become members of the chain."""
-        self._addresses.add({uid: where for uid, where in peers.items() if uid != self._uid})
+    def follow(self, charter: Charter) -> None:
+        """Take the addresses of the chain's members from its *charter*."""
+        self.address_book.follow(charter, self._uid)
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*, or count it as refused. Never raises."""
         receiver = envelope.receiver
-        addresses = self._addresses.known.get(receiver)
+        addresses = self.address_book.destinations(receiver)
         if not addresses:
-            reason = f"cannot reach {receiver}: {self._addresses.trouble(receiver)}"
+            reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
             self.refuse(Refusal.UNREACHABLE, reason, receiver)
             return
-        address = addresses[0]
         if isinstance(envelope.message, _MARKED):
             envelope = self._questions.marked(envelope)
         try:
             text = self._encode(envelope)
         except MalformedDatagramError as error:
-            self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", address)
+            self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", addresses[0])
             return
         if len(text) + self.seals.extra_bytes <= self._datagram_bytes_max:
             for datagram in self.seals.seal(text, receiver) if self.seals.extra_bytes else (text,):
-                self.udp.send(datagram, receiver, address)
+                for address in addresses:
+                    self.udp.send(datagram, receiver, address)
         elif len(text) <= MESSAGE_BYTES_MAX:
             # A catch-up supersedes any earlier one.
             message = Message(text=text, supersedes=isinstance(envelope.message, CatchUp))
-            self._stream_sender.send(message, receiver, address)
+            self._stream_sender.send(message, receiver, *addresses)
         else:
             reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
-            self.refuse(Refusal.UNSENDABLE, reason, address)
+            self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
 
     def seal(self, text: bytes, receiver: str) -> list[bytes]:
         """Seal *text* for *receiver*; during key rotation there may be several copies."""
@@ -174,13 +182,13 @@ class PeerMessenger:
 
     def is_known_host(self, host: str) -> bool:
         """Return whether some other server of the cluster has the address *host*."""
-        return any(host == each for known in self._addresses.known.values() for each, _ in known)
+        return self.address_book.is_known_host(host)
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
         """Count and report a dropped message from or to *where*."""
         self.refused[refusal] += 1
         if refusal is Refusal.WRONG_ADDRESS:
-            self._addresses.doubt()
+            self.address_book.doubt()
         text = where if isinstance(where, str) else str(Address(host=where[0], port=where[1]))
         self._on_refused(reason, text)
 
@@ -222,11 +230,10 @@ class PeerMessenger:
         if envelope.receiver != self._uid:
             return Refusal.OTHER_RECEIVER, f"a message to {envelope.receiver}, not {self._uid}"
         sender = envelope.sender
-        known = self._addresses.known.get(sender, ())
-        if source not in known and not (by_stream and source[0] in dict(known)):
-            if sender not in self._addresses:
+        if not self._is_heard(envelope, source, by_stream=by_stream):
+            where = self.address_book.address_of(sender)
+            if where is None:
                 return Refusal.UNKNOWN_SENDER, f"{sender} is not another server of this cluster"
-            where = self._addresses.configured(sender)
             return Refusal.WRONG_ADDRESS, f"{sender} sends from {where}, not from this address"
         message = envelope.message
         if isinstance(message, Prepare | Accept):
@@ -236,6 +243,31 @@ class PeerMessenger:
         if speaker != sender:
             return Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}"
         return None
+
+    def _is_heard(self, envelope: Envelope, source: SocketAddress, *, by_stream: bool) -> bool:
+        book, host = self.address_book, source[0]
+        port = port_in(envelope) if by_stream else source[1]
+        if book.knows(envelope, host, port):
+            return True
+        if book.meets_stranger(envelope, host, port) and self._vet(envelope):
+            return True
+        # Behind a proxy, a peer's own port is not the one that we know.
+        return by_stream and book.knows(envelope, host, None)
+
+    def _vet(self, envelope: Envelope) -> bool:
+        """
+        Tell whether to hear a stranger: only its questions, until it has answered one of ours.
+
+        So no stray datagram can change a server's state.
+        """
+        book, uid = self.address_book, envelope.sender
+        book.doubt()
+        if isinstance(envelope.message, IAmAt) and self._questions.unmarked(envelope) is not None:
+            book.answering.add(uid)
+        if uid in book.answering:
+            return True
+        self._ask(uid)
+        return isinstance(envelope.message, WhereAreYou)
 
 
 class Datagrams(DatagramProtocol):

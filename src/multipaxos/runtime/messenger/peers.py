@@ -56,31 +56,45 @@ class PeerAddresses:
         look_up: Lookup = look_up,
         run_in_thread: RunInThread = run_in_thread,
     ) -> None:
-        self._peers = dict(peers)
+        self._peers: dict[str, Address] = {}
         self._look_up = look_up
         self._run_in_thread = run_in_thread
         self.known: dict[str, tuple[SocketAddress, ...]] = {}
         self._trouble: dict[str, str] = {}
-        self._under_way: set[str] = set()
+        self._under_way: set[tuple[str, Address]] = set()
         self._again: DelayedCall | None = None
         self._looked_up_at = 0.0
         self._start: tuple[Reactor, int] | None = None
+        self.update(peers)
+
+    def empty_copy(self) -> "PeerAddresses":
+        """Return an instance without peers that resolves names in the same way."""
+        return PeerAddresses({}, look_up=self._look_up, run_in_thread=self._run_in_thread)
 
     def __contains__(self, uid: str) -> bool:
         """Return whether *uid* is another server of the cluster."""
         return uid in self._peers
 
-    def configured(self, uid: str) -> Address:
-        """Return the address of *uid* as configured."""
+    def written(self, uid: str) -> Address:
+        """Return the address of *uid* before it is resolved."""
         return self._peers[uid]
 
-    def add(self, peers: Mapping[str, Address]) -> None:
-        """Add *peers*; one that is already known keeps its address."""
-        new = {uid: address for uid, address in peers.items() if uid not in self._peers}
-        self._peers.update(new)
-        if new and self._start is not None:
+    def has(self, uid: str, host: str, port: int | None) -> bool:
+        """Return whether *uid* is known at *host* and *port*; None is any port."""
+        known = self.known.get(uid, ())
+        return host in dict(known) if port is None else (host, port) in known
+
+    def update(self, peers: Mapping[str, Address]) -> set[str]:
+        """Add *peers*, or replace their addresses; return those for which that is a change."""
+        changed = {uid for uid, address in peers.items() if self._peers.get(uid) != address}
+        for uid in changed:
+            address = self._peers[uid] = peers[uid]
+            self._trouble.pop(uid, None)
+            self.known[uid] = ((address.host, address.port),) if _is_numeric(address) else ()
+        if changed and self._start is not None:
             self.stop()
             self.start(*self._start)
+        return changed
 
     def trouble(self, uid: str) -> str:
         """Explain why *uid* has no known address."""
@@ -92,9 +106,6 @@ class PeerAddresses:
         """Resolve the addresses in *family*, and keep refreshing them on *reactor*."""
         self._start = (reactor, family)
         names = {uid: where for uid, where in self._peers.items() if not _is_numeric(where)}
-        for uid in self._peers.keys() - names.keys():
-            address = self._peers[uid]
-            self.known[uid] = ((address.host, address.port),)
         if names:
             self._look_up_all(reactor, family, names)
 
@@ -114,21 +125,23 @@ class PeerAddresses:
 
     def _look_up_all(self, reactor: Reactor, family: int, names: Mapping[str, Address]) -> None:
         self._looked_up_at = reactor.seconds()
-        for uid in names.keys() - self._under_way:
-            self._under_way.add(uid)
-            self._run_in_thread(_lookup_of(uid, names[uid], family, reactor, self))
+        for uid, address in names.items() - self._under_way:
+            self._under_way.add((uid, address))
+            self._run_in_thread(_lookup_of(uid, address, family, reactor, self))
         self._again = reactor.callLater(
             RESOLVE_SECONDS, lambda: self._look_up_all(reactor, family, names)
         )
 
-    def learn(self, uid: str, found: tuple[SocketAddress, ...] | OSError) -> None:
-        """Record the result of resolving the host name of *uid*."""
-        self._under_way.discard(uid)
+    def learn(self, uid: str, address: Address, found: tuple[SocketAddress, ...] | OSError) -> None:
+        """Record the result of resolving *address*, unless *uid* has another one by now."""
+        self._under_way.discard((uid, address))
+        if address != self._peers[uid]:
+            return
         if isinstance(found, OSError):
             self._trouble[uid] = f"{self._peers[uid].host} cannot be looked up: {found.strerror}"
         else:
             # Some resolvers rotate their answers; keep the address in use first.
-            used = [address for address in self.known.get(uid, ())[:1] if address in found]
+            used = [each for each in self.known[uid][:1] if each in found]
             self.known[uid] = tuple(dict.fromkeys([*used, *found]))
 
     def find(self, address: Address, family: int) -> tuple[SocketAddress, ...] | OSError:
@@ -144,7 +157,7 @@ def _lookup_of(
 ) -> Callable[[], None]:
     def look_up_and_tell() -> None:
         found = addresses.find(address, family)
-        reactor.callFromThread(lambda: addresses.learn(uid, found))
+        reactor.callFromThread(lambda: addresses.learn(uid, address, found))
 
     return look_up_and_tell
 

@@ -5,8 +5,12 @@ A starting server asks its peers whether it remembers all its votes, and identif
 birth. The birth also survives in an old copy of its disk, so replies recorded earlier could be
 replayed to vouch for that copy. The messenger therefore appends a fresh mark to the birth, and
 strips it from the replies. Servers of older versions echo the birth unchanged.
+
+The mark ends with the asking server's port, which a TCP connection does not reveal. So even a
+server that does not know the asker can reply.
 """
 
+import re
 import secrets
 from dataclasses import replace
 
@@ -17,9 +21,9 @@ from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 class Questions:
     """Marks questions and answers. State: our own mark, and each peer's latest."""
 
-    def __init__(self) -> None:
-        """Draw a mark for this start of the server."""
-        self._own = secrets.token_hex(4)
+    def __init__(self, port: int) -> None:
+        """Draw a mark for this start of the server, which listens on *port*."""
+        self._own = f"{secrets.token_urlsafe(4)}.{port:04x}"
         self._marks: dict[PeerID, str] = {}
 
     def marked(self, envelope: Envelope) -> Envelope:
@@ -46,3 +50,10 @@ class Questions:
                 return replace(envelope, message=replace(answer, asked_in=asked_in))
             case _:
                 return envelope
+
+
+def port_in(envelope: Envelope) -> int | None:
+    """Return the sender's port, if the incoming *envelope* has a question that tells it."""
+    message = envelope.message
+    told = isinstance(message, WhereAreYou) and re.search(r"\..+\.([0-9a-f]{4})\Z", message.birth)
+    return int(told[1], 16) if told else None

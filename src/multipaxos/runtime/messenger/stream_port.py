@@ -7,12 +7,14 @@ from twisted.python.failure import Failure
 from typing_extensions import override
 
 from multipaxos.runtime.messenger.arrivals import Arrivals, Arrived, Refusal
-from multipaxos.runtime.messenger.frames import FrameReader, FrameTooLongError
+from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX, FrameReader, FrameTooLongError
 from multipaxos.runtime.messenger.peers import SocketAddress
 from multipaxos.runtime.reactor import DelayedCall, Reactor, TcpTransport
 
 CONNECTIONS_MAX = 64
 """Two for each of at most eight peers, plus room for stale connections from crashed servers."""
+STRANGERS_MAX = 8
+"""The limit on connections from unknown hosts, which may be members that were added since."""
 SILENCE_SECONDS_MAX = 300.0
 """The idle timeout of a connection."""
 
@@ -24,8 +26,8 @@ class StreamPort(Factory):
     """
     Accepts receive-only connections from peers.
 
-    State: the open *connections*. Each buffers a partial message, so their number is limited and
-    only the cluster's hosts may connect.
+    State: the open *connections*. Each buffers a partial message, so their number is limited.
+    Unknown hosts get only a few, for short messages.
     """
 
     noisy = False
@@ -56,7 +58,8 @@ class StreamPort(Factory):
     def buildProtocol(self, addr: Any) -> Protocol | None:
         """Return a connection for *addr*, or None to refuse it."""
         source = (addr.host, addr.port)
-        if not self.arrivals.is_known_host(addr.host):
+        strangers = sum(connection.is_stranger for connection in self.connections)
+        if strangers >= STRANGERS_MAX and not self.arrivals.is_known_host(addr.host):
             reason = "a connection from an address that no other server of this cluster has"
             self.arrivals.refuse(Refusal.WRONG_ADDRESS, reason, source)
             return None
@@ -78,6 +81,11 @@ class StreamConnection(Protocol):
         self._reactor = reactor
         self._reader = FrameReader()
         self._time_out: DelayedCall | None = None
+
+    @property
+    def is_stranger(self) -> bool:
+        """Whether no known server has the host at the other end."""
+        return not self._stream_port.arrivals.is_known_host(self._source[0])
 
     @override
     def connectionMade(self) -> None:
@@ -102,6 +110,10 @@ class StreamConnection(Protocol):
             self.abort()
         else:
             arrivals.receive(arrived, by_stream=True)
+            if self._reader.buffered_bytes > DATAGRAM_BYTES_MAX and self.is_stranger:
+                reason = "a long message from an address that no other server of this cluster has"
+                arrivals.refuse(Refusal.WRONG_ADDRESS, reason, self._source)
+                self.abort()
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:

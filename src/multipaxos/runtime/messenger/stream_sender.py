@@ -84,14 +84,14 @@ class StreamSender:
     Sends to each peer over connections that are opened on demand.
 
     Short messages have their own connection, so they never wait behind a long one. State: the lines
-    used so far, by peer and size class.
+    in use, by peer and size class, and by address.
     """
 
     def __init__(self, arrivals: Arrivals, rng: Random) -> None:
         """Use *rng* for backoff jitter."""
         self._arrivals = arrivals
         self._rng = rng
-        self._lines: dict[tuple[str, bool], Line] = {}
+        self._lines: dict[tuple[str, bool], dict[SocketAddress, Line]] = {}
         self._reactor: Reactor | None = None
         self._own_host = ""
 
@@ -103,32 +103,39 @@ class StreamSender:
     def close(self) -> None:
         """Close all connections, dropping unsent messages."""
         self._reactor = None
-        for line in self._lines.values():
-            line.close()
+        for lines in self._lines.values():
+            for line in lines.values():
+                line.close()
         self._lines.clear()
 
-    def send(self, message: Message, receiver: str, address: SocketAddress) -> None:
-        """Send *message* to *receiver* at *address*, or count it as refused."""
+    def send(self, message: Message, receiver: str, *addresses: SocketAddress) -> None:
+        """Send *message* to *receiver* at all its *addresses*, or count it as refused."""
         if self._reactor is None:
             reason = f"cannot reach {receiver}: the socket is closed"
-            self._arrivals.refuse(Refusal.UNREACHABLE, reason, address)
+            self._arrivals.refuse(Refusal.UNREACHABLE, reason, addresses[0])
             return
         is_long = len(message.text) > DATAGRAM_BYTES_MAX
-        if (receiver, is_long) not in self._lines:
-            self._lines[receiver, is_long] = Line(
-                receiver,
-                self._arrivals,
-                self._reactor,
-                own_host=self._own_host,
-                waiting_bytes_max=WAITING_BYTES_MAX if is_long else SHORT_WAITING_BYTES_MAX,
-                backoff=Backoff(self._rng),
-            )
-        self._lines[receiver, is_long].send(message, address)
+        lines = self._lines.setdefault((receiver, is_long), {})
+        for former in lines.keys() - addresses:
+            # The peer has moved, and nothing at its old address will close the connection.
+            lines.pop(former).close()
+        for address in addresses:
+            if address not in lines:
+                lines[address] = Line(
+                    receiver,
+                    address,
+                    self._arrivals,
+                    self._reactor,
+                    own_host=self._own_host,
+                    waiting_bytes_max=WAITING_BYTES_MAX if is_long else SHORT_WAITING_BYTES_MAX,
+                    backoff=Backoff(self._rng),
+                )
+            lines[address].send(message)
 
 
 class Line(ClientFactory):
     """
-    A queue and its connection to one *peer*.
+    A queue and its connection to one *peer* at one *address*.
 
     State: the queued messages, oldest first, and their size; the open connection and when it
     opened, or the attempt to connect. One of the two exists whenever messages are queued. After a
@@ -140,6 +147,7 @@ class Line(ClientFactory):
     def __init__(
         self,
         peer: str,
+        address: SocketAddress,
         arrivals: Arrivals,
         reactor: Reactor,
         *,
@@ -154,7 +162,7 @@ class Line(ClientFactory):
         self._own_host = own_host
         self._waiting_bytes_max = waiting_bytes_max
         self._backoff = backoff
-        self._address: SocketAddress = ("", 0)
+        self._address = address
         self._waiting: OrderedDict[Message, None] = OrderedDict()
         self._waiting_bytes = 0
         self._connection: SendingConnection | None = None
@@ -163,14 +171,8 @@ class Line(ClientFactory):
         self._until = 0.0
         self._trouble = ""
 
-    def send(self, message: Message, address: SocketAddress) -> None:
-        """Queue *message* for *address*."""
-        if address != self._address:
-            # The peer has moved, and nothing at its old address will close the connection.
-            self.close()
-            self._backoff.succeed()
-            self._until = 0.0
-            self._address = address
+    def send(self, message: Message) -> None:
+        """Queue *message*."""
         if self._is_paused():
             self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {self._trouble}")
             return

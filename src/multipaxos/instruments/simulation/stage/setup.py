@@ -70,7 +70,8 @@ class Setup:
             founders=self.servers,
             seed=self.seed,
             replica_class=self._replica_class(),
-            settings=Settings(**self.settings),  # type: ignore[arg-type]
+            # A script decides itself who hears whom before founding.
+            settings=Settings(**{"founding_grace_seconds": 0.0, **self.settings}),  # type: ignore[arg-type]
             founded=self.founded,
             machine=self.machine,
             manual=self.manual,

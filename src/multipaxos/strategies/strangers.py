@@ -1,0 +1,118 @@
+"""Strangers: a server listens to members that its configuration and its state do not name."""
+
+from typing import Any
+
+from typing_extensions import override
+
+from composable_paxos import Quorums
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.strategy import Strategy
+from multipaxos.chain.succession import is_superseded
+
+GREETINGS = 2
+"""How often a member greets the others within *founding_grace_seconds*."""
+GREETING_SECONDS_MIN = 0.1
+
+
+class MeetingStrangers(BaseReplicatedValue):
+    """
+    Learns of members that were added since the configuration or the state was written.
+
+    Founding takes all configured servers, but after the cluster has grown, these may be a minority.
+    If they lose their disks, only the later members know that there is a chain. So these greet all
+    others regularly, and no server founds a chain before it has listened for a while. It joins a
+    stranger's chain as it would a peer's. If it hears of one too late, it halts.
+
+    A server that was away learns the new members from a stranger that is ahead in its own chain.
+
+    State: whether this server still *listens* before founding.
+    """
+
+    strategy = Strategy("strangers", is_explored=False)
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self.listens = self.founding is None and self.settings.founding_grace_seconds > 0
+
+    # -- being heard -------------------------------------------------------------------------------
+
+    @override
+    def start(self) -> None:
+        if self.listens:
+            self.set_timer(Timer.GRACE, self.settings.founding_grace_seconds)
+        super().start()
+        self._plan_greeting()
+
+    @override
+    def charter_changed(self) -> None:
+        super().charter_changed()
+        self._plan_greeting()
+
+    def timeout_greeting(self) -> None:
+        """Let all peers hear of this server, and of its chain."""
+        if self._plan_greeting():
+            self.ask_around()
+
+    def _plan_greeting(self) -> bool:
+        """Set the timer, if this server was admitted later and a peer's files may not list it."""
+        charter = self.snapshot.charter
+        member = None if charter is None else charter.member(self.uid)
+        was_added = member is not None and bool(member.peer) and self.votes_from > 0
+        seconds = self.settings.founding_grace_seconds / GREETINGS
+        is_due = was_added and self.is_member and bool(self.peers) and seconds > 0
+        if is_due:
+            self.set_timer(Timer.GREETING, max(seconds, GREETING_SECONDS_MIN))
+        return is_due
+
+    # -- listening ---------------------------------------------------------------------------------
+
+    def timeout_grace(self) -> None:
+        """Allow founding."""
+        self.listens = False
+
+    @override
+    def may_found_yet(self) -> bool:
+        return super().may_found_yet() and not self.listens
+
+    @override
+    def receive(self, envelope: Envelope) -> None:
+        if envelope.sender not in self.voters and envelope.chain_id:
+            self._meet(envelope)
+        super().receive(envelope)
+
+    def _meet(self, envelope: Envelope) -> None:
+        """Handle any message from a server that keeps a chain, and is no voter here."""
+        stranger, message = envelope.sender, envelope.message
+        if envelope.chain_id == self.chain_id:
+            if envelope.instance > self.instance and isinstance(message, WhereAreYou | IAmAt):
+                self.ask_for_help(stranger)
+        elif isinstance(message, IAmAt) and message.asked_in == self.birth:
+            if self._is_usurper(envelope, message):
+                self.halt(
+                    f"Server {stranger} keeps chain {envelope.chain_id}, at link "
+                    f"{envelope.instance}, and counts {self.uid} as a member. This server has lost "
+                    f"that state and founded chain {self.chain_id}, because its configuration does "
+                    "not list all members. To let it rejoin, move its state file to a safe place, "
+                    "keep it for any writes that it acknowledged, and start the server again. If "
+                    f"instead {stranger} is left over from an earlier cluster, stop {stranger}"
+                )
+        elif self.founding is None or not self._has_answered(envelope):
+            self.ask_where(stranger)
+
+    def _has_answered(self, envelope: Envelope) -> bool:
+        at = self.whereabouts.get(envelope.sender)
+        return bool(at and at.founding and at.founding.chain_id == envelope.chain_id)
+
+    def _is_usurper(self, envelope: Envelope, at: IAmAt) -> bool:
+        """Tell whether this server's chain began empty, with a minority of the stranger's."""
+        if self.founding is None or self.founding.succeeds:
+            return False
+        if is_superseded(self.chain_id, self.instance, by=at):
+            return False  # An operator has recovered this chain elsewhere.
+        # An older version does not name its voters.
+        theirs = at.voters or (envelope.sender, self.uid)
+        are_both_voters = envelope.sender in theirs and self.uid in theirs
+        # If a majority has begun anew, it is the stranger that halts.
+        return are_both_voters and not Quorums.majority(theirs).can_decide(self.voters)
