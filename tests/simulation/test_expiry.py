@@ -56,7 +56,7 @@ class LockRun(RandomRun):
 def test_no_lock_has_two_holders(master: bool) -> None:
     """Whoever took one has it for as long as was asked, counted from the call; then others can."""
     taken = 0
-    for seed in range(1, 6):
+    for seed in range(1, 7):
         plan = LockPlan(
             seed=seed, master=master, rate=6, seconds=30, variety=seed if seed % 2 else None
         )

@@ -250,7 +250,7 @@ def test_no_fault_breaks_an_invariant_on_real_storage(
 ) -> None:
     """Whole runs on a real storage, with every fault of its files."""
     lost = 0
-    for seed in range(3):
+    for seed in range(4):
         plan = RunPlan(
             seed=seed,
             faults="cruel",

@@ -41,7 +41,7 @@ def test_no_fault_breaks_an_invariant_of_any_state(state: str, sessions: int | N
     """Whatever is replicated, and however many clients the chain remembers."""
     answered = elsewhere = local = 0
 
-    for seed in range(6):
+    for seed in range(7):
         plan = RunPlan(
             seed=seed,
             state=state,
