@@ -26,7 +26,19 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.codec.VALUE_BYTES_DEFAULT> bytes. `limits.value_bytes_max` can raise this to "
             "<runtime.codec.VALUE_BYTES_MAX> bytes."
         ),
-        "All arguments of a command, as JSON: <runtime.codec.COMMAND_BYTES_MAX> bytes.",
+        (
+            "All arguments of a command or a transaction, as JSON: "
+            "<machines.sizes.COMMAND_BYTES_MAX> bytes. Each command of a transaction counts "
+            "<runtime.client_port.transactions.COMMAND_OVERHEAD_BYTES> bytes more."
+        ),
+        (
+            "The reply to an `MGET`, or to a transaction that is longer than a pipeline: "
+            "<machines.sizes.REPLY_CHARACTERS_MAX> characters."
+        ),
+        (
+            "Watched keys per connection: <runtime.client_port.transactions.WATCHED_KEYS_MAX>, "
+            "whose values have <machines.expiry.FINGERPRINTED_CHARACTERS_MAX> characters."
+        ),
         (
             "Characters in a key: <machines.dictionary.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
             "pattern: <machines.strings.PATTERN_CHARACTERS_MAX>."
@@ -42,6 +54,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "Nesting depth of a result: <machines.state_machine.RESULT_DEPTH_MAX>; of a state: "
             "<machines.guard.STATE_DEPTH_MAX>."
         ),
+        "A line of a backup: <runtime.backup_file.LINE_BYTES_MAX> bytes.",
         "A compressed input file, unpacked: <text_file.UNPACKED_MAX> characters.",
     ],
     "Client and metrics ports": [
@@ -121,6 +134,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.messenger.sending_connection.STALL_SECONDS_MAX> s without progress, "
             "<runtime.messenger.stream_sender.RETRY_SECONDS_MAX> s between attempts."
         ),
+        "A link: <chain.links.LINK_BYTES_MAX> bytes.",
         "A proposal number: <runtime.codec.wire.NUMBER_MAX>.",
         "A chain name, birth or bid: <runtime.codec.wire.NAME_LENGTH_MAX> characters.",
     ],
@@ -178,11 +192,13 @@ INTERNAL = frozenset(
         "ARGUMENT_BYTES_MAX",
         "AT_ONCE_MAX",
         "BACKUP_SECONDS_MAX",
+        "BATCH_CHARACTERS_MAX",
         "BIRTH_LENGTH_MAX",
         "DECIDED_LINKS_MAX",
         "DIGESTS_MAX",
         "DIGEST_MAX",
         "END_SECONDS_MAX",
+        "ESCAPE_BYTES_MAX",
         "FILE_BYTES_MAX",
         "FORMER_ENDS_MAX",
         "FORWARDS_AT_ONCE_MAX",
@@ -193,7 +209,10 @@ INTERNAL = frozenset(
         "HANDSHAKE_SECONDS_MAX",
         "HEADER_BYTES_MAX",
         "IDLE_SECONDS_MAX",
+        "ITEM_BYTES_MAX",
+        "KEYS_MAX",
         "KEY_FILE_BYTES_MAX",
+        "LAST_LINES_MAX",
         "LEASE_SECONDS_MAX",
         "LINKS_MAX",
         "LINK_CHARACTERS_MAX",
@@ -206,7 +225,6 @@ INTERNAL = frozenset(
         "PORT_MAX",
         "READS_MAX",
         "REASON_LENGTH_MAX",
-        "REPLY_CHARACTERS_MAX",
         "RELEASE_DIGITS_MAX",
         "REREAD_BYTES_MAX",
         "REST_SECONDS_MAX",
@@ -222,6 +240,7 @@ INTERNAL = frozenset(
         "TRIED_BYTES_MAX",
         "TRIES_MAX",
         "UNDER_WAY_MAX",
+        "UPDATE_BYTES_MAX",
     }
 )
 """Bounds that only a reader of the code meets; there each says what it is for."""

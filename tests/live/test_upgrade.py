@@ -6,8 +6,10 @@ import sys
 import tarfile
 from io import BytesIO
 from pathlib import Path
+from typing import Any
 
 import pytest
+import redis
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.growing import Writer
 
@@ -18,7 +20,9 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 BEFORE_MEMBERS = "d8cd3fa"
 """The last commit whose chains did not know their members."""
-
+BEFORE_QUOTA = "e476841d"
+"""The last commit of the second release."""
+FAR_FUTURE = 4_000_000_000_123
 
 OLD_PROGRAM = """
 import sys
@@ -29,11 +33,10 @@ main()
 """
 
 
-@pytest.fixture
-def old_program(tmp_path: Path) -> tuple[str, ...]:
-    """Return how to start the program as it was then."""
+def program_of(commit: str, tmp_path: Path) -> tuple[str, ...]:
+    """Return how to start the program as it was at *commit*."""
     archive = subprocess.run(
-        [shutil.which("git") or "git", "archive", BEFORE_MEMBERS, "src"],
+        [shutil.which("git") or "git", "archive", commit, "src"],
         cwd=Path(__file__).parents[2],
         capture_output=True,
         check=False,
@@ -49,11 +52,10 @@ def old_program(tmp_path: Path) -> tuple[str, ...]:
     return sys.executable, str(program)
 
 
-def test_a_cluster_is_upgraded_server_by_server_while_clients_write(
-    tmp_path: Path, old_program: tuple[str, ...]
-) -> None:
+def test_a_cluster_is_upgraded_server_by_server_while_clients_write(tmp_path: Path) -> None:
     """Nothing acknowledged is lost; when the last server is started anew, the chain has members."""
     cluster = LiveCluster(tmp_path, master=True)
+    old_program = program_of(BEFORE_MEMBERS, tmp_path)
     options = [*cluster.options, "--state", "dictionary"]
     try:
         for uid in "ABC":
@@ -77,6 +79,56 @@ def test_a_cluster_is_upgraded_server_by_server_while_clients_write(
             assert store.call("SETNX", "what only the new version knows", "x") == 1
         assert kept == [str(number) for number in writer.acknowledged]
     finally:
+        cluster.end()
+
+
+def transact(client: "redis.Redis") -> None:
+    """Use what version 3 of the machine does differently: WATCH, MULTI and absolute times."""
+    pipe: Any
+    with client.pipeline() as pipe:
+        pipe.watch("large")
+        pipe.multi()
+        assert pipe.incr("n").set("ending", "v", pxat=FAR_FUTURE).execute()[1]
+        assert pipe.set("past", "v", exat=1).pexpireat("n", FAR_FUTURE).execute() == [True, True]
+
+
+def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path: Path) -> None:
+    """Until then old and new servers agree. The data stays, even above the quota."""
+    cluster = LiveCluster(tmp_path, master=True)
+    old_program, large = program_of(BEFORE_QUOTA, tmp_path), b"x" * 2_000_000
+    clients = {
+        uid: redis.Redis(port=own.client.port) for uid, own in cluster.config.servers.items()
+    }
+    try:
+        # The first server by name proposes link 0.
+        cluster.start("A", options=["--quiet"])
+        cluster.start("B", "C", options=["--quiet"], program=old_program)
+        cluster.wait_until_all_vote("A", "B", "C")
+        assert clients["B"].set("large", large)
+        for uid in "BC":
+            for client in clients.values():
+                transact(client)
+                assert clients["C"].getdel("ending") == b"v"
+            assert cluster.status("A")["rules"]["machine_version"] == 2
+            cluster.processes[uid].terminate()
+            cluster.start(uid, options=["--quiet"])
+            cluster.wait_until_all_vote(uid)
+        for uid in "ABC":
+            cluster.wait(uid, lambda status: status["rules"]["quota_mib"] == 2048)
+
+        transact(clients["C"])
+        with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+            store.set_rule("quota_mib", 1, force=True)
+        with pytest.raises(redis.OutOfMemoryError, match="quota of 1 MiB"):
+            clients["B"].set("more", "v")
+        assert clients["B"].pexpiretime("ending") == FAR_FUTURE
+        assert clients["B"].mget("n", "past", "large") == [b"7", None, large]
+        assert "MultipaxosQuotaNearlyReached" in cluster.status("B")["alarms"]
+        assert clients["B"].delete("large")
+        assert clients["B"].set("more", "v")
+    finally:
+        for client in clients.values():
+            client.close()
         cluster.end()
 
 

@@ -25,6 +25,7 @@ def founded(directory: Path) -> Watched:
     """Return a server that has founded its chain."""
     server = Watched(directory=directory)
     server.driver.start()
+    server.reactor.pump([server.replica.settings.founding_grace_seconds] * 2)
     return server
 
 
@@ -45,7 +46,7 @@ def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_pat
     assert [*alarms(server)] == ["MultipaxosQuotaNearlyReached"]
     assert server.samples()["quota_bytes"] == 2**20
     assert server.samples()["quota_used_bytes"] == 900_129
-    server.requests.state_bytes_max = 2**20
+    server.requests.headroom.state_bytes_max = 2**20
 
     said = "has a state of 0.9 MiB, and memory for one of 1 MiB"
     assert alarms(server)["MultipaxosMemoryNearlyFull"] == said

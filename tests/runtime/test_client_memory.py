@@ -10,7 +10,7 @@ from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.client_port import resp, transactions
 from multipaxos.runtime.client_port.connection import ClientConnection
-from multipaxos.runtime.memory import memory_bytes
+from multipaxos.runtime.memory import Headroom, memory_bytes
 
 LARGE = "x" * 100_000
 MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")
@@ -199,3 +199,18 @@ def test_the_limit_of_a_control_group_counts(
         (tmp_path / name).write_text(text)
 
     assert memory_bytes(tmp_path) == 5000
+
+
+def test_the_state_stops_growing_when_the_process_uses_too_much() -> None:
+    """Deletions make room at once, and the whole share comes back with the memory."""
+    mib, used_mib = 2**20, [100]
+    headroom = Headroom(400 * mib, lambda _: used_mib[-1] * mib)
+    assert headroom.room(10 * mib) == 90 * mib
+
+    used_mib.append(300)
+    assert [headroom.room(size * mib) // mib for size in (50, 30, 50)] == [0, 20, 0]
+    used_mib.append(200)
+    assert headroom.room(50 * mib) == 50 * mib
+    used_mib.append(300)
+
+    assert headroom.room(5 * mib) == 15 * mib

@@ -16,6 +16,7 @@ from multipaxos.runtime.change_log import ChangeLog
 from multipaxos.runtime.clock import BootTimeClock
 from multipaxos.runtime.config import built_in_config
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.memory import Headroom
 from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
 from multipaxos.runtime.requests import SHORT_OF_MEMORY, Requests
 from multipaxos.runtime.slices import Slices
@@ -42,6 +43,7 @@ def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tup
         on_halt=pytest.fail,
     )
     requests.driver.start()
+    reactor.pump([config.settings.founding_grace_seconds] * 2)
     return requests, reactor
 
 
@@ -70,7 +72,7 @@ def test_only_a_plain_server_gives_each_request_a_link(
 def test_a_server_that_is_short_of_memory_refuses_only_what_may_grow_the_state() -> None:
     """Even if other clients' reads and deletions arrive in the same turn."""
     requests, reactor = serving()
-    requests.state_bytes_max = 1000
+    requests.headroom = Headroom(4000, lambda _: 0)
     assert outcomes_of(requests, reactor, "SETRANGE k 2000 x") == [SHORT_OF_MEMORY]
     outcomes_of(requests, reactor, f"SET k {'x' * 1000}")
 

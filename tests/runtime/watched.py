@@ -18,6 +18,7 @@ from multipaxos.runtime.client_port.port import ClientPort
 from multipaxos.runtime.clock import BootTimeClock
 from multipaxos.runtime.config import built_in_config
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.memory import Headroom
 from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
@@ -64,7 +65,7 @@ class Watched:
         """Put it together; in *directory* its state would be."""
         config = built_in_config(servers)
         self.reactor = Clock()
-        self.requests = SimpleNamespace(state_bytes_max=2**32)
+        self.requests = SimpleNamespace(headroom=Headroom(2**34))
         self.disk = SimulatedDisk()
         self.silence: dict[str, float | None] = {}
         self.listening: dict[Address, Any] = {}

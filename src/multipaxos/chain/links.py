@@ -10,6 +10,11 @@ from composable_paxos import LOWEST, AcceptorState, PeerID
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.state_machine import Command, Result, State
 
+LINK_BYTES_MAX = 79 * 2**20
+"""The limit on a link as JSON. A message holds that, and an envelope."""
+UPDATE_BYTES_MAX = 200
+"""The most that a link with one update takes beside its command."""
+
 # -- requests --------------------------------------------------------------------------------------
 
 

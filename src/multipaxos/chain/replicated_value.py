@@ -32,7 +32,9 @@ from multipaxos.chain.events import Event, EventKind, Reason, Refusal, literally
 from multipaxos.chain.ledger import apply_link, outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
+    LINK_BYTES_MAX,
     NOT_PROPOSED,
+    UPDATE_BYTES_MAX,
     Backup,
     Chosen,
     DecidedLink,
@@ -71,6 +73,7 @@ from multipaxos.machines.charter import (
     quorums_of,
     version_of_machine,
 )
+from multipaxos.machines.sizes import fits_message
 from multipaxos.machines.state_machine import (
     THIRD_VERSION,
     Command,
@@ -336,6 +339,8 @@ class BaseReplicatedValue(ChainPosition):
     strategy: ClassVar = Strategy()
     """Each strategy declares its own."""
 
+    link_bytes_max: ClassVar = LINK_BYTES_MAX
+
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.queue: dict[RequestID, Update] = {}
@@ -454,10 +459,22 @@ class BaseReplicatedValue(ChainPosition):
             self.answer(request_id, Refused(reason=reason))
         elif self.settle(update, self.snapshot):
             return
+        elif not self.fits_link(update):
+            reason = f"the request is too large: a link holds at most {self.link_bytes_max} bytes"
+            self.answer(request_id, Refused(reason=reason))
         elif request_id not in self.queue and len(self.queue) >= self.queue_max:
             self.answer(request_id, Refused(reason=f"busy: {len(self.queue)} updates wait already"))
         else:
             self.queue[request_id] = update
+
+    def fits_link(self, update: Update) -> bool:
+        """
+        Tell whether a link with *update* can be sent; no other is queued.
+
+        An acceptor reports its vote to every later proposer, so one vote that fits no message would
+        silence it for good.
+        """
+        return fits_message(update.command, self.link_bytes_max - UPDATE_BYTES_MAX)
 
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
         """Answer *update*, and drop it, if the links of *snapshot* tell its outcome."""

@@ -83,7 +83,7 @@ def _alarms_of(server: "Server") -> Iterator[tuple[str, str]]:
         yield "MultipaxosFilesRefused", f"does not use what was changed: {refused_files}"
     if server.certificate is not None:
         yield from _old_certificate(server.certificate.ends - datetime.now(UTC))
-    yield from _full_state(server.replica, server.requests.state_bytes_max)
+    yield from _full_state(server.replica, server.requests.headroom.state_bytes_max)
     room = room_for(server.options.state_path)
     if room is not None and is_nearly_full(room):
         free, state = room.free_bytes / 1e9, room.state_bytes / 1e9

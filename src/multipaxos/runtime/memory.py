@@ -2,7 +2,7 @@
 
 import os
 import resource
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,6 +12,12 @@ RESTORED_SHARE = 3 / 4
 """The part that a backup may take. The server can then at least be read, and trimmed."""
 CLIENTS_SHARE = 1 / 4
 """The part that all clients' requests, transactions and unread replies may take together."""
+USED_SHARE = 2 / 3
+"""While the process uses more than this part, the state does not grow."""
+WIDEST = 5
+"""A text with one emoji takes four bytes for each character, and one for its copy in UTF-8."""
+MEASURE_BYTES = 2**20
+"""The process is measured whenever the size of the state has changed by this much."""
 
 OUT_OF_MEMORY = (
     "it has run out of memory. Nothing that was acknowledged is lost: give it more memory, and "
@@ -27,9 +33,48 @@ def memory_bytes(root: Path = Path("/")) -> int:
     return min(limit for limit in (machine, *own, *_group_limits(root)) if limit > 0)
 
 
-def state_bytes_max() -> int:
-    """Return the size of the state up to which this server lets its clients add to it."""
-    return int(STATE_SHARE * memory_bytes())
+class Headroom:
+    """
+    Tells how much further the state may grow in this server's memory.
+
+    The state may take its share. But texts that are not ASCII take up to five times their size, so
+    the process is measured too. While it uses too much, the state may not grow beyond the size that
+    it had when that began. Deleting keys then makes room, even if Python keeps the freed memory.
+
+    State: the present *state_bytes_max*, and the state's size when the process was last measured.
+    """
+
+    def __init__(self, limit_bytes: int, used_bytes: Callable[[int], int] | None = None) -> None:
+        """Divide *limit_bytes*; *used_bytes* tells how much of such a limit the process uses."""
+        self.state_bytes_max = self._share = int(STATE_SHARE * limit_bytes)
+        self._limit_bytes = limit_bytes
+        self._used_bytes = used_bytes or _used_of
+        self._measured_at = 0
+
+    def room(self, state_bytes: int) -> int:
+        """Return by how many bytes a state of *state_bytes* may grow; 0 or less if it may not."""
+        has_changed = abs(state_bytes - self._measured_at) >= MEASURE_BYTES
+        if has_changed or state_bytes >= self.state_bytes_max:
+            self._measured_at = state_bytes
+            if self._used_bytes(self._limit_bytes) < USED_SHARE * self._limit_bytes:
+                self.state_bytes_max = self._share
+            elif self.state_bytes_max == self._share:
+                # A state that is smaller than this is not what fills the memory.
+                self.state_bytes_max = min(self._share, max(state_bytes, self._share // WIDEST))
+        return self.state_bytes_max - state_bytes
+
+
+def _used_of(limit_bytes: int) -> int:
+    """Return this process's use of whatever *limit_bytes* limits; 0 unless it runs on Linux."""
+    try:
+        mapped, resident, *_, data, _ = map(int, Path("/proc/self/statm").read_bytes().split())
+    except OSError:
+        return 0
+    by_limit = {
+        resource.getrlimit(resource.RLIMIT_DATA)[0]: data,
+        resource.getrlimit(resource.RLIMIT_AS)[0]: mapped,
+    }
+    return by_limit.get(limit_bytes, resident) * resource.getpagesize()
 
 
 def _group_limits(root: Path) -> Iterator[int]:

@@ -18,7 +18,7 @@ from multipaxos.runtime.client_port.replies import results_of
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.joint_requests import JointRequests
 from multipaxos.runtime.long_reads import LongReads
-from multipaxos.runtime.memory import state_bytes_max
+from multipaxos.runtime.memory import Headroom, memory_bytes
 from multipaxos.runtime.reactor import Scheduler
 from multipaxos.runtime.slices import Slices
 from multipaxos.trace import TraceObserver
@@ -69,7 +69,7 @@ class Requests:
         A server that *is plain* proposes each request by itself. The *trace* gets requests as
         the protocol does, so a joint request is one call.
         """
-        self.state_bytes_max = state_bytes_max()
+        self.headroom = Headroom(memory_bytes())
         self._replica = replica
         self._clock = clock
         self._trace = trace
@@ -132,7 +132,7 @@ class Requests:
         if self.driver.is_saving:
             return
         replica, gathered, self._gathered = self._replica, self._gathered, []
-        room = self.state_bytes_max - size_of(replica.snapshot.value)
+        room = self.headroom.room(size_of(replica.snapshot.value))
         for source in self._sources:
             if not source.waits:
                 continue

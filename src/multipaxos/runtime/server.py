@@ -1,6 +1,7 @@
 """One server: the protocol object and its ports, from start to stop."""
 
 import os
+import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -31,6 +32,7 @@ from multipaxos.runtime.file_limit import make_room_for
 from multipaxos.runtime.fronts.loans import Loans, why_no_fronts
 from multipaxos.runtime.key_watch import KeyWatch
 from multipaxos.runtime.majority import CannotGoOnError, Majority
+from multipaxos.runtime.memory import OUT_OF_MEMORY
 from multipaxos.runtime.messenger.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.messenger.peer_messenger import (
     ListenError,
@@ -458,8 +460,9 @@ class Server:
             then()
 
     def _stop_for_fault(self) -> None:
-        self.driver.stop(FAULT)
-        self.driver.on_halt(FAULT)
+        reason = OUT_OF_MEMORY if isinstance(sys.exception(), MemoryError) else FAULT
+        self.driver.stop(reason)
+        self.driver.on_halt(reason)
 
     def _plan_look(self) -> None:
         seconds = self.config.settings.retransmit_seconds

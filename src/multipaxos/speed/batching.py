@@ -9,13 +9,12 @@ from typing_extensions import override
 from multipaxos.chain.links import Link, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
 
 LINK_CHARACTERS_MAX = 48 * 1024
 """
 The approximate size limit of a link, unless its first update is larger. An Accept then usually fits
 a datagram. That is some five hundred updates of a few words.
-
-An Accept then mostly fits a datagram. That is some five hundred updates of a few words.
 """
 
 
@@ -42,8 +41,9 @@ class Batching(BaseReplicatedValue):
 
     def _first_that_fit(self, updates: Iterable[Update]) -> Iterator[Update]:
         characters = 0
+        characters_max = min(self.link_characters_max, self.link_bytes_max // ESCAPE_BYTES_MAX)
         for count, update in enumerate(updates):
             characters += update.characters
-            if count and characters > self.link_characters_max:
+            if count and characters > characters_max:
                 return
             yield update

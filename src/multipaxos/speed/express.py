@@ -369,6 +369,7 @@ class Express(
         snapshot = self.snapshot
         return (
             not self.machine.is_read(update.command)
+            and self.fits_link(update)
             and outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before) is None
         )
 

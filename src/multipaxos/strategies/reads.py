@@ -9,6 +9,7 @@ from multipaxos.chain.effects import LocalRead, Timer
 from multipaxos.chain.links import Chosen, Link, Refused, RequestID, Update
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.sizes import fits_message
 from multipaxos.machines.state_machine import apply_safely
 
 
@@ -46,6 +47,17 @@ class LocalReads(BaseReplicatedValue):
             self.reads[update.request_id, origin] = update
             if self.is_untouched:
                 self._read_all()
+
+    @override
+    def release_read(self, read: LocalRead) -> None:
+        """Send a result that fits a message. Otherwise each server finds it in a link."""
+        outcome = read.outcome
+        sent = outcome.result if read.origin != self.uid and isinstance(outcome, Chosen) else None
+        if sent is not None and not fits_message(sent, self.link_bytes_max):
+            super().take_update(read.update, origin=read.origin)
+            self.propose_next()
+        else:
+            super().release_read(read)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:

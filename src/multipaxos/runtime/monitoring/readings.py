@@ -120,7 +120,7 @@ class Readings(Collector):
         yield _gauge(
             "memory_for_state_bytes",
             "The size of the largest state that this server has memory for.",
-            server.requests.state_bytes_max,
+            server.requests.headroom.state_bytes_max,
         )
 
     def _room(self) -> Iterator[Metric]:

@@ -1,0 +1,97 @@
+"""Nothing is proposed, saved or answered that cannot be sent."""
+
+from typing import Any
+
+import pytest
+from tests.chain.support import Hand, request
+from tests.strategies.support import others, result_of, running_with_master
+
+from multipaxos.chain.links import (
+    LINK_BYTES_MAX,
+    UPDATE_BYTES_MAX,
+    Refused,
+    RequestID,
+    Update,
+    Updates,
+)
+from multipaxos.chain.messages import Forward
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import compose
+from multipaxos.machines.sizes import COMMAND_BYTES_MAX
+from multipaxos.runtime.codec import encode_link
+from multipaxos.runtime.codec.wire import CLIENT_LENGTH_MAX, INTEGER_MAX
+from multipaxos.runtime.messenger.frames import MESSAGE_BYTES_MAX
+
+TINY = 2000
+TOO_LARGE = Refused(reason=f"the request is too large: a link holds at most {TINY} bytes")
+
+
+@pytest.fixture(autouse=True)
+def tiny_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give links a small limit."""
+    monkeypatch.setattr(BaseReplicatedValue, "link_bytes_max", TINY)
+
+
+def test_the_limits_fit_into_each_other() -> None:
+    """A command into a link, and that into a message."""
+    longest = RequestID("c" * CLIENT_LENGTH_MAX, INTEGER_MAX)
+    update = Update(request_id=longest, command=("",), since=INTEGER_MAX)
+
+    assert len(encode_link(Updates(updates=(update,), passed=INTEGER_MAX))) <= UPDATE_BYTES_MAX
+    assert COMMAND_BYTES_MAX + 2**20 <= LINK_BYTES_MAX <= MESSAGE_BYTES_MAX - 2**20
+
+
+@pytest.mark.parametrize(
+    "words",
+    [("x" * TINY,), ("\0" * 400,), ("€" * 700,), ("",) * 700],
+    ids=["long", "escapes", "wide", "many words"],
+)
+@pytest.mark.parametrize("at_master", [True, False])
+def test_a_request_that_fits_no_link_is_refused(words: tuple[str, ...], at_master: bool) -> None:
+    """It is measured as it would be sent. The cluster goes on."""
+    cluster, master = running_with_master()
+    uid = master if at_master else others(cluster, master)[0]
+
+    refused, fitting = cluster.submit(uid, ("MSET", "k", *words)), cluster.submit(uid, ("SET", "v"))
+    cluster.run_for(1.0)
+
+    assert refused.outcome == TOO_LARGE
+    assert result_of(fitting) is True
+
+
+def test_a_forwarded_update_that_fits_no_link_is_not_proposed() -> None:
+    """A server of an earlier release does not check it."""
+    hand = Hand(compose(("resolution",)))
+    hand.start()
+
+    hand.receive(Forward(updates=(Update(request_id=request(), command=("x" * TINY,), since=1),)))
+
+    assert hand.value.paxos.wish is None
+
+
+def test_a_batch_fits_a_link() -> None:
+    """Each of its updates would fit alone."""
+    hand = Hand(compose(("batching", "resolution")))
+    hand.start()
+
+    hand.value.propose_updates([(request(1, f"c{n}"), ("SET", "\0" * 60), None) for n in range(9)])
+
+    link: Any = hand.value.paxos.wish
+    assert len(link.updates) > 1
+    assert len(encode_link(link)) <= TINY
+
+
+@pytest.mark.parametrize("count, is_local", [(1, True), (3, False)])
+def test_a_forwarded_read_whose_result_fits_no_message_takes_a_link(
+    count: int, is_local: bool
+) -> None:
+    """The server that was asked then finds the result itself."""
+    cluster, master = running_with_master()
+    cluster.submit(master, ("SET", "k", "x" * 1000))
+    cluster.run_for(0.1)
+
+    call = cluster.submit(others(cluster, master)[0], ("MGET", *"k" * count))
+    cluster.run_for(0.3)
+
+    assert result_of(call) == ("x" * 1000,) * count
+    assert cluster.was_read_locally(call) == is_local
