@@ -1,5 +1,6 @@
 """Seeds a new chain from a backup in the server's state directory."""
 
+import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -24,7 +25,7 @@ def beginning_path(directory: Path, uid: str) -> Path:
 
 def read_beginning(path: Path, machine: StateMachine) -> Backup | None:
     """Return the backup at *path* for servers with *machine*; None if there is none."""
-    if not path.exists():
+    if not os.path.lexists(path):
         return None
     try:
         with open_backup(path) as reader:
