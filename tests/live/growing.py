@@ -28,6 +28,7 @@ class GrowingCluster:
         self.directory = directory
         self.servers = loopback_servers(uids)
         self.options = options
+        self.settings = dict(SETTINGS)
         self.processes: dict[str, ServerProcess] = {}
         self.started: list[ServerProcess] = []
 
@@ -35,7 +36,7 @@ class GrowingCluster:
         """Return the path of a configuration that lists *uids*."""
         path = self.directory / f"{uids}.toml"
         servers = {uid: self.servers[uid] for uid in uids}
-        write_config(path, Config(cluster="live", servers=servers), SETTINGS)
+        write_config(path, Config(cluster="live", servers=servers), self.settings)
         return path
 
     def launch(self, uid: str, *, lists: str) -> ServerProcess:

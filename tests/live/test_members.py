@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -80,6 +81,8 @@ def test_disaster_and_return(cluster: GrowingCluster) -> None:
     assert "every link from" in said
     code, said = cluster.run("recover", "--accept-loss", lists="ABC")
     assert code == 0, said
+    cluster.processes["A"].kill()
+    cluster.start("A", lists="A")
 
     with connect(str(cluster.servers["A"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
         assert store.get("paid") == "yes"
@@ -99,6 +102,30 @@ def test_disaster_and_return(cluster: GrowingCluster) -> None:
     with connect(str(cluster.servers["D"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
         assert store.get_many("paid", "after") == ["yes", "all"]
         assert [member.uid for member in store.members()] == ["A", "D"]
+
+
+def test_old_configuration_files_strand_nobody(cluster: GrowingCluster) -> None:
+    """B returns at another address; then A, whose file lists only itself, loses its disk."""
+    state = cluster.directory / "state"
+    cluster.add("B", lists="AB")
+    cluster.add("C", lists="AC")
+    assert cluster.run("members", "remove", "B", lists="A")[0] == 0
+    cluster.processes["B"].kill()
+    for file in state.glob("B*"):
+        file.unlink()
+    cluster.servers["B"] = replace(cluster.servers["E"], uid="B")
+    cluster.add("B", lists="AB")
+    with connect(str(cluster.servers["B"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
+        store.set("paid", "yes")
+
+    cluster.processes["A"].kill()
+    for file in state.glob("A*"):
+        file.unlink()
+    cluster.settings["founding_grace_seconds"] = WAIT_SECONDS_MAX  # The machine may be busy.
+    cluster.start("A", lists="A")
+
+    with connect(str(cluster.servers["A"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
+        assert store.get("paid") == "yes"
 
 
 def refusal_to_go_on_alone(cluster: GrowingCluster, uid: str) -> str:

@@ -218,6 +218,7 @@ messages = {
         release=releases,
         heard=st.none() | st.tuples(integers, proposal_ids),
         clock=st.none() | st.floats(min_value=0, max_value=2**40),
+        voters=st.sampled_from([(), ("A", "B")]),
     ),
 }
 """By the name that the wire format gives each."""

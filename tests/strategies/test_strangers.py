@@ -70,6 +70,19 @@ def test_founder_that_hears_of_its_earlier_chain_too_late_halts() -> None:
     assert cluster.servers["B"].halted is None
 
 
+def test_second_chain_stays_stopped_after_a_restart() -> None:
+    """Containers are restarted whatever their exit code. Only an operator can revive it."""
+    save = report(founded(), "ADE").save
+    assert save is not None
+
+    hand = Hand(compose(PLAIN), servers="A", state=save.state)
+    hand.start()
+
+    assert not hand.value.may_propose()
+    hand.value.go_on_alone()
+    assert hand.value.may_propose()
+
+
 def founded(servers: str = "A", founding: Founding = FOUNDING) -> Hand:
     """Return A, in a chain of *servers*."""
     members = tuple(member for member in CHARTER.members if member.uid in servers)

@@ -37,7 +37,7 @@ class Timer(StrEnum):
     TELL = "tell"
     COMPARE = "compare"
     REJOIN = "rejoin"
-    GRACE = "grace"
+    GRACE = "founding grace"
     GREETING = "greeting"
     VOUCH = "vouch"
     DOUBT = "doubt"

@@ -23,7 +23,8 @@ class MeetingStrangers(BaseReplicatedValue):
     Founding takes all configured servers, but after the cluster has grown, these may be a minority.
     If they lose their disks, only the later members know that there is a chain. So these greet all
     others regularly, and no server founds a chain before it has listened for a while. It joins a
-    stranger's chain as it would a peer's. If it hears of one too late, it halts.
+    stranger's chain as it would a peer's. If it hears of one too late, it gives up its vote
+    and halts.
 
     A server that was away learns the new members from a stranger that is ahead in its own chain.
 
@@ -68,7 +69,7 @@ class MeetingStrangers(BaseReplicatedValue):
 
     # -- listening ---------------------------------------------------------------------------------
 
-    def timeout_grace(self) -> None:
+    def timeout_founding_grace(self) -> None:
         """Allow founding."""
         self.listens = False
 
@@ -90,16 +91,23 @@ class MeetingStrangers(BaseReplicatedValue):
                 self.ask_for_help(stranger)
         elif isinstance(message, IAmAt) and message.asked_in == self.birth:
             if self._is_usurper(envelope, message):
-                self.halt(
-                    f"Server {stranger} keeps chain {envelope.chain_id}, at link "
-                    f"{envelope.instance}, and counts {self.uid} as a member. This server has lost "
-                    f"that state and founded chain {self.chain_id}, because its configuration does "
-                    "not list all members. To let it rejoin, move its state file to a safe place, "
-                    "keep it for any writes that it acknowledged, and start the server again. If "
-                    f"instead {stranger} is left over from an earlier cluster, stop {stranger}"
-                )
+                self._give_way(envelope)
         elif self.founding is None or not self._has_answered(envelope):
             self.ask_where(stranger)
+
+    def _give_way(self, envelope: Envelope) -> None:
+        """Give up the vote and halt, so that not even a restart lets the second chain go on."""
+        stranger = envelope.sender
+        self.become_stranger()
+        self.halt(
+            f"Server {stranger} keeps chain {envelope.chain_id}, at link {envelope.instance}, and "
+            f"counts {self.uid} as a member. This server has lost that state and founded chain "
+            f"{self.chain_id}, because its configuration does not list all members. To let it "
+            "rejoin, move its state file to a safe place, keep it for any writes that it "
+            f"acknowledged, and start the server again. If instead {stranger} is left over from an "
+            f"earlier cluster, stop {stranger} and start this server; if it then lacks a majority, "
+            "run 'multipaxos recover'"
+        )
 
     def _has_answered(self, envelope: Envelope) -> bool:
         at = self.whereabouts.get(envelope.sender)

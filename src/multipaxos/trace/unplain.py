@@ -202,6 +202,7 @@ _LATER = frozenset(
         ("IAmAt", "heard"),
         ("IAmAt", "has_backup"),
         ("IAmAt", "clock"),
+        ("IAmAt", "voters"),
         ("Sync", "digest"),
     }
 )

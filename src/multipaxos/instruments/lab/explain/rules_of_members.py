@@ -62,7 +62,7 @@ RULES_OF_MEMBERS = (
         "they have seen. If one knows of a later vote, its state is as good as lost.",
         invariant=PROMISE_KEPT,
         function=f"{_VOUCHING}.receive_i_am_at",
-        mark="message.heard > self._remembered",
+        mark="heard > self._remembered",
     ),
     Rule(
         id="differs",

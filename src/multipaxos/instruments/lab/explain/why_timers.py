@@ -30,7 +30,8 @@ _PURPOSES: Mapping[str, tuple[str, str]] = {
     "upgrade": ("waiting", "to ask again whether all servers are of this version"),
     "expiry": ("chains-time", "to remove the next key that expires"),
     "compare": ("differs", "to send the others a digest of its state"),
-    "founding grace": ("founded", "to found a chain with the servers present, and stop waiting"),
+    "founding grace": ("founded", "to listen for members of an existing chain until then"),
+    "greeting": ("waiting", "to greet the others, whose files may not list it"),
     "foreign lease": ("foreign-lease", "to respect the master's lease until then"),
     "election": ("election", "to seek mastership, after a random wait"),
     "renewal": ("election", "to renew its lease before it ends"),
@@ -55,7 +56,8 @@ _FIRED: Mapping[str, str] = {
     "upgrade": "Some servers are still of an older version, so it asks again.",
     "expiry": "If a key has expired, it proposes a link that removes it.",
     "compare": "If links were decided since, it sends the others a digest of its state.",
-    "founding grace": "It has waited long enough for other new servers.",
+    "founding grace": "It has listened long enough for members of an existing chain.",
+    "greeting": "It greets the others, in case one of them has lost its state.",
 }
 
 
