@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.events import Event
-from multipaxos.chain.links import DecidedLink, DurableState, Outcome, RequestID, Update
+from multipaxos.chain.links import DecidedLink, DurableState, Link, Outcome, RequestID, Update
 from multipaxos.chain.messages import Envelope
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Change, Command, State, StateMachine
@@ -126,8 +126,9 @@ class Outbox:
     The effects of one event, gathered while it lasts.
 
     What is *early* need not wait for the save. *timers* maps each to its seconds from the start of
-    the event; None cancels it. *charter* is set when the members or rules change. *warning* is a
-    message for the operator; *halt* is the reason why the server must stop.
+    the event; None cancels it. *learned* has the links that were applied, even if they changed
+    nothing. *charter* is set when the members or rules change. *warning* is a message for the
+    operator; *halt* is the reason why the server must stop.
     """
 
     early: "Outbox | None" = None
@@ -135,6 +136,7 @@ class Outbox:
     events: tuple[Event, ...] = ()
     send: tuple[Envelope, ...] = ()
     timers: dict[Timer, float | None] = field(default_factory=dict)
+    learned: tuple[Link, ...] = ()
     answers: tuple[Answer, ...] = ()
     reads: tuple[LocalRead, ...] = ()
     changes: tuple[Changes | Applied, ...] = ()

@@ -678,6 +678,7 @@ class BaseReplicatedValue(ChainPosition):
             self.halt(f"At link {number}, {error}")
             return
         self.unsaved_links.append(DecidedLink(number=number, link=link))
+        self.outbox.learned += (link,)
         if isinstance(link, Founding):
             self.founding = link
         if effect.applied:

@@ -1,8 +1,8 @@
 """
-The three scripts of redis-py's lock, recognized by their digests; there is no Lua interpreter.
+EVALSHA as a command of the chain, which links of the second release contain.
 
-redis-py sends them for ``lock.release()``, ``extend()`` and ``reacquire()``. Each acts only if the
-key still holds the caller's token.
+That release had no Lua, and knew the three scripts of redis-py's lock by their digests. Each acts
+only if the key still holds the caller's token. Scripts now run outside the state machine.
 """
 
 from collections.abc import Callable, Mapping
@@ -71,7 +71,7 @@ EVALSHA = ExpiryCommand(
     form_of(
         "EVALSHA digest numkeys key [argument ...]",
         returns="1, or 0 if not done",
-        does="runs a script of redis-py's `lock()`; there are no others",
+        does="runs a script of redis-py's `lock()`, in old links",
     ),
     _evaluate,
 )

@@ -116,7 +116,7 @@ class Register(StateMachine):
         """Apply *command* as a register or, if it names a key, as a dictionary."""
         if not isinstance(state, Map) and is_bare(command):
             return _ONE.apply(state, command)
-        after, result = self._by_key.apply(_by_key(state), _with_key(command))
+        after, result = self._by_key.apply(by_key(state), with_key(command))
         return _as_kept(after), result
 
     @override
@@ -124,23 +124,23 @@ class Register(StateMachine):
         self, state: State, commands: Iterable[Command]
     ) -> tuple[State, tuple[Result, ...]]:
         """Apply *commands* in order."""
-        after, results = self._by_key.apply_all(_by_key(state), map(_with_key, commands))
+        after, results = self._by_key.apply_all(by_key(state), map(with_key, commands))
         return _as_kept(after), results
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
         """Return the keys that *command* names, each once."""
-        return self._by_key.keys(_with_key(command))
+        return self._by_key.keys(with_key(command))
 
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
-        return self._by_key.keys_of_all(map(_with_key, commands))
+        return self._by_key.keys_of_all(map(with_key, commands))
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return the keys that *command* changed; None stands for the value without a key."""
-        found = self._by_key.changes(_by_key(before), _by_key(after), _with_key(command))
+        found = self._by_key.changes(by_key(before), by_key(after), with_key(command))
         return tuple([(key or None, text) for key, text in found])
 
     @override
@@ -172,7 +172,7 @@ def is_bare(command: Command) -> bool:
     return len(command) <= _BARE.get(command[0], 0)
 
 
-def _with_key(command: Command) -> Command:
+def with_key(command: Command) -> Command:
     """Return *command* in the dictionary's form, with the empty key if it names none."""
     if not is_bare(command):
         return command
@@ -182,7 +182,8 @@ def _with_key(command: Command) -> Command:
     return (name, "", *arguments)
 
 
-def _by_key(state: State) -> Texts:
+def by_key(state: State) -> Texts:
+    """Return the *state* of a register or a dictionary in the dictionary's form."""
     if isinstance(state, Map):
         return state
     return Map() if state is None else Map({"": state})

@@ -19,7 +19,7 @@ from multipaxos.chain.effects import (
     Timer,
 )
 from multipaxos.chain.events import Event
-from multipaxos.chain.links import Chosen, RequestID
+from multipaxos.chain.links import Chosen, Link, RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Charter
@@ -100,6 +100,7 @@ class Driver:
         on_answer: Callable[[Answer], None],
         on_halt: Callable[[str], None],
         on_changes: Callable[[Changes | Applied], None] = lambda _: None,
+        on_learned: Callable[[Link], None] = lambda _: None,
         on_fault: Callable[[], None] = lambda: None,
         on_charter: Callable[[Charter], None] = lambda _: None,
         on_warning: Callable[[str], None] = lambda _: None,
@@ -113,8 +114,9 @@ class Driver:
 
         *on_answer* receives answers to clients, *on_halt* the reason for a halt, *on_changes* the
         state changes of decided links, and *on_warning* warnings for the operator. *on_charter*
-        receives the chain's members before anything is sent to them. *on_fault* is called when an
-        exception stops the driver; the exception still propagates.
+        receives the chain's members before anything is sent to them. *on_learned* sees each link
+        that is applied, before it is saved. *on_fault* is called when an exception stops the
+        driver; the exception still propagates.
         *on_saved* gets the seconds that each save took, by the *stopwatch*. *on_idle* is called
         when the driver takes events again after a save by the *worker*.
         """
@@ -126,6 +128,7 @@ class Driver:
         self.on_answer = on_answer
         self.on_halt = on_halt
         self.on_changes = on_changes
+        self.on_learned = on_learned
         self.on_fault = on_fault
         self.on_charter = on_charter
         self.on_warning = on_warning
@@ -250,8 +253,7 @@ class Driver:
             self.on_fault()
 
     def _perform(self, outbox: Outbox, started_at: float) -> None:
-        if outbox.charter is not None:
-            self.on_charter(outbox.charter)
+        self._tell_before_save(outbox)
         if outbox.save is not None and not self._save(outbox, started_at):
             return
         if outbox.events:
@@ -269,6 +271,12 @@ class Driver:
         if outbox.reads:
             self._check_reads(outbox.reads)
         self._tell_operator(outbox)
+
+    def _tell_before_save(self, outbox: Outbox) -> None:
+        if outbox.charter is not None:
+            self.on_charter(outbox.charter)
+        for link in outbox.learned:
+            self.on_learned(link)
 
     def _report_events(self, outbox: Outbox) -> None:
         if self.observer is not None:
@@ -384,7 +392,8 @@ class Driver:
             if self.halted:
                 self._report_events(outbox)
                 return
-            self._perform(replace(outbox, save=None, charter=None, changes=()), self.event_began)
+            rest = replace(outbox, save=None, charter=None, learned=(), changes=())
+            self._perform(rest, self.event_began)
         except Exception:
             self._stop_for_fault()
             raise

@@ -46,12 +46,14 @@ class Requests:
     Hands what arrives in one turn of the reactor to the protocol, as one event.
 
     State: who is *waiting* for the outcome of which request; the requests *gathered* for the next
-    event; the *sources* of joint requests; whether a hand-over *is planned*; and the *traced*
-    requests that have not returned.
+    event, and those *held* back; the *sources* of joint requests; whether a hand-over *is planned*;
+    and the *traced* requests that have not returned.
     """
 
     driver: Driver
     """Set by the server before the first request: the driver is made with :meth:`answer`."""
+    is_held: Callable[[RequestID, Command], bool] | None = None
+    """If set, it tells which requests wait for :meth:`release`."""
 
     def __init__(
         self,
@@ -77,6 +79,7 @@ class Requests:
         self._last_read = RequestID(f"reader-{secrets.token_hex(8)}", 0)
         self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
         self._gathered: list[_Request] = []
+        self._held: list[_Request] = []
         self._is_plain = is_plain
         self._joint = JointRequests(inner(replica.newest_machine), self._tell_each)
         self._sources: list[JointRequests[Any]] = [] if is_plain else [self._joint]
@@ -118,12 +121,21 @@ class Requests:
         else:
             self._trace_call(request_id, command)
             self._gathered.append((request_id, command, since))
-        if not self._is_planned:
-            # The next turn begins at once: a lone request does not wait for company.
-            self._is_planned = True
-            self._clock.callLater(0, partial(self.hand_over, as_planned=True))
+        # The next turn begins at once: a lone request does not wait for company.
+        self._plan(0)
         if len(self._gathered) + len(self._joint.waits) >= GATHERED_MAX:
             self.hand_over()
+
+    def release(self) -> None:
+        """Offer the held requests again, after those that were gathered so far."""
+        self._gathered += self._held
+        self._held = []
+        self._plan(0)
+
+    def _plan(self, seconds: float) -> None:
+        if not self._is_planned:
+            self._is_planned = True
+            self._clock.callLater(seconds, partial(self.hand_over, as_planned=True))
 
     def hand_over(self, *, as_planned: bool = False) -> None:
         """Give the protocol what was gathered; during a save, the driver's next pause does."""
@@ -136,15 +148,19 @@ class Requests:
         for source in self._sources:
             if not source.waits:
                 continue
-            commands = source.pop(replica.queue_max - len(replica.queue) - len(gathered))
+            taken = len(replica.queue) + len(gathered) + len(self._held)
+            commands = source.pop(replica.queue_max - taken)
             # When memory is short, a deletion must not be refused with another client's write.
             groups = [commands] if room > 0 else [dict([item]) for item in commands.items()]
             for joint in chain.from_iterable(map(source.join, groups)):
                 self._trace_call(*joint[:2])
                 gathered.append(joint)
-            if source.waits and not self._is_planned:
-                self._is_planned = True
-                self._clock.callLater(ROOM_SECONDS, partial(self.hand_over, as_planned=True))
+            if source.waits:
+                self._plan(ROOM_SECONDS)
+        if self.is_held is not None:
+            offered, gathered = gathered, []
+            for request in offered:
+                (self._held if self.is_held(*request[:2]) else gathered).append(request)
         gathered = self._understood(list(self._that_fit(gathered, room)))
         if gathered:
             self.driver.run(replica.propose_updates, gathered)
@@ -193,6 +209,7 @@ class Requests:
     def withdraw(self, request_id: RequestID) -> None:
         """Drop a request, unless the protocol has proposed it already."""
         self._gathered = [each for each in self._gathered if each[0] != request_id]
+        self._held = [each for each in self._held if each[0] != request_id]
         if self._joint.leave(request_id, self.withdraw) is None:
             self._trace_return(request_id, ABANDONED)
             self.driver.run(self._replica.withdraw_update, request_id)

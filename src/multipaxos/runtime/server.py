@@ -46,6 +46,7 @@ from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.readiness import Position, why_not_ready
 from multipaxos.runtime.requests import Requests
 from multipaxos.runtime.save_thread import SaveThread
+from multipaxos.runtime.scripting.scripts import Scripts
 from multipaxos.runtime.vitals import SLOW_SAVE_SECONDS, Vitals
 from multipaxos.speed.express import Express
 from multipaxos.trace import TraceObserver
@@ -143,6 +144,7 @@ class Server:
             is_plain=self._is_plain,
             trace=observer if observer.sinks else None,
         )
+        self.scripts = Scripts(self)
         self.submit = self.requests.submit
         self.forget = self.requests.forget
         self.withdraw = self.requests.withdraw
@@ -157,6 +159,7 @@ class Server:
             on_saved=self.note_save,
             on_halt=on_halt,
             on_changes=self.change_log.take,
+            on_learned=self.scripts.learn,
             on_fault=self._stop_for_fault,
             on_charter=self.messenger.follow,
             on_warning=tell,
@@ -257,6 +260,7 @@ class Server:
             self._tcp.stopListening()
         self.port.close()
         self.requests.long_reads.close()
+        self.scripts.close()
         self.monitor.close()
         self.messenger.close()
         self.storage.close()

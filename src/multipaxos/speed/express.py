@@ -396,6 +396,7 @@ class Express(
         decided = DecidedLink(number=number, link=link)
         self._keep(decided)
         self.unsaved_links.append(decided)
+        outbox.learned += (link,)
         if effect.applied:
             outbox.changes += (
                 Applied(

@@ -10,6 +10,7 @@ from multipaxos.runtime.address import Address
 from multipaxos.runtime.change_log import Position
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.resp import Encoding
+from multipaxos.runtime.scripting.messages import Call, Compile
 
 TELLING_STATUS = frozenset({"TYPE"})
 """Commands that reply with a simple string, like ``OK``, instead of a bulk string."""
@@ -27,7 +28,8 @@ class Session:
     local addresses. A client *is trusted* once it has authenticated, or if there is no password.
     Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets *is_spoilt*.
     *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
-    *transaction_bytes* is the size of the conditions and the queue.
+    *transaction_bytes* is the size of the conditions and the queue. The client is subscribed to
+    *channels*, and to those that match *patterns*.
     """
 
     number: int = 0
@@ -39,9 +41,21 @@ class Session:
     is_spoilt: bool = False
     watched: Mapping[str, Command] | None = field(default_factory=dict)
     transaction_bytes: int = 0
+    channels: tuple[str, ...] = ()
+    patterns: tuple[str, ...] = ()
     name: str = ""
     library_name: str = ""
     library_version: str = ""
+
+    @property
+    def subscriptions(self) -> int:
+        """The number of channels and patterns."""
+        return len(self.channels) + len(self.patterns)
+
+    @property
+    def is_only_listening(self) -> bool:
+        """Whether the client could not tell a command's reply from a message, as in RESP2."""
+        return bool(self.channels or self.patterns) and self.encoding.version < resp.NEWER_VERSION
 
     def begun_anew(self, *, is_trusted: bool) -> "Session":
         """Return the session as it was when the connection was made."""
@@ -49,6 +63,8 @@ class Session:
             self,
             is_trusted=is_trusted,
             encoding=Encoding(),
+            channels=(),
+            patterns=(),
             name="",
             library_name="",
             library_version="",
@@ -134,6 +150,19 @@ class Propose(NamedTuple):
     since: int | None = None
 
 
+class Evaluate(NamedTuple):
+    """Perform *step* with a script: its *source*, or the cached one if that is None."""
+
+    step: Call | Compile
+    source: bytes | None
+
+    @property
+    def size(self) -> int:
+        """About how many bytes the request has."""
+        arguments = self.step.arguments if isinstance(self.step, Call) else ()
+        return len(self.source or b"") + len(arguments) + sum(map(len, arguments))
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadStale:
     """Reply with the result of *command* on this server's local state, however stale."""
@@ -210,10 +239,15 @@ class TellSentinel:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Follow:
-    """Dedicate the connection to a subscription to *channels*."""
+class TellScripts:
+    """Reply which of these *digests* the script cache has."""
 
-    channels: tuple[str, ...]
+    digests: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class FlushScripts:
+    """Empty the script cache."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,6 +293,7 @@ Action: TypeAlias = (
     | Become
     | Welcome
     | Propose
+    | Evaluate
     | ReadStale
     | Watch
     | TellStatus
@@ -270,7 +305,8 @@ Action: TypeAlias = (
     | TellClients
     | TellRole
     | TellSentinel
-    | Follow
+    | TellScripts
+    | FlushScripts
     | WatchKeys
     | Execute
     | Greet

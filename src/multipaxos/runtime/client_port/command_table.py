@@ -13,7 +13,7 @@ from multipaxos.runtime.client_port.actions import Action, RefusedError, Rules, 
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, is_client_id, value_bytes
 
 SHOWN_CHARACTERS_MAX = 128
-NOT_THERE = "(there are no lists, hashes, sets, streams or scripts here)"
+NOT_THERE = "(there are no lists, hashes, sets or streams here)"
 
 
 def shown(argument: bytes) -> str:

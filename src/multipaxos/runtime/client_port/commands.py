@@ -5,6 +5,7 @@ Connection and server commands follow Redis. The state machine defines its own c
 ``MULTIPAXOS`` covers the rest.
 """
 
+from collections import deque
 from collections.abc import Mapping, Sequence
 
 from multipaxos.machines.patterns import matcher
@@ -16,6 +17,7 @@ from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     TELLING_STATUS,
     Action,
+    Evaluate,
     Propose,
     Quit,
     RefusedError,
@@ -35,7 +37,6 @@ from multipaxos.runtime.client_port.own_commands import MULTIPAXOS, machine_comm
 from multipaxos.runtime.client_port.redis_commands import (
     OPEN_TO_STRANGERS,
     REDIS_COMMANDS,
-    SCRIPT_COMMANDS,
 )
 from multipaxos.runtime.client_port.request_reader import (
     LIMITS_OF_STRANGERS,
@@ -44,8 +45,11 @@ from multipaxos.runtime.client_port.request_reader import (
     TooLargeError,
     limits_for,
 )
+from multipaxos.runtime.client_port.script_commands import SCRIPT_COMMANDS
 from multipaxos.runtime.client_port.sentinel import SENTINEL_COMMANDS
+from multipaxos.runtime.client_port.subscriptions import SUBSCRIPTION_COMMANDS, check_for_listener
 from multipaxos.runtime.client_port.transactions import AT_ONCE, TRANSACTION_COMMANDS, queue
+from multipaxos.runtime.scripting.messages import Call
 
 _OF_BROWSERS = frozenset({"POST", "HOST:"})
 
@@ -54,14 +58,14 @@ class Intake(RequestReader):
     """
     Reads actions, and finds those that may go through the chain together.
 
-    State, in addition to the reader's: the client's *session*, and the action read *ahead*.
+    State, in addition to the reader's: the client's *session*, and the actions read *ahead*.
     *bytes_max* is the size limit of a request.
     """
 
     def __init__(self, rules: Rules, session: Session) -> None:
         """Start with an empty buffer, for a client with this *session*."""
         self.rules = rules
-        self.ahead: Action | None = None
+        self.ahead: deque[Action] = deque()
         self._limits_of_trusted = limits_for(rules.value_bytes_max)
         self.bytes_max = self._limits_of_trusted.request_bytes_max
         super().__init__()
@@ -74,9 +78,8 @@ class Intake(RequestReader):
 
     def next_action(self) -> Action | None:
         """Return the next action, or None if it is incomplete; a protocol error yields Quit."""
-        ahead, self.ahead = self.ahead, None
-        if ahead is not None:
-            return ahead
+        if self.ahead:
+            return self.ahead.popleft()
         try:
             request = self.next_request()
         except TooLargeError as error:
@@ -105,11 +108,29 @@ class Intake(RequestReader):
                 or action.encoding is None
                 or action.command[0] in WALKING
             ):
-                self.ahead = action
+                self.put_back([action] if action else [])
                 break
             gathered.append(action)
             room -= _characters(action)
         return gathered
+
+    def gather_scripts(self, first: Evaluate) -> list[Evaluate]:
+        """Return *first* and the calls of scripts that follow it. Those put back go one by one."""
+        gathered, room = [first], PIPELINE_CHARACTERS_MAX - first.size
+        if self.ahead or self.session.watched or not isinstance(first.step, Call):
+            return gathered
+        while len(self) and len(gathered) < PIPELINE_COMMANDS_MAX and room > 0:
+            action = self.next_action()
+            if not (isinstance(action, Evaluate) and isinstance(action.step, Call)):
+                self.put_back([action] if action else [])
+                break
+            gathered.append(action)
+            room -= action.size
+        return gathered
+
+    def put_back(self, actions: Sequence[Action]) -> None:
+        """Make *actions* the next ones."""
+        self.ahead.extendleft(reversed(actions))
 
 
 def _characters(propose: Propose) -> int:
@@ -122,7 +143,8 @@ def interpret(request: Sequence[bytes], *, session: Session, rules: Rules) -> Ac
 
     *session* describes the client, and *rules* the available commands.
     """
-    command = plain_command(request, rules) if session.is_trusted else None
+    is_ordinary = session.is_trusted and not session.is_only_listening
+    command = plain_command(request, rules) if is_ordinary else None
     if command is not None:
         propose = Propose(None, command, session.encoding)
         return propose if session.queued is None else queue(propose, session)
@@ -155,7 +177,10 @@ def _interpret(name: bytes, arguments: Sequence[bytes], session: Session, rules:
         return Quit(reply=b"")
     if not session.is_trusted and known not in OPEN_TO_STRANGERS:
         raise RefusedError("NOAUTH Authentication required.")
-    is_of_state = known in YIELDING and known in rules.machine.forms
+    machine = rules.machine
+    if session.is_only_listening and (known in TABLE or known in machine.forms):
+        check_for_listener(known)
+    is_of_state = known in YIELDING and known in machine.forms and not machine.is_built_in
     action = None if is_of_state else interpret_by(TABLE, known, Request(arguments, session, rules))
     if action is not None:
         return action
@@ -265,6 +290,7 @@ TABLE: Table = {
     **TRANSACTION_COMMANDS,
     **SCRIPT_COMMANDS,
     **SENTINEL_COMMANDS,
+    **SUBSCRIPTION_COMMANDS,
     "COMMAND": Container(
         {
             "COUNT": Entry(CommandForm(usage="COMMAND COUNT"), _command_count),
@@ -293,5 +319,7 @@ TABLE: Table = {
 }
 """The commands available with every state machine. They take precedence over the machine's."""
 
-YIELDING = frozenset({"TIME", "UNWATCH", "WATCH", *SCRIPT_COMMANDS, *SENTINEL_COMMANDS})
+YIELDING = frozenset(
+    {"TIME", "UNWATCH", "WATCH", *SCRIPT_COMMANDS, *SENTINEL_COMMANDS, *SUBSCRIPTION_COMMANDS}
+)
 """Commands added after the first release: a custom machine's command of the same name wins."""

@@ -1,6 +1,6 @@
 """One client's connection. Requests are answered in order."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -18,13 +18,12 @@ from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     Action,
     Become,
+    Evaluate,
     Execute,
-    Follow,
     Greet,
     Propose,
     Quit,
     ReadStale,
-    Say,
     Session,
     TellBackup,
     Watch,
@@ -39,6 +38,7 @@ from multipaxos.runtime.client_port.backups import (
 )
 from multipaxos.runtime.client_port.budget import FREE_BYTES
 from multipaxos.runtime.client_port.commands import Intake
+from multipaxos.runtime.client_port.evaluation import evaluate
 from multipaxos.runtime.client_port.execution import execute, propose_beside_watch, watch_keys
 from multipaxos.runtime.client_port.output import Output
 from multipaxos.runtime.client_port.proposals import Proposals
@@ -47,7 +47,7 @@ from multipaxos.runtime.client_port.replies import (
     reply_at_once,
     welcome,
 )
-from multipaxos.runtime.client_port.sentinel import SwitchFeed, own_address
+from multipaxos.runtime.client_port.subscriptions import SwitchFeed
 from multipaxos.runtime.client_port.watch_feed import WatchFeed
 from multipaxos.runtime.reactor import DelayedCall, TcpTransport, is_drained
 
@@ -83,9 +83,9 @@ class ClientConnection(Protocol):
     It reads requests, and hands each to the part that serves it.
 
     State: the *intake*, with the unserved bytes and the session; the *proposals*, with the pending
-    request; the *output*; the *backups*; the *feed*, if any; the function that cancels a stale read
-    of all keys; and whether the input has ended. One request or pipeline is served at a time, which
-    keeps the replies in order.
+    request; the *output*; the *backups*; the *feed* of a watcher, or a subscriber's feed of
+    *switches*; the function that cancels a stale read of all keys; and whether the input has ended.
+    One request or pipeline is served at a time, which keeps the replies in order.
     """
 
     def __init__(self, port: "ClientPort") -> None:
@@ -96,7 +96,8 @@ class ClientConnection(Protocol):
         self.intake = Intake(port.rules, Session(is_trusted=port.rules.password is None))
         self.proposals = Proposals(port, self._reply)
         self.backups = BackupSender(port)
-        self.feed: WatchFeed | SwitchFeed | None = None
+        self.feed: WatchFeed | None = None
+        self._switches: SwitchFeed | None = None
         self._input_is_stopped = self._input_has_ended = False
         self._is_serving = False
         self._is_closing = False
@@ -181,7 +182,7 @@ class ClientConnection(Protocol):
         """Send the reply to a request that had to wait."""
         self._end_reading = None
         self.output.send(reply)
-        if not self.output.is_writing:
+        if not self.output.is_writing and self.proposals.pending is None:
             self._replied()
 
     def _replied(self) -> None:
@@ -190,7 +191,7 @@ class ClientConnection(Protocol):
             return
         if self._served_bytes > FREE_BYTES or self.output.is_full:
             self._count_memory()
-        if self.intake.ahead is not None or len(self.intake):
+        if self.intake.ahead or len(self.intake):
             # Defer it: the driver is in the middle of the event that produced this answer.
             self.port.clock.callLater(0, self._serve)
         elif self._input_has_ended:
@@ -265,15 +266,15 @@ class ClientConnection(Protocol):
             self._begin_silence()
         self._regulate_input()
 
-    def _perform(self, action: Action) -> None:
+    def _perform(self, action: Action) -> None:  # noqa: C901 - a case for each action
         if self.feed is not None and not isinstance(action, Quit):
-            self._reply_beside(self.feed, action)
+            self.output.send(resp.error("ERR this connection is watching: only QUIT is allowed"))
             return
         match action:
             case Propose():
                 self._propose(action)
             case Become(session=session, reply=reply):
-                self.intake.become(session)
+                self._become(session)
                 self.output.send(reply)
             case Welcome(session=session):
                 self.intake.become(session)
@@ -284,7 +285,9 @@ class ClientConnection(Protocol):
                 execute(self, action)
             case Greet():
                 self._greet(action)
-            case Watch() | Follow():
+            case Evaluate():
+                evaluate(self, self.intake.gather_scripts(action))
+            case Watch():
                 self._watch(action)
             case Quit(reply=reply):
                 self.output.send(reply)
@@ -313,12 +316,6 @@ class ClientConnection(Protocol):
                 steps, lambda read: self._reply(resp.link_and_pieces(read.link, read.result))
             )
 
-    def _reply_beside(self, feed: WatchFeed | SwitchFeed, action: Action) -> None:
-        if isinstance(feed, SwitchFeed) and isinstance(action, Say):
-            self.output.send(feed.pong(action.reply))
-            return
-        self.output.send(resp.error("ERR this connection is watching: only QUIT is allowed"))
-
     def _greet(self, greeting: Greet) -> None:
         service = self.port.service
         if greeting.uid is None or greeting == Greet(cluster=service.cluster, uid=service.uid):
@@ -337,10 +334,7 @@ class ClientConnection(Protocol):
                 self.intake.gather(first) if len(self.intake) else [first]
             )
 
-    def _watch(self, watch: Watch | Follow) -> None:
-        if isinstance(watch, Follow):
-            self._follow(watch.channels)
-            return
+    def _watch(self, watch: Watch) -> None:
         service = self.port.service
         try:
             feed = WatchFeed(
@@ -360,17 +354,23 @@ class ClientConnection(Protocol):
         self.output.send(resp.OK)
         feed.start()
 
-    def _follow(self, channels: Sequence[str]) -> None:
-        self.feed = SwitchFeed(
-            self.port.service,
-            own_address(self.intake.session),
-            channels,
-            clock=self.port.clock,
-            write=self._write_push,
-            on_look=self._begin_silence,
-            version=self.intake.session.encoding.version,
-        )
-        self.feed.start()
+    def _become(self, session: Session) -> None:
+        self.intake.become(session)
+        if not session.subscriptions:
+            self._end_subscription()
+        elif self._switches is None:
+            self._switches = SwitchFeed(
+                self.port.service,
+                lambda: self.intake.session,
+                clock=self.port.clock,
+                may_write=lambda: not self.output.is_writing,
+                write=self._write_push,
+            )
+
+    def _end_subscription(self) -> None:
+        switches, self._switches = self._switches, None
+        if switches is not None:
+            switches.stop()
 
     def _write_push(self, push: resp.Reply) -> None:
         # A watcher sends no requests, so it counts as active as long as it reads.
@@ -378,6 +378,7 @@ class ClientConnection(Protocol):
         self.output.send(push)
 
     def _end_watch(self) -> None:
+        self._end_subscription()
         feed, self.feed = self.feed, None
         if feed is not None:
             feed.stop()
@@ -419,6 +420,8 @@ class ClientConnection(Protocol):
 
     def _check_silence(self) -> None:
         is_idle = self.proposals.pending is None and self._loan is None
+        if is_idle and self._switches is not None:
+            self._begin_silence()  # A subscriber has no reason to send anything.
         allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
         left_seconds = self._silent_since + allowed_seconds - self.port.clock.seconds()
         if left_seconds <= 0:
@@ -445,6 +448,7 @@ class ClientConnection(Protocol):
             and action.encoding is not None
             and self.intake.came_alone
             and not self.intake.session.watched
+            and self._switches is None
         )
         self._simple_in_a_row = self._simple_in_a_row + 1 if is_simple else 0
 

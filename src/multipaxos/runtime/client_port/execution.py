@@ -8,7 +8,8 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import Action, Execute, Propose, Session
+from multipaxos.runtime.client_port.actions import Action, Evaluate, Execute, Propose, Session
+from multipaxos.runtime.client_port.evaluation import error_of, job_of
 from multipaxos.runtime.client_port.proposals import replies_to
 from multipaxos.runtime.client_port.replies import Question, not_done, reply_at_once
 from multipaxos.runtime.client_port.transactions import size_in_transaction
@@ -88,13 +89,14 @@ def execute(connection: "ClientConnection", transaction: Execute) -> None:
     def reply_with(result: Result) -> resp.Reply | resp.Pieces:
         if isinstance(result, tuple):
             return _replies(actions, iter(result), port, session)
-        if result is None and session.encoding.version < resp.NEWER_VERSION:
-            return resp.NO_ARRAY
-        return session.encoding.result(result)
+        return _aborted(session) if result is None else session.encoding.result(result)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
 
+    if session.watched is not None and any(isinstance(action, Evaluate) for action in actions):
+        _execute_scripts(connection, actions, session)
+        return
     if session.watched is None or not (session.watched or commands):
         connection.output.send(reply_with(None if session.watched is None else ()))
         return
@@ -106,6 +108,33 @@ def execute(connection: "ClientConnection", transaction: Execute) -> None:
     else:
         command = connection.proposals.pack(commands)
     connection.proposals.submit(command, reply_to)
+
+
+def _execute_scripts(
+    connection: "ClientConnection", actions: Sequence[Action], session: Session
+) -> None:
+    """Have a transaction that holds scripts run by their worker, with its other commands."""
+    job = job_of([each for each in actions if isinstance(each, Propose | Evaluate)], session)
+
+    def reply_to(outcome: Outcome) -> resp.Reply:
+        error = error_of(outcome)
+        if error is not None or job.replies is None:
+            return error or _aborted(session)
+        replies = iter(job.replies)
+        return resp.array(
+            [
+                next(replies)
+                if isinstance(action, Propose | Evaluate)
+                else reply_at_once(cast("Question", action), connection.port, session)
+                for action in actions
+            ]
+        )
+
+    connection.proposals.run(job, reply_to)
+
+
+def _aborted(session: Session) -> resp.Reply:
+    return resp.NO_ARRAY if session.encoding.version < resp.NEWER_VERSION else resp.NOTHING
 
 
 def _replies(

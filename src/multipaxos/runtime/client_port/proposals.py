@@ -13,6 +13,7 @@ from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import NO_MAJORITY, Propose
 from multipaxos.runtime.client_port.own_commands import within_bounds
 from multipaxos.runtime.client_port.replies import not_done, results_of
+from multipaxos.runtime.scripting.lane import Job
 
 if TYPE_CHECKING:
     from multipaxos.runtime.client_port.port import ClientPort
@@ -20,19 +21,23 @@ if TYPE_CHECKING:
 ReplyTo: TypeAlias = Callable[[Outcome], resp.Reply | resp.Pieces]
 """Builds the reply to a request from its outcome."""
 
+SCRIPTS: Command = ("EVALSHA",)
+"""How a job appears in the metrics."""
+
 
 @dataclass(frozen=True, slots=True)
 class Asked:
     """
     A request to the protocol: one *command* with one id, covering one or more *proposes*.
 
-    *reply_to*, if given, builds a custom reply.
+    *reply_to*, if given, builds a custom reply. A request with a *job* runs scripts instead.
     """
 
     request_id: RequestID
     command: Command
     proposes: Sequence[Propose]
     reply_to: ReplyTo | None = None
+    job: Job | None = None
 
 
 class Proposals:
@@ -70,6 +75,10 @@ class Proposals:
         """Submit *command*, and reply with what *reply_to* makes of its outcome."""
         self._submit(command, [Propose(None, command, None)], reply_to)
 
+    def run(self, job: Job, reply_to: ReplyTo) -> None:
+        """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
+        self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
+
     def majority_lost(self) -> None:
         """
         Fail a pending request without a client-supplied id, which could otherwise wait forever.
@@ -95,19 +104,25 @@ class Proposals:
             self._port.observer.returned(asked.request_id, asked.command, unknown)
 
     def _submit(
-        self, command: Command, proposes: Sequence[Propose], reply_to: ReplyTo | None
+        self,
+        command: Command,
+        proposes: Sequence[Propose],
+        reply_to: ReplyTo | None,
+        job: Job | None = None,
     ) -> None:
         request_id, _, _, since = proposes[0]
         is_named = request_id is not None
         if request_id is None:
             self._sequence += 1
             request_id = RequestID(self._client, self._sequence)
-        self.pending = Asked(request_id, command, proposes, reply_to)
+        self.pending = Asked(request_id, command, proposes, reply_to, job)
         port = self._port
         if port.observer is not None:
             port.observer.called(request_id, command)
         if not is_named and port.has_lost_majority and port.service.lacks_majority:
             self._answer(Refused(reason=NO_MAJORITY))
+        elif job is not None:
+            port.service.scripts.run(job, self._answer)
         else:
             may_join = not is_named and reply_to is None and len(proposes) == 1
             port.service.submit(request_id, command, self._answer, since=since, may_join=may_join)
@@ -123,6 +138,9 @@ class Proposals:
             self._on_reply(asked.reply_to(outcome))
 
     def _withdraw(self, asked: Asked) -> None:
+        if asked.job is not None:
+            asked.job.on_outcome = None
+            return
         self._port.service.forget(asked.request_id, self._answer)
         if asked.proposes[0].request_id is None:
             # Only a request with a client-supplied id can be retried.

@@ -3,16 +3,13 @@
 import re
 import time
 from dataclasses import replace
-from hashlib import sha1
 from hmac import compare_digest
 
-from multipaxos.machines.lock_scripts import SCRIPTS
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     Action,
     Become,
-    Propose,
     Quit,
     RefusedError,
     Rules,
@@ -24,7 +21,6 @@ from multipaxos.runtime.client_port.actions import (
     Welcome,
 )
 from multipaxos.runtime.client_port.command_table import Container, Entry, Request, Table, shown
-from multipaxos.runtime.client_port.own_commands import machine_command
 from multipaxos.runtime.client_port.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
@@ -40,6 +36,8 @@ _INTEGER = re.compile(rb"-?[0-9]{1,18}")
 
 
 def _ping(request: Request) -> Action:
+    if request.session.is_only_listening:
+        return Say(reply=resp.array([resp.bulk("pong"), resp.bulk(b"".join(request.arguments))]))
     if request.arguments:
         return Say(reply=resp.bulk(request.arguments[0]))
     return Say(reply=resp.simple("PONG"))
@@ -174,8 +172,8 @@ def client_line(own: Session) -> str:
         "name": own.name,
         "flags": "N",
         "db": 0,
-        "sub": 0,
-        "psub": 0,
+        "sub": len(own.channels),
+        "psub": len(own.patterns),
         "multi": -1,
         "user": USER,
         "redir": -1,
@@ -293,64 +291,3 @@ REDIS_COMMANDS: Table = {
 
 OPEN_TO_STRANGERS = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
 """The commands allowed before authentication."""
-
-
-# -- scripts: only the three of redis-py's lock ----------------------------------------------------
-
-NO_SCRIPTS = "ERR there are no scripts here, but for those of redis-py's lock()"
-
-
-def _digest(script: bytes) -> str:
-    """Return the SHA-1 digest that identifies *script*; refuse an unsupported script."""
-    digest = sha1(script, usedforsecurity=False).hexdigest()
-    if digest not in SCRIPTS:
-        raise RefusedError(NO_SCRIPTS)
-    return digest
-
-
-def _eval(request: Request) -> Action:
-    script, *arguments = request.arguments
-    words = [_digest(script).encode(), *arguments]
-    return Propose(
-        None, machine_command(b"EVALSHA", words, request.rules), request.session.encoding
-    )
-
-
-def _load(request: Request) -> Action:
-    return Say(reply=resp.bulk(_digest(request.arguments[0])))
-
-
-def _exists(request: Request) -> Action:
-    known = [shown(digest).lower() in SCRIPTS for digest in request.arguments]
-    return Say(reply=resp.array(list(map(resp.integer, known))))
-
-
-def _flush(_: Request) -> Action:
-    return Say(reply=resp.OK)
-
-
-SCRIPT_COMMANDS: Table = {
-    "EVAL": Entry(
-        CommandForm(
-            usage="EVAL script numkeys key [argument ...]", arguments_min=2, arguments_max=None
-        ),
-        _eval,
-    ),
-    "SCRIPT": Container(
-        {
-            "EXISTS": Entry(
-                CommandForm(
-                    usage="SCRIPT EXISTS digest [digest ...]", arguments_min=1, arguments_max=None
-                ),
-                _exists,
-            ),
-            "FLUSH": Entry(
-                CommandForm(usage="SCRIPT FLUSH [ASYNC | SYNC]", arguments_max=1), _flush
-            ),
-            "LOAD": Entry(
-                CommandForm(usage="SCRIPT LOAD script", arguments_min=1, arguments_max=1), _load
-            ),
-        }
-    ),
-}
-"""The commands and their syntax."""

@@ -24,6 +24,7 @@ from multipaxos.runtime.address import Address
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     NO_MAJORITY,
+    FlushScripts,
     GoOnAlone,
     ReadStale,
     Role,
@@ -34,6 +35,7 @@ from multipaxos.runtime.client_port.actions import (
     TellInfo,
     TellMembers,
     TellRole,
+    TellScripts,
     TellSentinel,
     TellStatus,
 )
@@ -60,6 +62,8 @@ Question: TypeAlias = (
     | TellClients
     | TellRole
     | TellSentinel
+    | TellScripts
+    | FlushScripts
 )
 
 
@@ -86,6 +90,12 @@ def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
             return session.encoding.verbatim(_clients(port, numbers))
         case TellSentinel():
             return sentinel_reply(question, port.service, session)
+        case TellScripts(digests=digests):
+            known = map(port.service.scripts.cache.get, digests)
+            return resp.array([resp.integer(source is not None) for source in known])
+        case FlushScripts():
+            port.service.scripts.cache.clear()
+            return resp.OK
         case TellRole():
             return role_reply(port.service.role())
 

@@ -1,25 +1,18 @@
 """
-Emulates Redis Sentinel: reports the master's address, and announces a new master.
+Emulates Redis Sentinel: reports the master's address. :mod:`subscriptions` announces a new one.
 
 Sentinel clients fail over unmodified. They treat our servers as sentinels, and the cluster's name
 as the service name.
 """
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
 
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.runtime.address import Address
 from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import Action, Follow, Role, Session, TellSentinel
+from multipaxos.runtime.client_port.actions import Action, Role, Session, TellSentinel
 from multipaxos.runtime.client_port.command_table import Container, Entry, Request, Table, shown
-from multipaxos.runtime.reactor import DelayedCall, Scheduler
-
-SWITCH = "+switch-master"
-"""The channel that announces a new master."""
-LOOK_SECONDS = 0.1
 
 
 class Source(Protocol):
@@ -34,9 +27,6 @@ class Source(Protocol):
 
     def client_addresses(self) -> dict[str, Address]:
         """Return each server's client address."""
-
-
-# ---------------------------------------------------------------------------------------- questions
 
 
 def _tell(question: str, request: Request) -> Action:
@@ -60,19 +50,12 @@ _QUESTIONS = {
 """The subcommands, and whether each names a service."""
 
 
-def _subscribe(request: Request) -> Action:
-    return Follow(channels=tuple(map(shown, request.arguments)))
-
-
 SENTINEL_COMMANDS: Table = {
     "SENTINEL": Container(
         {
             question: Entry(_form(question, has_name=has_name), partial(_tell, question))
             for question, has_name in _QUESTIONS.items()
         }
-    ),
-    "SUBSCRIBE": Entry(
-        CommandForm(usage=f"SUBSCRIBE {SWITCH}", arguments_min=1, arguments_max=None), _subscribe
     ),
 }
 """The commands and their syntax."""
@@ -128,68 +111,3 @@ def own_address(session: Session) -> Address:
     """Return the address that the client of *session* connected to."""
     host, _, port = session.own.rpartition(":")
     return Address(host=host.strip("[]"), port=int(port))
-
-
-# -------------------------------------------------------------------------- announcing a new master
-
-
-@dataclass
-class SwitchFeed:
-    """
-    Announces each new master to a subscriber, in Sentinel's format.
-
-    State: the master announced last.
-    """
-
-    source: Source
-    own: Address
-    channels: Sequence[str]
-    clock: Scheduler
-    write: Callable[[resp.Reply], object]
-    on_look: Callable[[], object]
-    version: int = 2
-    _look: DelayedCall | None = None
-
-    def start(self) -> None:
-        """Confirm the subscriptions and start polling."""
-        for count, channel in enumerate(self.channels, 1):
-            confirmed = [resp.bulk("subscribe"), resp.bulk(channel), resp.integer(count)]
-            self._push(confirmed)
-        self._told = master_of(self.source, self.own)
-        self._plan()
-
-    def stop(self) -> None:
-        """Stop polling."""
-        if self._look is not None and self._look.active():
-            self._look.cancel()
-
-    def pause(self) -> None:
-        """Do nothing: announcements are too small and rare to need backpressure."""
-
-    def resume(self) -> None:
-        """Do nothing: the feed never pauses."""
-
-    def _plan(self) -> None:
-        self._look = self.clock.callLater(LOOK_SECONDS, self._tell)
-
-    def _tell(self) -> None:
-        before, now = self._told, master_of(self.source, self.own)
-        self._told = now
-        self._plan()
-        # A subscriber sends nothing, so reset its idle timeout.
-        self.on_look()
-        if now != before and SWITCH in self.channels:
-            text = f"{self.source.cluster} {before.host} {before.port} {now.host} {now.port}"
-            message = [resp.bulk("message"), resp.bulk(SWITCH), resp.bulk(text)]
-            self._push(message)
-
-    def pong(self, reply: resp.Reply) -> resp.Reply:
-        """Return the *reply* to a PING in the form that a subscriber expects."""
-        if self.version >= resp.NEWER_VERSION:
-            return reply
-        said = reply if reply.startswith(b"$") else resp.bulk("")
-        return resp.array([resp.bulk("pong"), said])
-
-    def _push(self, words: Sequence[resp.Reply]) -> None:
-        push = resp.array(words)
-        self.write(b">" + push[1:] if self.version >= resp.NEWER_VERSION else push)

@@ -15,8 +15,8 @@ from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import (
     Action,
     Become,
+    Evaluate,
     Execute,
-    Follow,
     GoOnAlone,
     Greet,
     Propose,
@@ -56,7 +56,6 @@ _ALONE = (
     Welcome,
     Greet,
     Watch,
-    Follow,
     Quit,
     Execute,
     WatchKeys,
@@ -98,6 +97,8 @@ def _size_of(action: Action) -> int:
     match action:
         case Propose(command=command) | ReadStale(command=command):
             return size_in_transaction(command)
+        case Evaluate():
+            return COMMAND_OVERHEAD_BYTES + action.size
         case Say(reply=reply):
             return COMMAND_OVERHEAD_BYTES + len(reply)
         case _:

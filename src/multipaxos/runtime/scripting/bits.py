@@ -1,0 +1,50 @@
+"""The operations of the Lua library ``bit``, on integers of 32 bits."""
+
+import math
+import operator
+from collections.abc import Callable, Mapping
+from functools import reduce
+
+WIDTH = 32
+MASK = (1 << WIDTH) - 1
+SIGN = 1 << WIDTH - 1
+DIGITS_MAX = WIDTH // 4
+
+
+def _signed(bits: int) -> int:
+    return ((bits & MASK) ^ SIGN) - SIGN
+
+
+def _rotated(bits: int, count: int) -> int:
+    return bits << count % WIDTH | bits >> WIDTH - count % WIDTH
+
+
+def _hexadecimal(bits: int, digits: int = DIGITS_MAX, *_: int) -> bytes:
+    text = b"%08X" % bits if _signed(digits) < 0 else b"%08x" % bits
+    return text[DIGITS_MAX - min(DIGITS_MAX, abs(_signed(digits))) :]
+
+
+_OPERATIONS: Mapping[bytes, Callable[..., int | bytes]] = {
+    b"tobit": lambda bits, *_: bits,
+    b"tohex": _hexadecimal,
+    b"bnot": lambda bits, *_: ~bits,
+    b"band": lambda *each: reduce(operator.and_, each),
+    b"bor": lambda *each: reduce(operator.or_, each),
+    b"bxor": lambda *each: reduce(operator.xor, each),
+    b"lshift": lambda bits, count, *_: bits << count % WIDTH,
+    b"rshift": lambda bits, count, *_: bits >> count % WIDTH,
+    b"arshift": lambda bits, count, *_: _signed(bits) >> count % WIDTH,
+    b"rol": lambda bits, count, *_: _rotated(bits, count),
+    b"ror": lambda bits, count, *_: _rotated(bits, -count),
+    b"bswap": lambda bits, *_: int.from_bytes(bits.to_bytes(WIDTH // 8), "little"),
+}
+
+
+def operate(name: bytes, *numbers: float) -> int | bytes | None:
+    """Return the result of the operation *name*, or None if it needs more *numbers*."""
+    operands = [round(number) & MASK if math.isfinite(number) else 0 for number in numbers]
+    try:
+        result = _OPERATIONS[name](*operands)
+    except TypeError:
+        return None
+    return result if isinstance(result, bytes) else _signed(result)

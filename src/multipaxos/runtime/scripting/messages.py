@@ -1,0 +1,127 @@
+"""What a server and its script worker tell each other, and the limits of a script."""
+
+from enum import IntEnum
+from typing import Any, TypeAlias
+
+from msgspec import Struct
+
+from multipaxos.machines.state_machine import Command
+
+SECONDS_MAX = 2
+"""A script is stopped when it has run for this long."""
+MEMORY_BYTES_MAX = 128 * 2**20
+"""The limit on Lua's memory, which includes garbage that is not yet collected."""
+DATA_BYTES_MAX = 32 * 2**20
+"""
+The limit on what a script reads, writes and returns.
+
+All servers check its reads and apply its writes, so this bounds how long it can delay them.
+"""
+LISTED_KEYS_MAX = 100_000
+"""A script can look at all keys only while there are at most this many."""
+
+
+class Stop(IntEnum):
+    """Why a worker's process ended. Its value is the exit code."""
+
+    SLOW = 10
+    """The job needs more processor time than this worker allows; another may run it."""
+    TIME = 11
+    MEMORY = 12
+    DATA = 13
+    CRASH = 14
+
+
+class Message(Struct, array_like=True, tag=True):
+    """A message, or a part of one."""
+
+
+# --------------------------------------------------------------------------------- a job's steps
+
+
+class Call(Message):
+    """Run the script with this *digest*. The first *key_count* of its *arguments* are keys."""
+
+    digest: str
+    key_count: int
+    arguments: list[bytes]
+    is_read_only: bool = False
+
+
+class Compile(Message):
+    """Check the syntax of the script with this *digest*, and reply with the digest."""
+
+    digest: str
+
+
+class Apply(Message):
+    """Apply a *command* that stands beside a script in a transaction."""
+
+    command: Command
+
+
+Step: TypeAlias = Call | Compile | Apply
+
+
+class Task(Message):
+    """*steps* that run atomically if the *conditions* hold, and reply in a version of *resp*."""
+
+    steps: list[Step]
+    conditions: list[Command]
+    resp: int
+
+
+# ------------------------------------------------------------------------------------ to a worker
+
+
+class Batch(Message):
+    """
+    *tasks* to run in order, on one state at one *time* of the chain.
+
+    *sources* has their scripts by digest, *entries* those of the state that they are likely to
+    read, and *version* is that of the chain's state machine.
+    """
+
+    tasks: list[Task]
+    sources: dict[str, bytes]
+    entries: dict[str, Any]
+    time: int
+    version: int
+
+
+# ---------------------------------------------------------------------------------- from a worker
+
+
+class Fetch(Message):
+    """Asks for the entries of *keys*. The answer is a dict with at least the first one."""
+
+    keys: list[str]
+
+
+class ListKeys(Message):
+    """Asks for all keys. The answer is a list, or None if there are too many."""
+
+
+class Done(Message):
+    """
+    The first tasks of a batch have run.
+
+    *replies* has a reply to each step of each; it has None for a task whose conditions failed.
+    They hold only if the *writes* are applied while the *conditions* hold. *keys* are those that
+    the tasks touched, or None if they looked at all keys.
+    """
+
+    replies: list[list[bytes] | None]
+    conditions: list[Command]
+    writes: list[Command]
+    keys: list[str] | None
+
+
+class Stopped(Message):
+    """The task at *index* was stopped for a *reason*, and the whole batch is void."""
+
+    index: int
+    reason: Stop
+
+
+Report: TypeAlias = Fetch | ListKeys | Done | Stopped

@@ -1,0 +1,262 @@
+-- Builds the environment of all scripts, and returns the functions that compile and run them.
+--
+-- Scripts share this environment, so none of its tables can be changed. The functions of `host`
+-- are Python's: they stay in upvalues, which no script can reach without the debug library.
+
+local host, make_cjson, encode_reply = ...
+
+local NO_MEMORY = "not enough memory"
+local READ_ONLY = "Attempt to modify a readonly table"
+local UNPACKED_MAX = 8000
+local GARBAGE_KILOBYTES_MAX = 16 * 1024
+
+-- The script that is running: its digest, the protocol that it chose, and its settings for cjson.
+local running = {}
+
+---------------------------------------------------------------------------------- read-only tables
+
+local is_read_only = {}
+
+local function refuse_change()
+  error(READ_ONLY, 2)
+end
+
+local hidden_metatable = setmetatable({}, { __newindex = refuse_change, __metatable = false })
+is_read_only[hidden_metatable] = true
+
+local function read_only(content)
+  local metatable = { __index = content, __newindex = refuse_change, __metatable = hidden_metatable }
+  local proxy = setmetatable({}, metatable)
+  is_read_only[proxy] = true
+  return proxy
+end
+
+-- Wraps a function that would change its first argument in spite of any metatable.
+local function guarded(change)
+  return function(target, ...)
+    if is_read_only[target] then
+      error(READ_ONLY, 0)
+    end
+    return change(target, ...)
+  end
+end
+
+----------------------------------------------------------------------------------- calls to Python
+
+local function checked(is_ok, ...)
+  if not is_ok then
+    -- The error may be a Python object, which no script may catch.
+    error(NO_MEMORY, 0)
+  end
+  return ...
+end
+
+local function hosted(name)
+  local python_function = host[name]
+  return function(...)
+    return checked(pcall(python_function, ...))
+  end
+end
+
+local host_call, host_sha1, host_bits = hosted("call"), hosted("sha1"), hosted("bits")
+
+------------------------------------------------------------------------------------ the library redis
+
+local function with_code(text)
+  text = text:gsub("^%-", ""):gsub("[\r\n]+$", "")
+  return text:find(" ", 1, true) and text or "ERR " .. text
+end
+
+local function raise(text)
+  error({ err = "ERR " .. text })
+end
+
+local redis = {
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  REDIS_VERSION = host.version,
+  REDIS_VERSION_NUM = host.version_number,
+}
+
+function redis.call(...)
+  local reply, is_error = host_call(running.resp, ...)
+  if is_error then
+    error(reply)
+  end
+  return reply
+end
+
+function redis.pcall(...)
+  return (host_call(running.resp, ...))
+end
+
+function redis.error_reply(text, ...)
+  local is_valid = type(text) == "string" and select("#", ...) == 0
+  return { err = is_valid and with_code(text) or "ERR wrong number or type of arguments" }
+end
+
+function redis.status_reply(text, ...)
+  local is_valid = type(text) == "string" and select("#", ...) == 0
+  return is_valid and { ok = text } or redis.error_reply()
+end
+
+function redis.sha1hex(...)
+  if select("#", ...) ~= 1 then
+    raise("wrong number of arguments")
+  end
+  local kind = type((...))
+  return host_sha1((kind == "string" or kind == "number") and tostring((...)) or "")
+end
+
+function redis.setresp(version)
+  if version ~= 2 and version ~= 3 then
+    raise("RESP version must be 2 or 3.")
+  end
+  running.resp = version
+end
+
+function redis.set_repl(flags)
+  if flags ~= redis.REPL_ALL then
+    raise("Invalid replication flags. All servers apply all writes, so use REPL_ALL.")
+  end
+end
+
+function redis.replicate_commands()
+  return true
+end
+
+-- A script may run more than once, and must not fill the server's log.
+function redis.log() end
+
+local bit = {}
+for name in ("tobit tohex bnot band bor bxor lshift rshift arshift rol ror bswap"):gmatch("%S+") do
+  bit[name] = function(...)
+    local numbers = { ... }
+    for place = 1, math.max(1, select("#", ...)) do
+      numbers[place] = tonumber(numbers[place])
+        or error(("bad argument #%d to '%s' (number expected)"):format(place, name), 2)
+    end
+    return host_bits(name, unpack(numbers)) or error(("too few arguments to '%s'"):format(name), 2)
+  end
+end
+
+--------------------------------------------------------------------------------------- the globals
+
+local globals = setmetatable({}, {
+  __index = function(_, name)
+    error(("Script attempted to access nonexistent global variable '%s'"):format(tostring(name)), 2)
+  end,
+})
+local environment = read_only(globals)
+
+for name in ([[
+  _VERSION assert error getmetatable ipairs next pairs rawequal rawget select tonumber tostring type
+  xpcall
+]]):gmatch("%S+") do
+  globals[name] = _G[name]
+end
+
+local function load_text(source, name)
+  if source:byte(1) == 27 then
+    -- Lua does not verify bytecode.
+    return nil, "bytecode cannot be loaded"
+  end
+  local loaded, fault = loadstring(source, name)
+  return loaded and setfenv(loaded, environment), fault
+end
+
+function globals.loadstring(source)
+  return load_text(source .. "", "=loadstring")
+end
+
+local function with_plain_error(is_ok, ...)
+  local fault = ...
+  if not is_ok and type(fault) == "table" and type(rawget(fault, "err")) == "string" then
+    return false, fault.err
+  end
+  return is_ok, ...
+end
+
+-- As in Redis, the error of a command is caught as a string.
+function globals.pcall(...)
+  return with_plain_error(pcall(...))
+end
+
+-- Lua's own function overflows with indices near the ends of a C integer's range.
+function globals.unpack(list, first, last)
+  first, last = tonumber(first or 1), tonumber(last or #list)
+  if not (last - first < UNPACKED_MAX and first > -2 ^ 30 and last < 2 ^ 30) then
+    error("too many results to unpack", 2)
+  end
+  if first > last then
+    return
+  end
+  return unpack(list, first, last)
+end
+
+function globals.collectgarbage(option)
+  -- The other options would change the collector for all later scripts.
+  if option == nil or option == "collect" or option == "count" or option == "step" then
+    return collectgarbage(option)
+  end
+  return 0
+end
+
+local table_library = setmetatable({ insert = guarded(table.insert) }, { __index = table })
+
+globals._G = environment
+globals.rawset = guarded(rawset)
+globals.setmetatable = guarded(setmetatable)
+globals.bit = read_only(bit)
+globals.cjson = read_only(make_cjson(hosted("parse_json"), host.null, running))
+globals.coroutine = read_only(coroutine)
+globals.math = read_only(math)
+globals.redis = read_only(redis)
+globals.string = read_only(string)
+globals.table = read_only(table_library)
+getmetatable("").__metatable = hidden_metatable
+math.randomseed(host.seed)
+
+------------------------------------------------------------------------------------ running a script
+
+local function compile(source)
+  return load_text(source, "@user_script")
+end
+
+-- Turns an error into a reply that names the script, and the line unless a tail call has lost it.
+local function describe(fault)
+  local text = type(fault) == "table" and rawget(fault, "err")
+  if type(text) ~= "string" then
+    local is_text = type(fault) ~= "table"
+    text = "ERR " .. (is_text and tostring(fault) or "unknown error")
+  end
+  local line = ""
+  for level = 2, 10 do
+    local frame = debug.getinfo(level, "Sl")
+    if frame and frame.source == "@user_script" then
+      line = ":" .. frame.currentline
+      break
+    end
+  end
+  return { err = ("%s script: %s, on @user_script%s."):format(text, running.digest, line) }
+end
+
+-- Returns the script's reply in the client's version of the protocol; nil if memory ran out.
+local function run(script, digest, keys, arguments, client_resp)
+  running.digest, running.resp, running.json = digest, 2, nil
+  globals.KEYS, globals.ARGV = keys, arguments
+  local is_ok, result = xpcall(script, describe)
+  globals.KEYS, globals.ARGV = nil, nil
+  if not is_ok and type(result) == "string" then
+    -- Lua has called no handler, or the handler has failed too.
+    return nil
+  end
+  local reply = encode_reply(result, client_resp, running.resp)
+  if collectgarbage("count") > GARBAGE_KILOBYTES_MAX then
+    result = nil
+    collectgarbage()
+  end
+  return reply
+end
+
+return compile, run

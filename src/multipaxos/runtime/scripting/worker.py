@@ -1,0 +1,131 @@
+"""Runs a batch of tasks, one after the other, and reports their effects."""
+
+import time
+from collections.abc import Mapping
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.machines.texts import text_of
+from multipaxos.runtime.client_port import resp
+from multipaxos.runtime.client_port.actions import TELLING_STATUS, RefusedError, Rules
+from multipaxos.runtime.client_port.command_table import shown
+from multipaxos.runtime.client_port.commands import TABLE, plain_command
+from multipaxos.runtime.client_port.own_commands import machine_command
+from multipaxos.runtime.scripting.messages import Apply, Batch, Call, Done, Step, Stop, Task
+from multipaxos.runtime.scripting.sandbox import Sandbox, Status
+from multipaxos.runtime.scripting.sources import NO_WRITES, flags_of
+from multipaxos.runtime.scripting.workspace import Server, Workspace
+
+BATCH_SECONDS = 0.02
+BATCH_BYTES = 2**20
+"""Once a batch has taken that long, or counts this much, its other tasks wait for the next."""
+
+NO_SCRIPT = resp.error("NOSCRIPT No matching script. Please use EVAL.")
+UNKNOWN = Failure("ERR Unknown Redis command called from script")
+WRONG_NUMBER = Failure("ERR Wrong number of args calling Redis command from script")
+NOT_ALLOWED = Failure("ERR This Redis command is not allowed from script")
+READ_ONLY = Failure("ERR Write commands are not allowed from read-only scripts.")
+
+
+class Worker:
+    """
+    Serves the batches of one *server*.
+
+    State: the *sandbox*; the *workspace* of the current batch; and for the current script, whether
+    it *is read-only* and when it *began*.
+    """
+
+    def __init__(self, server: Server, value_bytes_max: int) -> None:
+        """Start an interpreter; no value may take more than *value_bytes_max*."""
+        self._server = server
+        self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
+        self._sandbox = Sandbox(self._perform)
+        self._workspace: Workspace
+        self._is_read_only = False
+        self._began_ns = 0
+
+    def run(self, batch: Batch) -> Done:
+        """Run the first tasks of *batch*, and at least one."""
+        workspace = self._workspace = Workspace(batch, self._server)
+        until = time.monotonic() + BATCH_SECONDS
+        replies = []
+        for index, task in enumerate(batch.tasks):
+            self._server.begin(index)
+            replies.append(self._run_task(task, batch.sources))
+            if workspace.bytes > BATCH_BYTES or time.monotonic() > until:
+                break
+        return Done(replies, workspace.conditions(), workspace.writes, workspace.keys)
+
+    def _run_task(self, task: Task, sources: Mapping[str, bytes]) -> list[bytes] | None:
+        self._workspace.begin_task()
+        if task.conditions and not self._workspace.holds(task.conditions):
+            return None
+        replies = []
+        for step in task.steps:
+            replies.append(self._run_step(step, sources, task.resp))
+            self._workspace.count(len(replies[-1]))
+        return replies
+
+    def _run_step(self, step: Step, sources: Mapping[str, bytes], version: int) -> bytes:
+        if isinstance(step, Apply):
+            result = self._workspace.apply(step.command)
+            is_status = step.command[0] in TELLING_STATUS
+            return (resp.StatusEncoding if is_status else resp.Encoding)(version).result(result)
+        source = sources.get(step.digest)
+        if source is None:
+            return NO_SCRIPT
+        fault = self._sandbox.compile(step.digest, source)
+        if fault is not None:
+            return resp.error(fault)
+        if not isinstance(step, Call):
+            return resp.bulk(step.digest)
+        self._is_read_only = step.is_read_only or NO_WRITES in flags_of(source)
+        self._began_ns = time.time_ns()
+        keys, arguments = step.arguments[: step.key_count], step.arguments[step.key_count :]
+        return self._sandbox.run(step.digest, keys, arguments, version)
+
+    # -- the commands that a script calls ----------------------------------------------------------
+
+    def _perform(self, words: list[bytes]) -> Result:
+        try:
+            return self._result_of(words)
+        except MemoryError:
+            # The workspace may be half updated, so the script must not catch this.
+            self._server.stop(Stop.MEMORY)
+            raise
+
+    def _result_of(self, words: list[bytes]) -> Result:
+        command = plain_command(words, self._rules)
+        if command is None:
+            name = shown(words[0]).upper()
+            form = self._workspace.machine.forms.get(name)
+            if name in TABLE or form is None:
+                return self._result_without_state(name, words[1:])
+            if not form.fits(len(words) - 1):
+                return WRONG_NUMBER
+            try:
+                command = machine_command(words[0], words[1:], self._rules)
+            except RefusedError as error:
+                return Failure(str(error))
+        if command[0] not in self._workspace.machine.forms:
+            return UNKNOWN
+        if self._is_read_only and not self._rules.machine.is_read(command):
+            return READ_ONLY
+        result = self._workspace.apply(command)
+        return Status(result) if command[0] in TELLING_STATUS else result
+
+    def _result_without_state(self, name: str, arguments: list[bytes]) -> Result:
+        match name, arguments:
+            case "PING", []:
+                return Status("PONG")
+            case "PING" | "ECHO", [message]:
+                return text_of(message)
+            case "SELECT", [number]:
+                return number == b"0" or Failure("ERR DB index is out of range")
+            case "TIME", []:
+                # Time stands still while a script runs.
+                return tuple(map(str, divmod(self._began_ns // 1000, 10**6)))
+            case "PING" | "ECHO" | "SELECT" | "TIME", _:
+                return WRONG_NUMBER
+            case _:
+                return NOT_ALLOWED if name in TABLE else UNKNOWN
