@@ -212,7 +212,11 @@ class Page:
     def press_on_page(self, *keys: str) -> None:
         """Press keys that the page as a whole listens to."""
         self.run("document.activeElement.blur()")
-        # To send them to the body costs the browser four times as much.
+        self.press_in_place(*keys)
+
+    def press_in_place(self, *keys: str) -> None:
+        """Press keys one after the other, each wherever the focus is by then."""
+        # To send them to an element costs the browser four times as much.
         ActionChains(self.driver).send_keys(*keys).perform()
 
     def press_at_once(self, *keys: str) -> None:

@@ -15,7 +15,7 @@ from tests.browser.page import Page
 from tests.browser.plain_server import serving
 
 from multipaxos.instruments.lab.story.site import write_site
-from multipaxos.instruments.lab.story.telling import told
+from multipaxos.instruments.lab.story.telling import told, touched
 from multipaxos.instruments.lab.wheel.building import write_wheel
 from multipaxos.instruments.lab.wheel.pyodide import WheelError
 from multipaxos.instruments.practice.shelf import exercises
@@ -32,6 +32,7 @@ ASKED = [
     ("explore", {"bug": "own-value"}),
     ("explore", {"bug": "retry-without-id"}),
     ("scenarios", {}),
+    ("touch", {"frame": "7.14", "stop": 5, "moves": ["heal A, run", "order C, run"]}),
     ("scenario", {"name": "18_two_memberships"}),
     ("catalogue", {}),
     ("exercises", {}),
@@ -124,9 +125,7 @@ def wait_for_python(page: Page, script: str) -> Any:
     return waiting.until(lambda _: page.run(script), script)
 
 
-def test_who_takes_the_wheel_of_the_exported_story_can_change_the_run(
-    page: Page, site: str
-) -> None:
+def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(page: Page, site: str) -> None:
     """At that instant, in the page; Python in it plays exactly what the lab's server does."""
     frame = next(frame for frame in told(3)["frames"] if frame["name"] == "3.5")
 
@@ -151,6 +150,33 @@ def test_who_takes_the_wheel_of_the_exported_story_can_change_the_run(
     )
     fetched = page.run("return performance.getEntriesByType('resource').map(({ name }) => name)")
     assert [name for name in fetched if not name.startswith(site)] == []
+
+
+SLOW_PYTHON = """
+if (location.hash === "#3.5" && location.search === "?slow") {
+  const loaded = new Promise((resolve) => (window.letPythonLoad = resolve));
+  const { set } = Object.getOwnPropertyDescriptor(Worker.prototype, "onmessage");
+  Object.defineProperty(Worker.prototype, "onmessage", {
+    set(listener) { set.call(this, (event) => loaded.then(() => listener(event))); },
+  });
+}
+"""
+"""Keeps a page from hearing that Python has loaded, until the test lets it."""
+
+
+def test_a_tap_before_python_has_loaded_is_kept(page: Page, site: str) -> None:
+    """The page says that the move waits, and then gives the answer that the lab's server would."""
+    page.driver.execute_cdp_cmd("Page.addScriptToEvaluateOnNewDocument", {"source": SLOW_PYTHON})
+    page.driver.get(f"{site}?slow#3.5")
+    page.click("[data-server=B] .name")
+    page.click("[data-move='crash B']")
+    page.wait(lambda: "Python is starting" in page.text(".words"), "word that the move waits")
+
+    page.run("letPythonLoad()")
+
+    wait_for_python(page, "return document.querySelector('body:not(.is-busy)')")
+    words = page.run("return document.querySelector('.words').textContent")
+    assert words == touched("3.5", ["crash B, run"])["words"]
 
 
 def check(page: Page, source: str) -> str:

@@ -1,4 +1,4 @@
-"""The story in a real browser: forward, back, a wrong answer, and the wheel."""
+"""The story in a real browser: forward, back, a wrong answer, a move by hand, and the lab."""
 
 from pathlib import Path
 
@@ -15,7 +15,7 @@ def open_story(page: Page, fragment: str = "") -> None:
     """Open the story, in pictures that stand still."""
     page.prefer("prefers-reduced-motion", "reduce")
     page.driver.get(page.link.replace("/lab?", "/?") + fragment)
-    page.one("#picture [data-server]")
+    page.one("#picture .server")
 
 
 def go_to(page: Page, name: str) -> None:
@@ -32,6 +32,13 @@ def go_to(page: Page, name: str) -> None:
 def is_at(page: Page, name: str) -> None:
     """Wait until the frame *name* is shown."""
     page.wait(lambda: page.run("return document.body.dataset.frame") == name or None, name)
+
+
+def make(page: Page, target: str, verb: str) -> None:
+    """Tap *target*, choose the move with this *verb*, and wait for what it leads to."""
+    page.click(target)
+    page.click(f"[data-move^={verb}]")
+    page.one("body:not(.is-busy)")
 
 
 def test_the_story_goes_on_and_back_and_a_wrong_answer_is_taken_back(page: Page) -> None:
@@ -55,6 +62,67 @@ def test_the_story_goes_on_and_back_and_a_wrong_answer_is_taken_back(page: Page)
     assert page.text(".said") == "Right: x"
 
 
+def test_a_tap_changes_the_run_and_one_more_returns_to_the_story(page: Page) -> None:
+    """On a phone. Undo takes back one move."""
+    page.resize(*PHONE)
+    open_story(page, "#3.5")
+    words = page.text(".words")
+
+    make(page, "[data-server=B] .name", "crash")
+    make(page, "[data-server=A] .name", "restart")
+    assert page.text(".said") == "You restarted A."
+    page.click("#back")
+    page.wait(lambda: page.text(".said") == "You crashed B.", "the move before")
+    page.click("#next")
+
+    assert page.text(".words") == words
+    assert page.all("[data-server=B].is-up")
+
+
+def test_a_dare_can_be_won_with_the_keyboard(page: Page) -> None:
+    """Tab reaches each message, and Enter opens its menu. Escape starts over."""
+    open_story(page, "#1.10")
+    page.run("document.querySelector('#picture').focus()")
+
+    for sender in "AC":
+        label = "return document.activeElement.ariaLabel ?? ''"
+        while not page.run(label).startswith(f"{sender} to B"):
+            page.press_in_place(page.keys.TAB)
+        page.press_in_place(page.keys.ENTER, page.keys.ENTER)
+        page.one("body:not(.is-busy)")
+
+    assert page.text(".said") == "You did it!"
+    assert len(page.all(".is-wrong .star")) == 2
+    page.press_in_place(page.keys.ESCAPE)
+    assert page.text(".said") == "Your turn"
+
+
+def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
+    """The arrow keys move them too, and do not turn the page."""
+    open_story(page, "#1.6")
+    page.click("[data-count='7']")
+    page.drag(".band.is-x", (0.5, 0.1), (0.1, 0.1))
+    page.run("document.querySelector('.band.is-z').focus()")
+    page.press_in_place(*3 * [page.keys.ARROW_RIGHT])
+    assert page.text(".result") == "D is still in both: 4 + 4 is more than 7."
+
+    go_to(page, "7.14")
+    page.drag("#slider", (0.02, 0.5), (0.9, 0.5))
+    page.press_in_place(page.keys.ARROW_RIGHT)
+    assert "out of date" in page.text(".result")
+    assert page.all(".customer.is-wrong")
+
+
+def test_a_frame_shows_its_code_on_request(page: Page) -> None:
+    """The example's lines first."""
+    open_story(page, "#2.4")
+
+    page.click("#show-code")
+
+    assert page.text("#code h2").startswith("example/replicated_value.py, line ")
+    assert page.text("#code pre").startswith("def receive_prepare(")
+
+
 FLAWS = """
 const [names, done] = arguments;
 const all = (selector) => [...document.querySelectorAll(selector)];
@@ -69,12 +137,12 @@ const isTouched = (shape, gap) => all(".outline").some((line) => {
   return new Set(corners.map((corner) => line.isPointInFill(corner))).size > 1;
 });
 const checks = {
-  "off the screen": () => boxes("#words, #answers, #next, #back, #wheel, #picture").some((one) =>
+  "off the screen": () => boxes("#say > *, #next, #back, #wheel, #picture").some((one) =>
     one.left < -1 || one.top < -1 || one.right > innerWidth + 1 || one.bottom > innerHeight + 1),
-  "under the buttons": () => boxes("#say > *").some((one) => one.bottom > boxes("nav")[0].top),
+  "under the buttons": () => boxes("#say > *").some((one) => one.bottom > boxes("#way")[0].top),
   "picture on the words": () =>
     boxes(".outline, .card").some((one) => one.bottom > boxes("#words")[0].top),
-  "small target": () => boxes("button, summary, #wheel, #play").some((one) =>
+  "small target": () => boxes("button, summary, #wheel, input").some((one) =>
     Math.min(one.width, one.height) < 43.5),
   "line through a customer": () => all(".customer > *").some((one) => isTouched(one, 1)),
   "line against a card": () => all(".card").some((one) => isTouched(one, 4)),
@@ -126,6 +194,7 @@ def test_the_story_works_with_a_keyboard_and_a_screen_reader(page: Page) -> None
 
     for name, described in {
         "1.1": "Server A has one ticket.",
+        "4.11": "A majority, promised 3.D: C, D, E.",
         "3.7": "A majority: A, B. A majority: B, C.",
         "4.2": "The network is split between B and C.",
         "7.15": "was told z, which is out of date",
@@ -161,7 +230,7 @@ return star.top >= view.top + 24 && star.bottom <= view.bottom; // Names of colu
 """
 
 
-def test_who_takes_the_wheel_is_in_the_lab_at_that_instant(page: Page) -> None:
+def test_the_lab_opens_at_the_story_s_instant(page: Page) -> None:
     """With the same script, and the choice in view; and a link to a run still leads there."""
     open_story(page, "#3.5")
     frame = next(frame for frame in told(3)["frames"] if frame["name"] == "3.5")
@@ -171,18 +240,22 @@ def test_who_takes_the_wheel_is_in_the_lab_at_that_instant(page: Page) -> None:
 
     assert page.at == frame["at"]
     assert page.title == "The proposer dies"
+    assert page.all("#spacetime [data-fate=dropped]") == []
     page.settle()
     assert page.run(IS_STAR_IN_VIEW)
     page.driver.get(page.link.replace("/lab?", "/?") + "#scenario=01_happy_path")
     page.wait_for_run()
+    page.click("[data-page=Story]")
+    is_at(page, "1.1")
 
 
 def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
-    """With no server; the wheel leads to the same instant of the same run."""
+    """With no server; a move is refused, and the lab opens at the same instant."""
     write_site(tmp_path)
     page.driver.get(f"{(tmp_path / 'index.html').as_uri()}#10.1")
     is_at(page, "10.1")
-    assert page.text("#play") == "", "no game without Python"
+    make(page, "[data-server=A] .name", "crash")
+    assert "it can be looked at, and not changed" in page.text(".words")
     go_to(page, "3.5")
 
     page.click("#wheel")

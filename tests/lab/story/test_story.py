@@ -6,10 +6,12 @@ from typing import Any
 
 import pytest
 
+from multipaxos.instruments.example import example_folder
 from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.run import run_of
 from multipaxos.instruments.lab.story.chapter import Chapter
 from multipaxos.instruments.lab.story.reading import chapters
-from multipaxos.instruments.lab.story.telling import told
+from multipaxos.instruments.lab.story.telling import told, touched
 
 WORDS_MAX = 25
 NAMES = [chapter.name for chapter in chapters()]
@@ -41,7 +43,7 @@ def test_who_and_what_is_named_is_in_the_picture(frames: list[Mapping[str, Any]]
         shown = in_scenes(frame)
         for pattern in (NUMBER, VALUE, SERVER):
             for named in pattern.findall(frame["words"]):
-                assert f"'{named}'" in shown, (frame["name"], named)
+                assert re.search(f"'{named}['#]", shown), (frame["name"], named)
 
 
 def test_the_words_account_for_each_server_that_asks(frames: list[Mapping[str, Any]]) -> None:
@@ -135,10 +137,13 @@ def test_a_master_that_trusts_its_lease_has_time_left_on_its_clock() -> None:
             assert not server.get("trusts") or server["lease"][1] > 0, frame["name"]
 
 
-@pytest.mark.parametrize(
-    "term",
-    ["server", "majority", "value", "promise", "disk", "accept", "chosen", "slot", "lease", "read"],
+TERMS = (
+    "server majority quorum value promise disk Prepare proposer accept acceptor chosen learner "
+    "backoff slot multi-Paxos link lease read"
 )
+
+
+@pytest.mark.parametrize("term", TERMS.split())
 def test_a_term_is_introduced_where_it_is_first_used(term: str) -> None:
     """The frame that defines a term emphasizes it, and no earlier frame relies on it."""
     frames = (frame for number in range(1, len(NAMES) + 1) for frame in told(number)["frames"])
@@ -146,3 +151,55 @@ def test_a_term_is_introduced_where_it_is_first_used(term: str) -> None:
     first = next(frame["words"] for frame in frames if re.search(rf"\b{term}", frame["words"]))
 
     assert f"*{term}" in first
+
+
+def test_the_first_insight_comes_within_a_hundred_words() -> None:
+    """Any two majorities share a server."""
+    words = " ".join(frame["words"] for frame in told(1)["frames"])
+
+    assert len(words[: words.index("share a server")].split()) < 100
+
+
+def test_a_chapter_ends_with_a_dare_that_its_solution_wins(frames: list[Mapping[str, Any]]) -> None:
+    """The last chapter ends by sending the reader to the example."""
+    dares = [frame for frame in frames if "dare" in frame]
+    last = frames[-1]
+
+    assert "multipaxos example" in last["words"] or last is dares[-1]
+    assert "is_solved" in dares[-1]
+    for dare in dares:
+        if "is_solved" in dare:
+            assert touched(dare["name"], ["solve"])["is_won"], dare["name"]
+        assert not touched(dare["name"], ["pause C"])["is_won"], dare["name"]
+
+
+def test_the_lab_draws_no_loss_and_no_pause_that_the_story_left_out() -> None:
+    """The third chapter loses six messages only to tidy up."""
+    run = run_of(play(told(3)["runs"][0]))
+
+    assert {m["offstage"] for m in run["messages"] if m["fate"] == "dropped"} == {True}
+    assert {m["offstage"] for m in run["messages"] if m["fate"] == "delivered"} == {False}
+    assert "paused" not in {event["kind"] for event in run["events"]}
+
+
+def test_the_code_of_a_frame_is_the_example_s_own_lines() -> None:
+    """Found by the method's name, wherever it is in its file."""
+    excerpt = next(frame for frame in told(2)["frames"] if "code" in frame)["code"][0]
+    lines = (example_folder() / "replicated_value.py").read_text(encoding="utf-8").splitlines()
+
+    assert excerpt["file"] == "example/replicated_value.py"
+    assert excerpt["source"].startswith("def start_round(")
+    assert lines[excerpt["line"] - 1].strip() == excerpt["source"].splitlines()[0]
+
+
+@pytest.mark.parametrize(
+    "chapter, before, after",
+    [(5, "the duel is still on", "is chosen"), (7, "does not answer alone", "out of date")],
+)
+def test_a_slider_passes_one_turning_point(chapter: int, before: str, after: str) -> None:
+    """Enough backoff ends the duel, and a clock that is slow enough makes a read stale."""
+    stops = next(one for one in told(chapter)["frames"] if "slider" in one)["slider"]["stops"]
+    turn = next(place for place, stop in enumerate(stops) if before not in stop["words"])
+
+    assert turn > 1
+    assert all(after in stop["words"] for stop in stops[turn:])

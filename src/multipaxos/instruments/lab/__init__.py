@@ -2,7 +2,7 @@
 The lab: watch runs, step through them, and change them by hand.
 
 Python plays a script and explains its trace; the page draws it and sends commands. Reading order:
-play, judging, forking, explain, trusted, run; catalogue, gallery, game, exploring; export,
+play, judging, forking, explain, trusted, run; catalogue, gallery, story, exploring; export,
 as_scenario, as_test, notebook; service, answering; live, web. Only web opens a socket, and only the
 page draws.
 """

@@ -19,6 +19,8 @@ EVENTS_MAX = 30_000
 STEPS_MAX = 60_000
 PLAY_SECONDS_MAX = 15.0
 SHOWN_LENGTH_MAX = 60
+OFFSTAGE = "  # offstage"
+"""Ends a command that only tidies up: the diagram treats the messages it loses as routine."""
 
 
 class ScriptError(MultipaxosError, ValueError):

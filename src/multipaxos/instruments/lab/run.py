@@ -18,7 +18,8 @@ an index into ``events``; ``null`` stands where there is none.
   ``file``, ``line`` and ``source``
 - ``messages``: each copy of a message: ``id``, ``sender``, ``receiver``, ``kind``, ``proposal``,
   ``link`` and ``text``; the places ``sent`` and ``ended``; its ``fate`` (``delivered``, ``dropped``
-  or ``unknown``); whether it was ``refused``, the ``reason``, and whether it came ``again``
+  or ``unknown``); whether it was ``refused``, the ``reason``, and whether it came ``again``;
+  in a script's run, whether it was lost ``offstage``, by a command that only tidies up
 - ``marks``: after each command of the script that is no setting, how many ``events`` there were,
   the ``command``, and its ``caption``
 - ``decisions``: what was chosen: the place ``event``, ``link``, ``proposal``, ``value``,
@@ -40,13 +41,14 @@ an index into ``events``; ``null`` stands where there is none.
 """
 
 from collections.abc import Mapping, Sequence
+from itertools import pairwise
 from typing import Any, TypeAlias
 
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.instruments.lab.explain import Explanation, explain
 from multipaxos.instruments.lab.judging import judged_of
 from multipaxos.instruments.lab.ordering import votes_first
-from multipaxos.instruments.lab.play import Played
+from multipaxos.instruments.lab.play import OFFSTAGE, Played
 from multipaxos.instruments.lab.trusted import with_what_is_trusted
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceEvent
@@ -65,6 +67,8 @@ def run_of(played: Played) -> Run:
     run = _run(events, explain(events), title=title_of(played.script), source="script")
     under_way = {stage.hand.number(envelope) for envelope in stage.hand.on_their_way()}
     run["messages"] = [m for m in run["messages"] if m["ended"] is not None or m["id"] in under_way]
+    offstage = _offstage(played)
+    run["messages"] = [m | {"offstage": m["ended"] in offstage} for m in run["messages"]]
     return run | {
         "script": played.script,
         "manual": stage.cluster.is_manual,
@@ -132,6 +136,17 @@ def _marks(played: Played) -> list[Mapping[str, object]]:
         for place, line in enumerate(played.lines)
         if place in ends
     ]
+
+
+def _offstage(played: Played) -> set[int]:
+    """Return the places of the events of the commands that only tidy up."""
+    texts = played.script.splitlines()
+    return {
+        place
+        for before, step in pairwise(played.stage.steps_taken)
+        if texts[played.lines[step.line].number - 1].endswith(OFFSTAGE)
+        for place in range(before.events, step.events)
+    }
 
 
 def _running(cluster: SimulatedCluster) -> dict[str, list[str]]:

@@ -12,11 +12,10 @@ from multipaxos.instruments.lab.exploring import explored
 from multipaxos.instruments.lab.export import frame
 from multipaxos.instruments.lab.forking import fork
 from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios
-from multipaxos.instruments.lab.game import games
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.practising import exercises_told
 from multipaxos.instruments.lab.run import Run, run_of
-from multipaxos.instruments.lab.story.telling import titles, told
+from multipaxos.instruments.lab.story.telling import titles, told, touched
 
 Body: TypeAlias = Mapping[str, Any]
 
@@ -66,7 +65,7 @@ class Service:
         """
         self._opened = opened
         self.tells_story = opened is None and live is None
-        has = {"games": games(), "live": live is not None, "practises": check is not None}
+        has = {"live": live is not None, "practises": check is not None}
         viewer = cache(frame)  # Python in a browser cannot read the page's files again.
         self._calls: dict[str, Callable[[Body], object]] = {
             "play": lambda body: run_of(play(_text(body, "script"))),
@@ -78,6 +77,7 @@ class Service:
             "opened": lambda _: self.first(),
             "chapters": lambda _: titles(),
             "chapter": lambda body: told(_count(body, "number")),
+            "touch": self._touch,
             # The page inserts the run itself, which saves sending it and works for traces too.
             "export": lambda _: viewer()._asdict(),
             "as_scenario": lambda body: {"text": scenario_of(_text(body, "script"))},
@@ -110,16 +110,17 @@ class Service:
         return method(body)
 
     def _fork(self, body: Body) -> Run:
-        commands = body.get("commands", [])
-        if not (isinstance(commands, list) and all(isinstance(c, str) for c in commands)):
-            raise BadRequestError("commands must be a list of texts")
         forked = fork(
             _text(body, "script"),
             at=_count(body, "at"),
-            commands=commands,
+            commands=_texts(body, "commands"),
             keep_time=body.get("keep_time", False) is True,
         )
         return run_of(forked.played) | {"forked_at": forked.events}
+
+    def _touch(self, body: Body) -> object:
+        stop = _count(body, "stop") if "stop" in body else None
+        return touched(_text(body, "frame"), _texts(body, "moves"), stop=stop)
 
     def _scenario(self, name: str) -> Run:
         try:
@@ -139,6 +140,13 @@ def _text(body: Body, name: str) -> str:
     value = body.get(name)
     if not isinstance(value, str):
         raise BadRequestError(f"{name} must be a text")
+    return value
+
+
+def _texts(body: Body, name: str) -> list[str]:
+    value = body.get(name, [])
+    if not (isinstance(value, list) and all(isinstance(one, str) for one in value)):
+        raise BadRequestError(f"{name} must be a list of texts")
     return value
 
 

@@ -136,11 +136,13 @@ export function createActions(store, api) {
       },
     );
   };
-  /** Play from here. At its end, a run that the user has changed goes on; any other begins again. */
+  /** Play from here. At its end, a run that the user has changed or left unfinished goes on; any other begins again. */
   const playOn = async () => {
     const { run, at, branches, branch } = state;
     if (at < run.events.length) return store.set({ playing: true });
-    if (branches[branch].forkedAt === null) return store.set({ playing: true, at: 1 });
+    const { source, scenario } = run.payload;
+    const isUnfinished = source === "script" && !scenario && !api.offline && run.inFlight(at).length > 0;
+    if (branches[branch].forkedAt === null && !isUnfinished) return store.set({ playing: true, at: 1 });
     const payload = await fork(ACTIONS_ONWARD[run.payload.manual ? "manual" : "automatic"]);
     return payload && store.set({ playing: true, at });
   };

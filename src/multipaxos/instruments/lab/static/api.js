@@ -11,7 +11,8 @@ export function createApi() {
   const run = embedded === null ? null : JSON.parse(embedded.textContent);
   const wheel = wheelPlace();
   if (wheel !== null) return { ...apiOf(createAskWheel(wheel.content)), holdsRun: true, opened: async () => run };
-  return run === null ? apiOf(createAskServer()) : apiOfFile(run);
+  const isFile = run !== null || document.getElementById("story") !== null;
+  return isFile ? apiOfFile(run) : apiOf(createAskServer());
 }
 
 /** Return the lab as *ask* answers for it. */
@@ -19,6 +20,7 @@ function apiOf(ask) {
   return {
     offline: false,
     holdsRun: false,
+    start: () => ask.start?.(),
     whyWaiting: () => (ask.isLoading?.() ? "Python is starting in your browser. This takes a few seconds." : ""),
     play: (script) => ask("play", { script }),
     fork: (wish) => ask("fork", wish),
@@ -28,6 +30,7 @@ function apiOf(ask) {
     opened: () => ask("opened", {}),
     chapters: () => ask("chapters", {}),
     chapter: (number) => ask("chapter", { number }),
+    touch: (wish) => ask("touch", wish),
     exported: async (run) => apiPage(await ask("export", {}), run),
     asScenario: async (script) => (await ask("as_scenario", { script })).text,
     asTest: async (script) => (await ask("test", { script })).text,
@@ -48,9 +51,9 @@ function apiOfFile(run) {
   };
   const names = [
     "play", "fork", "scenarios", "scenario", "catalogue", "exported", "asScenario", "asTest",
-    "explore", "exercises", "check", "live", "liveFault", "liveFreeze",
+    "explore", "exercises", "check", "live", "liveFault", "liveFreeze", "touch",
   ];
-  const api = { offline: true, holdsRun: true, whyWaiting: () => "", opened: async () => run };
+  const api = { offline: true, holdsRun: true, start: () => {}, whyWaiting: () => "", opened: async () => run };
   for (const name of names) {
     api[name] = nobody;
   }

@@ -30,11 +30,15 @@ function wheelAnswer(worker, question, seconds) {
   }).finally(() => port1.close());
 }
 
-/** Return a function that sends Python the request *name* with a *body*, and waits up to *seconds* for the answer. */
+/**
+ * Return a function that sends Python the request *name* with a *body*, and waits up to *seconds* for the answer.
+ * Python loads at the first request, or when `start` is called.
+ */
 export function createAskWheel(address) {
-  let python = wheelStart(address);
+  let python = null;
+  const start = () => (python ??= wheelStart(address));
   const askNow = async (name, body, seconds) => {
-    await python.begun;
+    await start().begun;
     const { status, answer } = await wheelAnswer(python.worker, { name, body: JSON.stringify(body) }, seconds);
     // A solution that failed may hold all the memory, or have changed the lab's modules.
     if (status === 500 || answer.outcome === "failed") {
@@ -47,13 +51,5 @@ export function createAskWheel(address) {
   // Requests queue here and not in the worker, so that a restart loses none.
   let last = Promise.resolve();
   const ask = (...request) => (last = last.catch(() => {}).then(() => askNow(...request)));
-  return Object.assign(ask, { isLoading: () => python.isLoading });
-}
-
-/** Load Python once, while nobody needs it yet: the browser keeps what it fetched. */
-export function wheelFetch() {
-  const place = wheelPlace();
-  if (place === null || navigator.connection?.saveData) return;
-  const { worker, begun } = wheelStart(place.content);
-  begun.catch(() => {}).finally(() => worker.terminate());
+  return Object.assign(ask, { start, isLoading: () => python?.isLoading ?? true });
 }

@@ -86,6 +86,7 @@ async function labTabs(api) {
 function labStart() {
   const store = createStore();
   const api = createApi();
+  api.start();
   const actions = createActions(store, api);
   actions.api = api;
   const dialog = document.getElementById("help");

@@ -15,7 +15,7 @@ export function ringMessages(run, at, { places, size, selected }) {
   const flying = run.inFlight(at).flatMap((index) => {
     const message = run.payload.messages[index];
     const [from, to] = [places.get(message.sender), places.get(message.receiver)];
-    if (!from || !to) return [];
+    if (!from || !to || message.offstage) return [];
     const wire = `${message.sender}>${message.receiver}`;
     const nth = met.get(wire) ?? 0;
     met.set(wire, nth + 1);

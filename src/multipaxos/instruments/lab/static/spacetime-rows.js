@@ -6,7 +6,7 @@ const SPACETIME_WIDE = new Set(["chosen", "violated", "wires", "members"]);
 /** Tell how far below the event before it an event stands, in rows. */
 function spacetimeGap(event, before, { sameStep, belowOpenEnd }) {
   if (belowOpenEnd) return event.kind === "sent" && sameStep ? 0.7 : 1.3;
-  if (before?.kind === "chosen") return SPACETIME_WIDE.has(event.kind) ? 2.4 : 1.8;
+  if (before?.kind === "chosen") return SPACETIME_WIDE.has(event.kind) ? 2.8 : 2.3;
   if (SPACETIME_WIDE.has(event.kind)) return 1.25;
   if (!before || !sameStep || SPACETIME_WIDE.has(before.kind)) return 1;
   if (event.kind === "sent") return before.kind === "sent" ? 0.2 : 0.55;

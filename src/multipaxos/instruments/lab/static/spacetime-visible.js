@@ -70,7 +70,7 @@ function spacetimeMessageShown(filter) {
   return (message, late) => {
     if (filter.link !== null && message.link !== filter.link) return false;
     if (filter.kinds.has(message.kind)) return false;
-    return filter.routine || !(SPACETIME_QUIET_MESSAGES.has(message.kind) || late);
+    return filter.routine || !(SPACETIME_QUIET_MESSAGES.has(message.kind) || message.offstage || late);
   };
 }
 

@@ -1,33 +1,48 @@
 // What is on a server's disk, as a card beside it.
 
 import { domSvg } from "./dom.js";
-import { storyChip, storyCrown, storyLine, storyText, storyTicket, storyWidth } from "./story-shapes.js";
+import { storyChip, storyClock, storyLine, storyText, storyTicket, storyWidth } from "./story-shapes.js";
 
 const STORY_SLOTS_SHOWN = 5;
 
+function storyTextRow(text, size, attributes = {}) {
+  return { key: text, draw: (x, y) => [storyText(text, x, y, { size, ...attributes })] };
+}
+
 /** Return the rows of a card: each has a `key` by which a change is found, and draws itself. */
-function storyRows(server, view, size) {
-  if (server.blank) return [{ key: "blank", draw: (x, y) => [storyText("empty", x, y, { size, class: "faint" })] }];
-  if (view === "tickets") return [storyTicketRow(server, size)];
-  if (view === "members") return [storyMembersRow(server, size), storySlotsRow(server, size)].filter(Boolean);
-  if (view === "list") return [storySlotsRow(server, size)].filter(Boolean);
-  const line = (key, ...parts) => ({ key, draw: (x, y) => storyLine(parts, x, y, { size }).nodes });
-  const decided = server.list?.map(([, value]) => ({ value }));
-  return [
-    decided ? line(`list ${server.list}`, "knows", ...decided) : null,
-    server.promised ? line(`promised ${server.promised}`, `promised ${server.promised}`) : null,
-    server.accepted ? line(`accepted ${server.accepted}`, "accepted", { value: server.accepted[1] }, server.accepted[0]) : null,
-  ].filter(Boolean);
+function storyRows(server, { view, hasClocks, hasSlots }, size) {
+  if (server.blank) return [storyTextRow("empty", size, { class: "faint" })];
+  const line = (...parts) => ({ key: JSON.stringify(parts), draw: (x, y) => storyLine(parts, x, y, { size }).nodes });
+  const rows = {
+    tickets: () => [storyTicketRow(server, size)],
+    members: () => [storyTextRow(`members ${server.members?.join(" ") ?? ""}`, size), storyChangeRow(server, size)],
+    list: () => [storySlotsRow(server, size), hasClocks && server.lease && storyLeaseRow(server.lease, size)],
+  }[view] ?? (() => [
+    server.list && !hasSlots && line("knows", { value: server.list[0][1] }),
+    server.promised && line(`promised ${server.promised}`),
+    server.accepted && line("accepted", { value: server.accepted[1] }, server.accepted[0]),
+  ]);
+  return [...rows(), server.voteless && storyTextRow("may not vote", size, { class: "faint" })].filter(Boolean);
+}
+
+/** The time that is left of the master's lease, on this server's own clock. */
+function storyLeaseRow([, share, seconds], size) {
+  const words = seconds > 0 ? `lease: ${seconds.toFixed(1)} s left` : "lease is over";
+  const draw = (x, y) => [storyClock(x + 15, y, share), storyText(words, x + 39, y, { size, class: seconds > 0 ? "" : "is-over" })];
+  return { key: "lease", draw };
 }
 
 function storyTicketRow(server, size) {
-  const buyer = server.accepted?.[1] ?? server.list?.at(-1)?.[1];
+  const buyer = server.list?.[0][1] ?? server.accepted?.[1];
   if (!buyer) return { key: "free", draw: (x, y) => [storyText("tickets", x, y, { size }), storyTicket(x + storyWidth("tickets", size) + 42, y)] };
-  return { key: `sold ${buyer}`, draw: (x, y) => storyLine(["sold to", { value: buyer }], x, y, { size }).nodes };
+  const words = server.list ? "sold to" : "kept for";
+  return { key: `${words} ${buyer}`, draw: (x, y) => storyLine([words, { value: buyer }], x, y, { size }).nodes };
 }
 
-function storyMembersRow({ members = [] }, size) {
-  return { key: `members ${members}`, draw: (x, y) => [storyText(`members: ${members.join(" ")}`, x, y, { size })] };
+/** The newest slot that changes the members, in words. */
+function storyChangeRow({ list = [] }, size) {
+  const [slot, change] = list.findLast(([, value]) => /^add | joins$/.test(value)) ?? [];
+  return slot && storyTextRow(`slot ${slot}: ${change}`, size);
 }
 
 /** The newest slots, each with its number below its value. */
@@ -41,15 +56,13 @@ function storySlotsRow({ list }, size) {
 
 function storySlot(slot, value, x, y, size) {
   const number = storyText(slot, x, y + 25, { size: size * 0.8, anchor: "middle", class: "faint" });
-  const master = /^(\w+) is master$/.exec(value);
-  if (master) return [storyCrown(x, y - 16), storyChip(master[1], x, y), number];
   return [storyChip(value, x, y), number];
 }
 
 /** Tell how many rows the cards in *scenes* have at most. */
-export function storyRowsMax(scenes, view) {
-  const counts = scenes.flatMap(({ servers }) => Object.values(servers).map((server) => {
-    const rows = storyRows(server, view, 1);
+export function storyRowsMax(scenes, look) {
+  const counts = scenes.flatMap(({ servers, has_slots: hasSlots }) => Object.values(servers).map((server) => {
+    const rows = storyRows(server, { ...look, hasSlots }, 1);
     return rows.length + (rows.some((row) => row.isHigh) ? 0.5 : 0);
   }));
   return Math.max(1, ...counts);
@@ -59,11 +72,11 @@ export function storyRowsMax(scenes, view) {
  * Draw the card of *server* at its *place*. Rows that it did not have *since* the frame began are marked
  * as new; those that it did not have just *before* land on it.
  */
-export function storyCard(server, { place, places, view, since, before }) {
+export function storyCard(server, { place, places, look, since, before }) {
   const size = places.isSmall ? 15.5 : 18;
-  const rows = storyRows(server, view, size);
+  const rows = storyRows(server, look, size);
   const isIn = (other) => {
-    const keys = new Set(storyRows(other ?? server, view, size).map((row) => row.key));
+    const keys = new Set(storyRows(other ?? server, look, size).map((row) => row.key));
     return (row) => keys.has(row.key);
   };
   const [isOld, isThere] = [isIn(since), isIn(before)];
@@ -78,6 +91,9 @@ export function storyCard(server, { place, places, view, since, before }) {
     y += heights[index];
     return domSvg("g", { class: isThere(row) ? "row" : "row lands" }, mark, ...row.draw(x + (places.isSmall ? 11 : 16), middle));
   });
+  // Votes belong to one slot.
+  const hasSlot = look.hasSlots && look.view === "votes" && !server.blank;
+  const slot = hasSlot ? storyText(`slot ${server.at}`, x + width - 12, top + (places.pad + places.rowHeight) / 2, { size: 15, anchor: "end", class: "faint" }) : null;
   const isEmpty = rows.length === 0 || server.blank;
-  return domSvg("g", {}, domSvg("rect", { class: isEmpty ? "card is-empty" : "card", x, y: top, width, height, rx: 14 }), ...drawn);
+  return domSvg("g", {}, domSvg("rect", { class: isEmpty ? "card is-empty" : "card", x, y: top, width, height, rx: 14 }), ...drawn, slot);
 }

@@ -1,6 +1,7 @@
 // The list of chapters, behind the title.
 
 import { domNode } from "./dom.js";
+import { pagesLinks } from "./pages.js";
 import { createTheme } from "./theme.js";
 
 /** Let *button* open the list of chapters in *dialog*. */
@@ -9,8 +10,7 @@ export function createStoryChapters(button, dialog, story) {
   const theme = domNode("button", { type: "button", text: "Light or dark" });
   const close = domNode("button", { type: "button", text: "Close", onclick: () => dialog.close() });
   createTheme(theme);
-  const manual = document.querySelector("link[rel=help]");
-  dialog.append(list, domNode("p", {}, theme, manual && domNode("a", { href: manual.href, text: "Manual" }), close));
+  dialog.append(list, domNode("p", { class: "pages" }, ...pagesLinks("Story")), domNode("p", {}, theme, close));
   dialog.addEventListener("click", (event) => event.target === dialog && dialog.close());
   button.addEventListener("click", () => {
     if (!story.frame) return;

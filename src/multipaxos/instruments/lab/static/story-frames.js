@@ -1,30 +1,26 @@
 // Where the chapters come from: the lab's server, or the page itself, if they were written into it.
 
-import { createApi } from "./api.js";
-import { wheelPlace } from "./ask-wheel.js";
+import { pagesAddresses } from "./pages.js";
 
 /**
- * Return `titles()`, `chapter(number)`, and `wheel(chapter, frame)`: where the *lab* shows that instant.
- * Each chapter is asked for once. Where Python can run, `game(script)` is where that game is played.
+ * Return `titles()`, `chapter(number)`, and `lab(chapter, frame, script)`: where the lab shows that instant, or the end
+ * of the script if there is one. Each chapter is asked for once.
  */
-export function createStoryFrames(lab) {
-  const game = (script) => `${lab}#script=${encodeURIComponent(script)}`;
+export function createStoryFrames(api) {
+  const ofScript = (script) => `${pagesAddresses().Lab}#script=${encodeURIComponent(script)}`;
   const written = document.getElementById("story");
   if (written !== null) {
     const chapters = JSON.parse(written.textContent);
     return {
       titles: async () => chapters.map(({ title }) => title),
       chapter: async (number) => chapters[number - 1],
-      wheel: ({ number }, { run, at }) => `runs/${number}-${run}.html#at=${at}`,
-      game: wheelPlace() === null ? undefined : game,
+      lab: ({ number }, { run, at }, script) => (script && !api.offline ? ofScript(script) : `runs/${number}-${run}.html#at=${at}`),
     };
   }
-  const api = createApi();
   const known = new Map();
   return {
     titles: api.chapters,
-    wheel: ({ runs }, { run, at }) => `${lab}#script=${encodeURIComponent(runs[run])}&at=${at}`,
-    game,
+    lab: ({ runs }, { run, at }, script) => (script ? ofScript(script) : `${ofScript(runs[run])}&at=${at}`),
     chapter(number) {
       if (!known.has(number)) {
         const asked = api.chapter(number);

@@ -2,19 +2,22 @@
 
 const STORY_KEYS = {
   ArrowRight: "forward", ArrowDown: "forward", PageDown: "forward", " ": "forward",
-  ArrowLeft: "back", ArrowUp: "back", PageUp: "back", Backspace: "back",
+  ArrowLeft: "back", ArrowUp: "back", PageUp: "back", Backspace: "back", Escape: "leave",
 };
+const STORY_DRAGGED = "input, [role=slider]";
 const STORY_WIPE = 60; // the shortest swipe, in pixels
 
 function storyAnswerByNumber(key) {
-  const buttons = [...document.querySelectorAll("#answers button")];
+  const buttons = [...document.querySelectorAll("[data-answer]")];
   buttons[Number(key) - 1]?.click();
 }
 
-/** Let keys and swipes lead *forward* and *back*; a digit answers a question. */
+/** Let keys and swipes lead *forward* and *back*, and Escape *leave* what the reader has changed; a digit answers a question. */
 export function createStoryKeys(ways) {
   document.addEventListener("keydown", (event) => {
-    if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("dialog[open]")) return;
+    if (event.ctrlKey || event.metaKey || event.altKey || event.defaultPrevented) return;
+    if (document.querySelector("dialog[open], :popover-open")) return;
+    if (event.key.startsWith("Arrow") && event.target.closest(STORY_DRAGGED)) return;
     if (event.key === " " && event.target.closest("button, a, summary")) return;
     if (/^[1-9]$/.test(event.key)) storyAnswerByNumber(event.key);
     const way = STORY_KEYS[event.key];
@@ -25,9 +28,9 @@ export function createStoryKeys(ways) {
   });
   let from = null;
   const main = document.querySelector("main");
-  main.addEventListener("touchstart", ({ touches }) => {
+  main.addEventListener("touchstart", ({ touches, target }) => {
     // On a magnified page, a finger pans.
-    from = touches.length === 1 && visualViewport.scale <= 1 ? touches[0].clientX : null;
+    from = touches.length === 1 && visualViewport.scale <= 1 && !target.closest(STORY_DRAGGED) ? touches[0].clientX : null;
   }, { passive: true });
   main.addEventListener("touchend", ({ changedTouches }) => {
     const way = from === null ? 0 : changedTouches[0].clientX - from;

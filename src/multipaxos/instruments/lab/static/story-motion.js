@@ -1,7 +1,6 @@
 // Motion that explains: a message travels into its receiver, and then something changes there.
 
 import { storyDraw, storyEnvelope } from "./story-picture.js";
-import { storyRest } from "./story-places.js";
 
 const STORY_TRAVEL_MS = 1000;
 const STORY_PAUSE_MS = 650;
@@ -37,10 +36,11 @@ function storyRun(player, milliseconds, draw) {
 function storyTravel(player, svg, beat, before, look) {
   const { moved = [], lost = [] } = beat;
   const gone = [...moved, ...lost].map(({ id }) => id);
-  const places = storyDraw(svg, before, { ...look, before, gone });
   const waited = new Set(before.under_way.map(({ id }) => id));
+  const passing = [...moved, ...lost].filter(({ id }) => !waited.has(id));
+  const layout = storyDraw(svg, before, { ...look, before, gone, passing });
   const travels = [...moved, ...lost].map((message) => {
-    const from = waited.has(message.id) ? storyRest(places, message.from, message.to) : 0;
+    const from = waited.has(message.id) ? 0.5 : 0;
     const to = lost.includes(message) ? Math.max(from, STORY_LOST_AT) : 1;
     return { message, from, to, isLost: lost.includes(message) };
   });
@@ -49,7 +49,7 @@ function storyTravel(player, svg, beat, before, look) {
   return storyRun(player, player.pace * STORY_TRAVEL_MS, (share) => {
     layer.replaceChildren(
       ...travels.map(({ message, from, to, isLost }) => {
-        const drawn = storyEnvelope(message, places, look.view, from + (to - from) * storyEase(share));
+        const drawn = storyEnvelope(message, layout, from + (to - from) * storyEase(share));
         if (isLost) drawn.setAttribute("opacity", String(1 - share));
         else if (share > 0.9) drawn.setAttribute("opacity", String((1 - share) * 10));
         return drawn;

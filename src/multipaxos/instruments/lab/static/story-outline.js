@@ -70,6 +70,14 @@ export function storyStarPlace(places, members, place) {
   return { x: isAtEnd ? places.at[inOrder.at(-1)].box.right - aside : box.left + aside, y };
 }
 
+/** Return the point of a label: on the line, at the end of the group that is furthest from the middle. */
+export function storyLabelPlace(places, members, place) {
+  const isFirst = members.includes(places.names[0]);
+  const { box, x } = places.at[isFirst ? members[0] : members.at(-1)];
+  if (places.isTall) return { x: places.width / 2, y: isFirst ? box.top - STORY_APART * place : box.bottom + STORY_APART * place };
+  return { x: x + (isFirst ? 100 : -100), y: box.top - STORY_APART * place };
+}
+
 /** Tell how many of the *groups* before the one at *index* share a server with it: their lines are kept apart. */
 export function storyOverlaps(groups, index) {
   return groups.slice(0, index).filter((group) => group.some((name) => groups[index].includes(name))).length;

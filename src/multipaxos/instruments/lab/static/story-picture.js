@@ -2,29 +2,33 @@
 
 import { domSvg } from "./dom.js";
 import { storyCard } from "./story-card.js";
-import { storyOutline, storyOverlaps, storyStarPlace } from "./story-outline.js";
-import { storyPlaces, storyPoint, storyRest, storyWay } from "./story-places.js";
-import { storyChip, storyClock, storyCrown, storyCustomer, storyMessage, storyText } from "./story-shapes.js";
-import { STORY_WITHOUT_CHOICES, storyTalk } from "./story-words.js";
+import { storyLabelPlace, storyOutline, storyOverlaps, storyStarPlace } from "./story-outline.js";
+import { storyAddressed, storyParking } from "./story-parking.js";
+import { storyPlaces, storyPoint, storyWay } from "./story-places.js";
+import { storyClock, storyCrown, storyCustomer, storyMessage, storyText, storyWidth } from "./story-shapes.js";
+import { storyHasChoices, storySaid } from "./story-words.js";
 
 const STORY_STAR = "M0 -15 L4.4 -5.2 L15 -4.3 L6.9 2.7 L9.4 13 L0 7.4 L-9.4 13 L-6.9 2.7 L-15 -4.3 L-4.4 -5.2 Z";
 
-function storyServer(name, scene, { since, before, places, view, lit, hasClocks }) {
+/** Return the attributes that make a shape the button for *target*, if there is anything to do to it. */
+function storyButton(target, label, { offers }) {
+  return offers[target] ? { "data-target": target, tabindex: 0, role: "button", "aria-haspopup": "true", "aria-label": label } : {};
+}
+
+function storyServer(name, scene, places, look) {
+  const { since, before, lit } = look;
   const place = places.at[name];
   const server = scene.servers[name];
   const { x, y, radius } = place;
-  // In a column, the customer stands below the server.
-  const clock = (share) => storyClock(x + radius, y + radius * (places.isTall ? -0.7 : 0.7), share);
   const classes = ["server", `is-${server.status}`, lit.length && !lit.includes(name) ? "is-dim" : "", lit.includes(name) ? "is-lit" : ""];
   return domSvg(
-    "g", { class: classes.filter(Boolean).join(" "), "data-server": name },
+    "g", { class: classes.filter(Boolean).join(" "), "data-server": name, ...storyButton(name, `Server ${name}`, look) },
     domSvg("circle", { class: "face", cx: x, cy: y, r: radius }),
     storyText(name, x, y, { size: radius * 0.68, anchor: "middle", class: "name" }),
     server.status === "asleep" ? storyText("asleep", x, y + radius * 0.52, { size: radius * 0.34, anchor: "middle", class: "faint" }) : null,
     server.lease?.[0] === name ? storyCrown(x, y - radius - 4, 1.8) : null,
-    server.lease && hasClocks && view === "list" ? clock(server.lease[1]) : null,
-    server.backs_off ? clock(0.62) : null,
-    storyCard(server, { place, places, view, since: since?.servers[name], before: before?.servers[name] }),
+    server.backs_off ? storyClock(x + radius * 0.8, y + radius * 0.75, 0.62) : null,
+    storyCard(server, { place, places, look: { ...look, hasSlots: scene.has_slots }, since: since?.servers[name], before: before?.servers[name] }),
   );
 }
 
@@ -33,19 +37,21 @@ function storyIsBroken(scene) {
   return new Set(scene.chosen.map(({ value }) => value)).size > 1;
 }
 
-function storyOrders(scene, places) {
+function storyOrders(scene, places, { isTouched }) {
   const seen = {};
   const isBroken = storyIsBroken(scene);
   return scene.orders.map((made) => {
     const order = { ...made, isBroken };
     const place = places.at[order.at];
     const turn = (seen[order.at] = (seen[order.at] ?? -1) + 1);
+    // Where the room beside a server is needed for messages, its customers are only their values.
+    const bare = () => storyCustomer(order, place.x + place.radius * 0.85 - 22 - 27 * turn, place.y - place.radius * 0.75, { isBare: true });
     if (places.isTall) {
-      return places.isSmall
-        ? storyChip(order.value === "read" ? order.told ?? "?" : order.value, place.x + 28, place.y - 18, 12)
-        : storyCustomer(order, place.x - 16 + 60 * turn, place.y + place.radius + 14, 0.8);
+      return places.isSmall || isTouched ? bare() : storyCustomer(order, place.x - 16 + 60 * turn, place.y + place.radius + 14, { scale: 0.8 });
     }
-    return storyCustomer(order, place.x - place.radius - (places.isSmall ? 36 : 56), place.y + 36 * turn, places.isSmall ? 0.82 : 1);
+    const [aside, scale] = places.isSmall ? [36, 0.82] : [56, 1];
+    const first = scene.orders.filter(({ at }) => at === order.at).length > 1 ? -18 : 0;
+    return storyCustomer(order, place.x - place.radius - aside - 52 * Math.floor(turn / 2), place.y + first + 42 * (turn % 2), { scale });
   });
 }
 
@@ -61,7 +67,7 @@ function storyChoices(scene, places, before, around) {
     const place = storyOverlaps(groups, index);
     const { x, y } = storyStarPlace(places, by, place);
     const isNew = !before?.chosen[index];
-    const name = `choice is-${value}${isBroken ? " is-wrong" : ""}${isNew ? " is-drawn" : ""}`;
+    const name = `choice is-${value[0]}${isBroken ? " is-wrong" : ""}${isNew ? " is-drawn" : ""}`;
     const star = domSvg("path", { class: "star", d: STORY_STAR });
     return {
       outline: domSvg("g", { class: name }, storyOutline(places, by, place, { class: "outline" })),
@@ -80,49 +86,66 @@ function storyWalls(scene, places) {
   });
 }
 
-/** Draw *message* after a *share* of its way; without one, where it waits to be read. */
-export function storyEnvelope(message, places, view, share = storyRest(places, message.from, message.to)) {
-  const { x, y } = storyPoint(storyWay(places, message.from, message.to), share);
-  // A picture that stands still must show the direction too.
-  const isOnward = places.names.indexOf(message.to) > places.names.indexOf(message.from);
-  const talk = storyTalk(message, view);
-  const parts = places.isTall ? [...talk, isOnward ? "↓" : "↑"] : isOnward ? [...talk, "→"] : ["←", ...talk];
-  return domSvg("g", { "data-message": message.id, transform: `translate(${x} ${y})` }, storyMessage(parts, places.isSmall));
+/** Draw *message* after a *share* of its way; halfway is where it waits to be read. */
+export function storyEnvelope(message, { places, parking, look }, share = 0.5) {
+  const spot = parking.get(message.id);
+  const { x, y } = storyPoint(storyWay(places, message, spot), share);
+  const attributes = { "data-message": message.id, class: message.held ? "is-held" : null, transform: `translate(${x} ${y}) scale(${spot.scale})` };
+  return domSvg(
+    "g", { ...attributes, ...storyButton(`#${message.id}`, storySaid(message, look), look) },
+    storyMessage(storyAddressed(message, places, look), places.messageSize),
+  );
 }
 
-function storyTrack(message, places) {
-  const [begin, bend, end] = storyWay(places, message.from, message.to);
+function storyTrack(message, { places, parking }) {
+  const [begin, bend, end] = storyWay(places, message, parking.get(message.id));
   return domSvg("path", { class: "track", d: `M${begin.x} ${begin.y} Q${bend.x} ${bend.y} ${end.x} ${end.y}` });
 }
 
+/** Write on the line around a group what its members have in common. */
+function storyLabel(text, { x, y }) {
+  const width = storyWidth(text, 16, 600) + 20;
+  return domSvg(
+    "g", { class: "label" },
+    domSvg("rect", { x: x - width / 2, y: y - 13, width, height: 26, rx: 13 }),
+    storyText(text, x, y, { size: 16, anchor: "middle" }),
+  );
+}
+
 /**
- * Draw *scene* into *svg*; what is new `since` the frame began is marked, what was not there `before` comes
- * in motion. `around` are the groups that a line encloses, `lit` the servers that the words are about,
- * `gone` the messages that are not drawn here.
+ * Draw *scene* into *svg*, and return its layout. In the *look*, what is new `since` the frame began is marked, and
+ * what was not there `before` comes in motion. `around` are the groups that a line encloses, and `lit` the servers
+ * that the words are about. Messages that are `gone` are not drawn, and those that are `passing` only need a place.
  */
-export function storyDraw(svg, scene, { since = null, before = null, view = "", around = [], lit = [], hasClocks = true, isTall = false, rows = 2, most = rows, gone = [] }) {
-  const places = storyPlaces(Object.keys(scene.servers), isTall, { rows, most });
+export function storyDraw(svg, scene, look) {
+  const { before, around, labels, gone = [], passing = [] } = look;
+  const places = storyPlaces(Object.keys(scene.servers), look);
+  const layout = { places, look, parking: storyParking([...scene.under_way, ...passing], places, look) };
   const waiting = scene.under_way.filter(({ id }) => !gone.includes(id));
-  const choices = STORY_WITHOUT_CHOICES.has(view) ? [] : storyChoices(scene, places, before, around);
+  const choices = storyHasChoices(scene, look) ? storyChoices(scene, places, before, around) : [];
   const isPointing = around.length > 0;
-  // A majority that accepted a chosen value has its colour; one that has only promised has none.
-  const colourOf = (members) => {
+  // A majority has the colour of the value that it accepted, or that its label names; one that only promised has none.
+  const colourOf = (members, label) => {
     const hasVoted = (value) => members.every((name) => scene.servers[name].accepted?.[1] === value);
     const isOfOneNumber = new Set(members.map((name) => scene.servers[name].accepted?.[0])).size === 1;
     const choice = scene.chosen.find(({ by, value }) => by.toSorted().join() === members.toSorted().join() || (isOfOneNumber && hasVoted(value)));
-    return choice ? `choice is-${choice.value}` : "";
+    const value = choice?.value[0] ?? /\b[w-z]\b/.exec(label)?.[0];
+    return value ? `choice is-${value}` : "";
   };
-  svg.setAttribute("viewBox", `-8 -20 ${places.width + 16} ${places.height + 24}`);
+  svg.setAttribute("viewBox", `-8 ${places.top} ${places.width + 16} ${places.height + 4 - places.top}`);
+  const focused = document.activeElement.dataset.target;
   svg.classList.toggle("is-pointing", isPointing);
   svg.replaceChildren(
     ...storyWalls(scene, places),
-    ...around.map((members, index) => storyOutline(places, members, storyOverlaps(around, index), { class: `outline is-pointed ${colourOf(members)}` })),
+    ...around.map((members, index) => storyOutline(places, members, storyOverlaps(around, index), { class: `outline is-pointed ${colourOf(members, labels[index])}` })),
     ...(isPointing ? [] : choices.map(({ outline }) => outline)),
-    ...scene.under_way.map((message) => storyTrack(message, places)),
-    ...places.names.map((name) => storyServer(name, scene, { since, before, places, view, lit, hasClocks })),
-    ...storyOrders(scene, places),
+    ...(places.isTall && look.isTouched ? [] : scene.under_way).map((message) => storyTrack(message, layout)),
+    ...places.names.map((name) => storyServer(name, scene, places, look)),
+    ...storyOrders(scene, places, look),
     ...choices.map(({ star }) => star),
-    ...waiting.map((message) => storyEnvelope(message, places, view)),
+    ...around.flatMap((members, index) => (labels[index] ? storyLabel(labels[index], storyLabelPlace(places, members, storyOverlaps(around, index))) : [])),
+    ...waiting.map((message) => storyEnvelope(message, layout)),
   );
-  return places;
+  if (focused) (svg.querySelector(`[data-target="${focused}"]`) ?? svg).focus({ preventScroll: true });
+  return layout;
 }

@@ -3,6 +3,7 @@
 
 const STORY_ROW_HEIGHT = 36;
 const STORY_PAD = 12;
+const STORY_LANE_BETWEEN = 38; // the height of a lane of messages between stacked servers
 
 /** Sizes by the number of servers: few are drawn larger. */
 function storySizes(count, isTall) {
@@ -20,21 +21,25 @@ function storySizes(count, isTall) {
 /**
  * Place the servers *names*: for each its centre, its radius, and the upper left corner and width of
  * the card that shows its disk. `box` is the room that a line around a server encloses: *rows* of a card.
- * There is room for *most* of them, so that nothing moves when a card grows.
+ * There is room for *most* of them, so that nothing moves when a card grows, and for the *lanes* of messages.
  */
-export function storyPlaces(names, isTall, { rows, most }) {
+export function storyPlaces(names, { isTall, rows, most, lanes = [], labels, isTouched }) {
   // One server alone has its card below it on a phone, too.
   const isColumn = isTall && names.length > 1;
   const sizes = storySizes(names.length, isColumn);
   const { pitch, radius, card } = sizes;
-  const below = (count) => (isColumn ? pitch * names.length : card.y + count * STORY_ROW_HEIGHT + STORY_PAD + 16);
+  // Five cards in a column must leave room between them for messages and lines.
+  const rowHeight = isColumn && names.length > 4 ? 28 : STORY_ROW_HEIGHT;
+  const below = (count) => card.y + count * STORY_ROW_HEIGHT + STORY_PAD + 16;
+  const room = Math.max(pitch, most * rowHeight + STORY_PAD + 30);
+  const step = (gap) => Math.max(room, Math.max(2 * radius, rows * rowHeight + STORY_PAD) + (lanes[gap] ?? 0) * STORY_LANE_BETWEEN - 6);
   const at = {};
   names.forEach((name, index) => {
     if (isColumn) {
-      const y = pitch * (index + 0.5);
+      const y = index ? at[names[index - 1]].y + step(index - 1) : room / 2;
       at[name] = {
         x: sizes.x, y, radius, card: { x: card.x, y, width: card.width, isCentred: true },
-        box: { left: 2, right: sizes.width - 2, top: y - pitch / 2 + 5, bottom: y + pitch / 2 - 5 },
+        box: { left: 2, right: sizes.width - 2, top: y - room / 2 + 5, bottom: y + room / 2 - 5 },
       };
       return;
     }
@@ -44,42 +49,29 @@ export function storyPlaces(names, isTall, { rows, most }) {
       box: { left: x - pitch / 2 + 5, right: x + pitch / 2 - 5, top: sizes.y - radius - 22, bottom: below(rows) },
     };
   });
-  // Five cards in a column must leave room between them for messages and lines.
-  const rowHeight = isColumn && names.length > 4 ? 28 : STORY_ROW_HEIGHT;
-  const shape = { width: sizes.width, height: below(most) + 6, pitch, rowHeight, pad: STORY_PAD };
-  return { at, names, isTall: isColumn, isSmall: names.length > 3, ...shape };
+  const isSmall = names.length > 3;
+  const laneY = (gap, lane) => {
+    if (!isColumn) return sizes.y - radius - 27 - (isSmall ? 36 : 46) * lane;
+    const middle = (at[names[gap]].y + at[names[gap + 1]].y) / 2;
+    return middle + STORY_LANE_BETWEEN * (lane - ((lanes[gap] ?? 1) - 1) / 2);
+  };
+  return {
+    at, names, isTall: isColumn, isSmall, rowHeight, pad: STORY_PAD, laneY,
+    messageSize: isSmall || (isColumn && isTouched) ? 15 : 18,
+    width: sizes.width,
+    top: isColumn ? -20 : Math.min(-20, laneY(0, (lanes[0] ?? 1) - 1) - 24),
+    height: (isColumn ? at[names.at(-1)].y + room / 2 : below(most)) + (labels.some(Boolean) ? 20 : 6),
+  };
 }
 
-/** Return the way of a message as three points: where it begins, what bends it, and where it ends. */
-export function storyWay(places, from, to) {
-  const [one, other] = [places.at[from], places.at[to]];
-  const steps = Math.abs(places.names.indexOf(from) - places.names.indexOf(to));
-  if (places.isTall) {
-    const side = one.card.x + one.card.width;
-    const down = Math.sign(other.y - one.y);
-    return [
-      { x: one.x + one.radius * 0.6, y: one.y + down * one.radius * 0.8 },
-      { x: side + (steps - 1) * 100, y: (one.y + other.y) / 2 },
-      { x: other.x + other.radius * 0.6, y: other.y - down * other.radius * 0.8 },
-    ];
-  }
-  const towards = Math.sign(other.x - one.x);
-  const top = one.y - one.radius - 5;
-  const peak = Math.max(20, top - 22 - (places.isSmall ? 36 : 46) * (steps - 1));
-  return [
-    { x: one.x + towards * 14, y: top },
-    { x: (one.x + other.x) / 2, y: 2 * peak - top },
-    { x: other.x - towards * 14, y: top },
-  ];
-}
-
-/** Return the share of its way after which a message waits to be read: past all servers in between. */
-export function storyRest(places, from, to) {
-  const steps = Math.abs(places.names.indexOf(from) - places.names.indexOf(to));
-  if (!places.isTall) return 0.5;
-  const way = steps * places.pitch;
-  const edge = places.at[to].radius * 0.8; // the way begins and ends this far from the middle of a server
-  return (way - places.pitch / 2 - edge) / (way - 2 * edge);
+/** Return the way of a message through the *spot* where it waits, as three points: its start, its bend and its end. */
+export function storyWay(places, { from, to }, spot) {
+  const end = (here, there) => (places.isTall
+    ? { x: here.x + here.radius * 0.6, y: here.y + Math.sign(there.y - here.y) * here.radius * 0.8 }
+    : { x: here.x + Math.sign(there.x - here.x) * 14, y: here.y - here.radius - 5 });
+  const [start, stop] = [end(places.at[from], places.at[to]), end(places.at[to], places.at[from])];
+  const bend = { x: 2 * spot.x - (start.x + stop.x) / 2, y: 2 * places.laneY(spot.gap, spot.lane) - (start.y + stop.y) / 2 };
+  return [start, bend, stop];
 }
 
 /** Return the point of *way* after this *share* of it: a quadratic curve. */

@@ -19,20 +19,23 @@ export function storyText(text, x, y, { size = STORY_FONT, anchor = "start", ...
   return domSvg("text", { x, y, "font-size": size, "text-anchor": anchor, "dominant-baseline": "central", ...attributes, text });
 }
 
-/** Write *value* as short as a chip needs it: `add D` is `+D`. */
+/** Write *value* as short as a chip needs it: `add D` and `D joins` are `+D`. */
 function storySign(value) {
   if (value === "nothing") return "–";
-  return value.replace(/^add (\w+)$/, "+$1").replace(/^(\w+) is a member.*/, "$1");
+  return value.replace(/^add (\w+)$|^(\w+) joins$/, "+$1$2").replace(" is master", "");
 }
 
-/** Draw a value with both a colour and a letter, so that neither has to suffice alone. */
-export function storyChip(value, x, y, radius = 15) {
+/** Draw a value with both a colour and a letter. A master's name wears a crown, and an order its id: `w#17`. */
+export function storyChip(word, x, y, radius = 15) {
+  const [value, id] = word.split("#");
   const sign = storySign(value);
-  const name = STORY_COLOURS.has(value) ? `value is-${value}` : "value";
   return domSvg(
-    "g", { class: name },
+    "g", { class: STORY_COLOURS.has(value) ? `value is-${value}` : "value" },
+    value.endsWith(" is master") ? storyCrown(x, y - radius + 1, radius / 15) : null,
     domSvg("circle", { cx: x, cy: y, r: radius }),
     storyText(sign, x, y, { size: radius * (sign.length > 1 ? 1 : 1.2), anchor: "middle" }),
+    id ? domSvg("rect", { class: "tag", x: x - 17, y: y - radius - 11, width: 34, height: 16, rx: 5 }) : null,
+    id ? storyText(`#${id}`, x, y - radius - 3, { size: 13, anchor: "middle", class: "tag" }) : null,
   );
 }
 
@@ -41,7 +44,9 @@ export function storyLine(parts, x, y, { size = STORY_FONT, weight = 400 } = {})
   const gap = size * 0.42;
   const radius = size * 0.78;
   let at = x;
-  const nodes = parts.map((part) => {
+  // In a line there is no room above a value, so an order's id follows it.
+  const pieces = parts.flatMap((part) => part.value?.split(/(?=#)/).map((word, place) => (place ? word : { value: word })) ?? part);
+  const nodes = pieces.map((part) => {
     if (typeof part === "string") {
       const node = storyText(part, at, y, { size, "font-weight": weight });
       at += storyWidth(part, size, weight) + gap;
@@ -54,22 +59,23 @@ export function storyLine(parts, x, y, { size = STORY_FONT, weight = 400 } = {})
   return { nodes, width: at - gap - x };
 }
 
+/** Measure the message that says *parts*. */
+export function storyMessageWidth(parts, size) {
+  return storyLine(parts, 0, 0, { size, weight: 600 }).width + 1.3 * size;
+}
+
 /** Draw a message around its middle, the point 0, 0. */
-export function storyMessage(parts, isSmall) {
-  const size = isSmall ? 15 : 18;
-  const half = size;
-  const measured = storyLine(parts, 0, 0, { size, weight: 600 }).width;
-  const { nodes } = storyLine(parts, -measured / 2, 0, { size, weight: 600 });
-  const width = measured + 1.3 * size;
+export function storyMessage(parts, size) {
+  const width = storyMessageWidth(parts, size);
   return domSvg(
     "g", { class: "message" },
-    domSvg("rect", { x: -width / 2, y: -half, width, height: 2 * half, rx: half }),
-    ...nodes,
+    domSvg("rect", { x: -width / 2, y: -size, width, height: 2 * size, rx: size }),
+    ...storyLine(parts, 0.65 * size - width / 2, 0, { size, weight: 600 }).nodes,
   );
 }
 
 /** Draw a customer with an order; one that was *told* something has an answer, which may be wrong. */
-export function storyCustomer({ value, told, stale, isBroken }, x, y, scale = 1) {
+export function storyCustomer({ value, told, stale, isBroken }, x, y, { scale = 1, isBare = false }) {
   const isRead = value === "read";
   const isServed = told !== undefined && told !== "nothing";
   const person = domSvg(
@@ -79,11 +85,11 @@ export function storyCustomer({ value, told, stale, isBroken }, x, y, scale = 1)
   );
   return domSvg(
     "g", { class: isServed && (isBroken || stale) ? "customer is-wrong" : "customer", transform: `translate(${x} ${y}) scale(${scale})` },
-    person,
-    isRead && isServed ? storyText("?", -15, -20, { class: "name faint", anchor: "middle" }) : null,
-    storyChip(isRead ? (told ?? "?") : value, 22, 2, 13),
+    isBare ? null : person,
+    isRead && isServed && !isBare ? storyText("?", -15, -20, { class: "name faint", anchor: "middle" }) : null,
+    storyChip(isRead ? (told?.length === 1 ? told : "?") : value, 22, 2, 13),
     isServed ? domSvg("circle", { class: "receipt", cx: 33, cy: 14, r: 8.5 }) : null,
-    isServed ? domSvg("path", { class: "tick", d: stale ? "M30 11 l6 6 m0 -6 l-6 6" : "M29 14 l3 3 l5 -6" }) : null,
+    isServed ? domSvg("path", { class: "tick", d: stale || told === "sold out" ? "M30 11 l6 6 m0 -6 l-6 6" : "M29 14 l3 3 l5 -6" }) : null,
   );
 }
 
@@ -102,7 +108,7 @@ export function storyTicket(x, y) {
 }
 
 /** Draw a clock with a *share* of its time left; its hand goes round once. */
-export function storyClock(x, y, share, radius = 14) {
+export function storyClock(x, y, share, radius = 15) {
   const angle = -2 * Math.PI * Math.min(share, 0.9999);
   const [endX, endY] = [x + radius * Math.sin(angle), y - radius * Math.cos(angle)];
   const pie = `M${x} ${y} V${y - radius} A${radius} ${radius} 0 ${share > 0.5 ? 1 : 0} 0 ${endX} ${endY} z`;

@@ -1,17 +1,21 @@
 // The text below a picture: the words, a question with its answers, and an optional note.
 
 import { domNode } from "./dom.js";
+import { storyGuideLink, storyShowCode } from "./story-code.js";
 
-const STORY_MARKS = /\*([^*]+)\*|\[([^\]]+)\]\((https:[^)\s]+)\)|(“?)(?<![\p{L}\d.])([w-z])(?![\p{L}\d])([\p{P}]*)/gu;
+const STORY_MARKS = /`([^`]+)`|\*([^*]+)\*|\[([^\]]+)\]\((https:[^)\s]+)\)|(“?)(?<![\p{L}\d.])([w-z])(?![\p{L}\d])([\p{P}]*)/gu;
+
+export const storyPart = (id) => document.getElementById(id);
 
 /** Return *text* as nodes: `*so*` is emphasized, a value has its colour, a link leads out. */
 export function storyMarked(text) {
   const nodes = [];
   let at = 0;
   for (const found of text.matchAll(STORY_MARKS)) {
-    const [whole, emphasized, words, address, opening, value, closing] = found;
+    const [whole, code, emphasized, words, address, opening, value, closing] = found;
     nodes.push(text.slice(at, found.index));
-    if (emphasized) nodes.push(domNode("em", {}, ...storyMarked(emphasized)));
+    if (code) nodes.push(domNode("code", { text: code }));
+    else if (emphasized) nodes.push(domNode("em", {}, ...storyMarked(emphasized)));
     else if (address) nodes.push(domNode("a", { href: address, target: "_blank", rel: "noreferrer", text: words }));
     else nodes.push(domNode("span", { class: "together" }, opening, domNode("span", { class: `value is-${value}`, text: value }), closing));
     at = found.index + whole.length;
@@ -19,29 +23,45 @@ export function storyMarked(text) {
   return [...nodes, text.slice(at)].filter((node) => node !== "");
 }
 
-function storyNote(note) {
-  return domNode("details", { class: "note" }, domNode("summary", { text: "More" }), domNode("p", {}, ...storyMarked(note)));
+/** Return what *frame* has for a reader who wants more: its note, and its code. */
+function storyMore({ note, code, next }) {
+  return [
+    code && domNode("button", { type: "button", id: "show-code", text: "Show the code", onclick: () => storyShowCode(storyPart("code"), code) }),
+    code && !next ? storyGuideLink() : null,
+    note && domNode("details", {}, domNode("summary", { text: "More" }), domNode("p", {}, ...storyMarked(note))),
+  ].filter(Boolean);
 }
 
-/** Say what *frame* says; `answered` is what the reader answered just before. */
-export function storySay(element, frame, answered) {
-  const said = answered
-    ? domNode("p", { class: answered.right ? "said is-right" : "said" }, answered.right ? "Right: " : "You said: ", answered.words)
-    : null;
-  element.replaceChildren(
+/** Say *words*, below what the reader has just *said* or done, and above any *question*. */
+export function storySay({ said, verdict = "", words, question, more = [] }) {
+  storyPart("words").replaceChildren(
     ...[
-      said,
-      domNode("p", { class: "words" }, ...storyMarked(frame.words)),
-      frame.question ? domNode("p", { class: "question", id: "question" }, ...storyMarked(frame.question.words)) : null,
-      frame.note ? storyNote(frame.note) : null,
+      said && domNode("p", { class: `said ${verdict}`.trim() }, ...storyMarked(said)),
+      domNode("p", { class: "words" }, ...storyMarked(words)),
+      question && domNode("p", { class: "question", id: "question" }, ...storyMarked(question.words)),
     ].filter(Boolean),
   );
+  storyPart("more").hidden = more.length === 0;
+  storyPart("more").replaceChildren(...more);
 }
 
-/** Offer the answers of *frame* as buttons. */
-export function storyAnswers(element, frame, answer) {
-  const answers = frame.question?.answers ?? [];
-  const buttons = answers.map((one) => domNode("button", { type: "button", "data-answer": one.words, onclick: () => answer(one) }, ...storyMarked(one.words)));
-  element.hidden = buttons.length === 0;
-  element.replaceChildren(...buttons);
+/** Say what *frame* says; *answered* is what the reader answered just before. */
+export function storySayFrame(frame, answered) {
+  const { words, question, dare } = frame;
+  const [said, verdict] = !answered ? [dare && "Your turn"] : answered.right ? [`Right: ${answered.words}`, "is-right"] : [`You said: ${answered.words}`, "is-wrong"];
+  storySay({ said, verdict, words, question, more: storyMore(frame) });
+}
+
+/** Return the answers to the question of *frame*, as buttons that call *answer*. */
+export function storyAnswers({ question }, answer) {
+  return (question?.answers ?? []).map((one) =>
+    domNode("button", { type: "button", "data-answer": one.words, onclick: () => answer(one) }, ...storyMarked(one.words)));
+}
+
+/** Put *controls* below the words. */
+export function storyControls(controls) {
+  const element = storyPart("answers");
+  element.hidden = controls.length === 0;
+  element.ariaLabelledByElements = [storyPart("question") ?? storyPart("words")];
+  element.replaceChildren(...controls);
 }

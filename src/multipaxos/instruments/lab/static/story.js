@@ -1,45 +1,36 @@
 // The story: one sentence, one picture, one button.
 
-import { wheelFetch } from "./ask-wheel.js";
+import { createApi } from "./api.js";
 import { domNode, domSay } from "./dom.js";
-import { pagesAddresses } from "./pages.js";
+import { pagesAddresses, pagesLinks } from "./pages.js";
 import { shareLinkRead } from "./share-link.js";
-import { storyRowsMax } from "./story-card.js";
 import { createStoryChapters } from "./story-chapters.js";
+import { storyMajorities, storySlider } from "./story-drag.js";
 import { createStoryFrames, storyNameRead } from "./story-frames.js";
+import { StoryHand } from "./story-hand.js";
 import { createStoryKeys } from "./story-keys.js";
-import { storyPlay } from "./story-motion.js";
-import { storyAnswers, storySay } from "./story-text.js";
-import { storyDescription } from "./story-words.js";
+import { createStoryMenu } from "./story-menu.js";
+import { StoryScreen } from "./story-screen.js";
+import { storyAnswers, storyControls, storyPart, storySay, storySayFrame } from "./story-text.js";
 
-const STORY_TALL = 1.5; // below this ratio of width to height, the servers are stacked
-
-const storyPart = (id) => document.getElementById(id);
-
-/** Sort the points of a frame by their first word: `around A B` is one of several. */
-function storyPoints({ points }) {
-  const all = (word) => points.filter(([first]) => first === word).map(([, ...rest]) => rest);
-  return {
-    around: all("around"),
-    lit: all("look").flatMap(([, ...names]) => names),
-    view: all("show")[0]?.[0] ?? "",
-    hasClocks: all("without").length === 0,
-  };
-}
+const STORY_MAIN = /^\d+\.\d+$/; // the name of a frame that does not play out a wrong answer
 
 /** If the control that was *focused* is gone, move the focus to where the story goes on. */
 function storyKeepFocus(focused) {
   const isUsable = (element) => element.isConnected && !element.hidden && !element.disabled;
   // The group of answers, not the first of them: one Enter too many must not answer the question.
-  if (!isUsable(focused)) ["answers", "next", "wheel"].map(storyPart).find(isUsable).focus({ preventScroll: true });
+  const order = storyPart("next").hidden ? ["answers", "wheel"] : ["next"];
+  if (!isUsable(focused)) order.map(storyPart).find(isUsable).focus({ preventScroll: true });
 }
 
 class Story {
-  constructor(lab) {
-    this.frames = createStoryFrames(lab);
+  constructor() {
+    this.api = createApi();
+    this.frames = createStoryFrames(this.api);
+    this.screen = new StoryScreen();
+    this.hand = new StoryHand(this);
     this.frame = null;
     this.chapter = null;
-    this.stop = () => {};
     this.answered = null;
   }
 
@@ -47,68 +38,73 @@ class Story {
   async open() {
     const asked = storyNameRead(location.hash.slice(1)) ?? { chapter: 1, name: "1.1" };
     try {
-      const titles = await this.frames.titles();
-      const number = Math.min(Math.max(1, asked.chapter), titles.length);
+      this.titles = await this.frames.titles();
+      const number = Math.min(Math.max(1, asked.chapter), this.titles.length);
       const chapter = await this.frames.chapter(number);
-      const frame = chapter.frames.find(({ name }) => name === asked.name) ?? chapter.frames[0];
-      this.show(chapter, frame, titles);
-      if (number < titles.length) this.frames.chapter(number + 1).catch(() => {});
+      this.show(chapter, chapter.frames.find(({ name }) => name === asked.name) ?? chapter.frames[0]);
+      if (number < this.titles.length) this.frames.chapter(number + 1).catch(() => {});
     } catch (error) {
-      this.fail(error);
+      storySay({ words: error.message });
     }
   }
 
-  show(chapter, frame, titles) {
+  show(chapter = this.chapter, frame = this.frame) {
     const isOn = this.frame !== null && frame.back === this.frame.name;
     const answered = isOn || this.answered?.to === frame.name ? this.answered : null;
     const focused = document.activeElement;
-    this.answered = null;
-    Object.assign(this, { chapter, frame, titles });
+    Object.assign(this, { chapter, frame, answered: null });
+    this.hand.reset();
     document.title = `${chapter.title} · The secret life of Paxos`;
     domSay(storyPart("title"), `${chapter.number} · ${chapter.title}`);
-    storySay(storyPart("words"), frame, answered);
-    storyAnswers(storyPart("answers"), frame, (answer) => {
-      this.answered = answer;
-      this.go(answer.to);
-    });
-    this.draw(isOn);
+    storySayFrame(frame, answered);
+    this.showParts(isOn);
     this.lead();
     storyKeepFocus(focused);
     document.body.dataset.frame = frame.name;
   }
 
-  /** Draw the picture; in motion, if the reader comes from the one before it. */
-  draw(moves = false) {
-    this.stop();
-    const { chapter, frame } = this;
-    const svg = storyPart("picture");
-    const { clientWidth, clientHeight } = svg.parentElement;
-    const points = storyPoints(frame);
-    const rowsOf = (frames) => storyRowsMax(frames.flatMap(({ beats }) => beats.map(({ scene }) => scene)), points.view);
-    const look = { ...points, isTall: clientWidth < clientHeight * STORY_TALL, rows: rowsOf([frame]), most: rowsOf(chapter.frames) };
-    const since = chapter.frames.find(({ name }) => name === frame.since)?.beats.at(-1).scene ?? null;
-    const { scene } = frame.beats.at(-1);
-    this.stop = storyPlay(svg, frame.beats, since, look, moves);
-    svg.setAttribute("aria-label", storyDescription(scene, look));
-    const numbers = look.view === "numbers" ? (scene.asked ?? []) : [];
-    storyPart("numbers").hidden = numbers.length === 0;
-    storyPart("numbers").replaceChildren(...numbers.map((number) => domNode("li", { text: number })));
+  /** Draw the picture, in motion if it *moves*, and what can be pressed or dragged below it. */
+  showParts(moves) {
+    const { chapter, frame, screen, hand } = this;
+    if (frame.drag === "majorities") return storyControls(storyMajorities(screen));
+    if (frame.slider) return storyControls(storySlider(frame.slider, (stop, place) => this.showStop(stop, place)));
+    const answer = (one) => {
+      this.answered = one;
+      this.go(one.to);
+    };
+    storyControls(frame.dare ? hand.controls() : storyAnswers(frame, answer));
+    const since = chapter.frames.find(({ name }) => name === frame.since)?.beats.at(-1).scene;
+    const kin = frame.dare ? [] : chapter.frames.filter(({ run }) => run === frame.run);
+    return screen.show({ ...frame, since, kin, look: { ...frame.look, isTouched: Boolean(frame.dare) } }, moves);
   }
 
-  /** Set the buttons, the wheel, and how far the story is. */
+  /** Show the run at one *stop* of the frame's slider. */
+  showStop(stop, place) {
+    this.hand.stop = place;
+    this.screen.show({ ...stop, kin: this.frame.slider.stops, look: this.frame.look });
+    this.linkLab(stop.script);
+  }
+
+  /** Let the link to the lab open this picture: the frame, or the end of *script*. */
+  linkLab(script) {
+    storyPart("wheel").href = this.frames.lab(this.chapter, this.frame, script);
+  }
+
+  /** Set the buttons, and how far the story is. */
   lead() {
-    const { chapter, frame, titles } = this;
-    const isSide = !/^\d+\.\d+$/.test(frame.name);
-    const next = storyPart("next");
-    storyPart("back").disabled = this.before() === null;
-    next.hidden = frame.question !== undefined || this.after() === null;
-    next.textContent = isSide && !/[a-h]/.test(frame.next) ? "Take it back" : "Next";
-    storyPart("wheel").classList.toggle("is-next", this.after() === null);
-    storyPart("wheel").href = this.frames.wheel(chapter, frame);
-    const canPlay = frame.play !== undefined && this.frames.game !== undefined;
-    storyPart("play").hidden = !canPlay;
-    if (canPlay) storyPart("play").href = this.frames.game(frame.play);
-    const story = chapter.frames.filter(({ name }) => /^\d+\.\d+$/.test(name));
+    const { chapter, frame, titles, hand } = this;
+    const isAway = hand.isPlaying && !frame.dare;
+    const isWrong = !STORY_MAIN.test(frame.name) && STORY_MAIN.test(frame.next);
+    const [back, next] = [storyPart("back"), storyPart("next")];
+    back.disabled = !hand.isPlaying && this.before() === null;
+    domSay(back, hand.isPlaying ? "Undo" : "←");
+    back.ariaLabel = hand.isPlaying ? null : "Back";
+    next.hidden = !isAway && (frame.question !== undefined || this.after() === null);
+    domSay(next, isAway ? "Back to the story" : isWrong ? "Take it back" : "Next");
+    document.body.classList.toggle("is-away", isAway);
+    domSay(storyPart("hint"), hand.hint());
+    if (!frame.slider && !hand.isPlaying) this.linkLab();
+    const story = chapter.frames.filter(({ name }) => STORY_MAIN.test(name));
     const here = story.findIndex(({ name }) => name === frame.name.replace(/[a-h].*/, ""));
     const bars = titles.map((_, index) => {
       const bar = domNode("span", {});
@@ -130,6 +126,16 @@ class Story {
     return frame.next ?? (chapter.number < titles.length ? `${chapter.number + 1}.1` : null);
   }
 
+  forward() {
+    if (this.hand.isPlaying && !this.frame.dare) this.show();
+    else this.go(this.after());
+  }
+
+  back() {
+    if (this.hand.isPlaying) this.hand.undo();
+    else this.go(this.before());
+  }
+
   async go(name) {
     if (name === null) return;
     if (name.endsWith(".last")) {
@@ -139,26 +145,27 @@ class Story {
       location.hash = name;
     }
   }
-
-  fail(error) {
-    storyPart("words").replaceChildren(domNode("p", { class: "words", text: error.message }));
-  }
 }
 
 function storyStart() {
-  const lab = pagesAddresses().Lab;
   // Links to runs once led here, and still do.
-  if (shareLinkRead() !== null) return location.replace(`${lab}${location.search}${location.hash}`);
-  const story = new Story(lab);
-  const forward = () => story.frame && story.go(story.after());
-  const back = () => story.frame && story.go(story.before());
-  storyPart("next").addEventListener("click", forward);
-  storyPart("back").addEventListener("click", back);
-  createStoryKeys({ forward, back });
+  if (shareLinkRead() !== null) return location.replace(`${pagesAddresses().Lab}${location.search}${location.hash}`);
+  storyPart("pages").append(...pagesLinks("Story"));
+  document.querySelector("[data-page=Lab]").id = "wheel";
+  const story = new Story();
+  const ways = {
+    forward: () => story.frame && story.forward(),
+    back: () => story.frame && story.back(),
+    leave: () => story.hand.isPlaying && story.show(),
+  };
+  storyPart("next").addEventListener("click", ways.forward);
+  storyPart("back").addEventListener("click", ways.back);
+  createStoryKeys(ways);
   createStoryChapters(storyPart("chapter"), storyPart("chapters"), story);
+  createStoryMenu(story.screen, (move) => story.hand.make(move));
   addEventListener("hashchange", () => story.open());
-  addEventListener("resize", () => story.frame && story.draw());
-  return story.open().then(wheelFetch);
+  // The first picture does not wait for Python, which loads while the reader reads.
+  return story.open().then(() => navigator.connection?.saveData || story.api.start());
 }
 
 storyStart();

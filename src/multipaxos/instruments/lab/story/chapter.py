@@ -46,19 +46,28 @@ class Frame:
     points: list[str] = field(default_factory=list)
     question: Question | None = None
 
+    @property
+    def view(self) -> str:
+        """What the cards show. The frame's own point comes after the chapter's, and wins."""
+        return ["votes", *self.pointed("show")][-1]
+
+    def pointed(self, word: str) -> list[str]:
+        """Return what follows *word* in each point that begins with it."""
+        parts = (point.partition(" ") for point in self.points)
+        return [rest for first, _, rest in parts if first == word]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Chapter:
     """
     A chapter: its *number*, its *title*, and its *runs*, each a sequence of frames.
 
-    *name* is that of its file; *points* hold for all of its frames.
+    *name* is that of its file.
     """
 
     name: str
     number: int
     title: str
-    points: tuple[str, ...]
     runs: tuple[tuple[Frame, ...], ...]
 
     @property

@@ -15,8 +15,9 @@ class Past:
 
     State: the *lists* that each server has learned, by slot; the *choices*; the proposal numbers
     *asked* with, by slot; the newest *lease* that each server knows of: whose, and from when until
-    when; since when each paused server *sleeps*; the requests *answered* since the set was last
-    cleared; and the newest slot that was *chosen_before* each request was made.
+    when; the servers that were *wiped*, and those still *voteless* for it; the requests *answered*
+    since the set was last cleared; the server at which each request *waits*, unless that has
+    crashed; and the newest slot that was *chosen_before* each request was made.
     """
 
     def __init__(self) -> None:
@@ -25,7 +26,9 @@ class Past:
         self.choices: list[Fields] = []
         self.asked: dict[int, list[str]] = {}
         self.leases: dict[str, tuple[str, float, float]] = {}
-        self.sleeps: dict[str, float] = {}
+        self.wiped: set[str] = set()
+        self.voteless: set[str] = set()
+        self.waits: dict[str, str] = {}
         self.answered: set[str] = set()
         self.chosen_before: dict[str, int] = {}
         self._rates: dict[str, float] = {}
@@ -49,6 +52,11 @@ class Past:
 
     def _wiped(self, event: TraceEvent, _fields: Fields) -> None:
         self.lists.pop(event.server, None)
+        self.wiped.add(event.server)
+        self.voteless.add(event.server)
+
+    def _votes(self, event: TraceEvent, _fields: Fields) -> None:
+        self.voteless.discard(event.server)
 
     def _chosen(self, _event: TraceEvent, fields: Fields) -> None:
         choice = {
@@ -78,13 +86,12 @@ class Past:
             begun, ends = (event.seconds + (at - event.seconds) * slower for at in span)
             self.leases[event.server] = (master, begun, ends)
 
-    def _paused(self, event: TraceEvent, _fields: Fields) -> None:
-        self.sleeps[event.server] = event.seconds
+    def _crashed(self, event: TraceEvent, _fields: Fields) -> None:
+        self.leases.pop(event.server, None)
+        self.waits = {request: uid for request, uid in self.waits.items() if uid != event.server}
 
-    def _resumed(self, event: TraceEvent, _fields: Fields) -> None:
-        self.sleeps.pop(event.server, None)
-
-    def _called(self, _event: TraceEvent, fields: Fields) -> None:
+    def _called(self, event: TraceEvent, fields: Fields) -> None:
+        self.waits[fields["request"]] = event.server
         slots = (choice["slot"] for choice in self.choices)
         self.chosen_before.setdefault(fields["request"], max(slots, default=0))
 
@@ -103,8 +110,9 @@ _SEES: Mapping[str, Callable[[Past, TraceEvent, Fields], None]] = {
     "lease began": Past._lease,
     "foreign lease": Past._lease,
     "clock rate": Past._clock_rate,
-    "paused": Past._paused,
-    "resumed": Past._resumed,
+    "crashed": Past._crashed,
+    "rejoined": Past._votes,
+    "promised": Past._votes,
     "called": Past._called,
     "returned": Past._returned,
 }

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from itertools import takewhile
 from typing import Any
 
-from multipaxos.instruments.lab.play import Line, ScriptError, perform
+from multipaxos.instruments.lab.play import OFFSTAGE, Line, ScriptError, perform
 from multipaxos.instruments.lab.story.chapter import Frame, StoryError
 from multipaxos.instruments.lab.story.scene import Onlooker, Scene
 from multipaxos.instruments.simulation.stage import SETTINGS, Stage
@@ -24,44 +24,56 @@ class Beat:
     lost: tuple[dict[str, Any], ...]
     scene: Scene
 
+    def plain(self) -> dict[str, Any]:
+        """Return the beat as the page gets it."""
+        moves = {"moved": list(self.moved), "lost": list(self.lost)}
+        return {"scene": self.scene} | {name: some for name, some in moves.items() if some}
+
 
 class Playing:
     """
     A run of a chapter in progress.
 
-    State: the stage and its onlooker; the *frames* played; the *turn*, which counts the frames with
-    commands; and the turns in which each visible message was *sent* and *ended*.
+    State: the *stage* and its *onlooker*; the *frames* played, and the *script* that they amount
+    to; the *turn*, which counts the frames with commands; and the turns in which each visible
+    message was *sent* and *ended*.
     """
 
-    def __init__(self, chapter: str, settings: Sequence[Line]) -> None:
+    def __init__(self, chapter: str, settings: Sequence[Line], *, one_ticket: bool) -> None:
         """Set the stage with *settings*. Raises StoryError."""
         self._chapter = chapter
         self._settings = tuple(settings)
-        self._stage = Stage(tolerant=True)
-        self._onlooker = Onlooker(self._stage)
+        self.stage = Stage(tolerant=True)
+        self.onlooker = Onlooker(self.stage, one_ticket=one_ticket)
         self.frames: list[Frame] = []
+        self.script: list[str] = []
         self.turn = 0
         self.sent: dict[int, int] = {}
         self.ended: dict[int, int] = {}
         for line in settings:
             self._perform(line)
-        self._stage.begin()
+        self.stage.begin()
 
-    def supposing(self, frame: Frame) -> "Playing":
+    def replayed(self, frames: Sequence[Frame], settings: Sequence[Line] = ()) -> "Playing":
         """
-        Replay the run so far, adding the settings at the start of *frame*.
+        Return a new run of *frames*, with further *settings*.
 
         Expectations are skipped, since they need not hold with those settings.
         """
-        run = Playing(self._chapter, (*self._settings, *settings_of(frame)))
-        for played in self.frames:
-            run.play(replace(played, commands=list(deeds_of(played))))
+        settings = (*self._settings, *settings)
+        run = Playing(self._chapter, settings, one_ticket=self.onlooker.one_ticket)
+        for frame in frames:
+            run.play(replace(frame, commands=list(deeds_of(frame))))
         return run
+
+    def supposing(self, frame: Frame) -> "Playing":
+        """Replay the run so far, adding the settings at the start of *frame*."""
+        return self.replayed(self.frames, settings_of(frame))
 
     @property
     def events(self) -> int:
         """How many events the trace has."""
-        return len(self._stage.events)
+        return len(self.stage.events)
 
     def play(self, frame: Frame) -> tuple[Beat, ...]:
         """Carry out what *frame* says, and return its beats, at least one. Raises StoryError."""
@@ -69,30 +81,35 @@ class Playing:
         is_brief = not self.frames or IN_SHORT in frame.points
         self.frames.append(frame)
         self.turn += bool(deeds)
+        if deeds:
+            self.caption(frame.words)
         beats = []
         for line in frame.commands[len(settings_of(frame)) :]:
             if line in (deeds[-1:] if is_brief else deeds[:1]):
                 # Customers who were already served leave the picture.
-                self._onlooker.forget_answers()
+                self.onlooker.forget_answers()
             beats.append(self._beat(line))
         shown = [beat for beat in beats if beat is not None]
-        shown = shown or [Beat(moved=(), lost=(), scene=self._onlooker.look())]
+        shown = shown or [Beat(moved=(), lost=(), scene=self.onlooker.look())]
+        shown[-1].scene["orders"] += [{"at": at, "value": value} for at, value in arrivals(frame)]
         return tuple(shown[-1:] if is_brief else shown)
 
-    def script(self, title: str) -> str:
-        """Return the run as a lab script, with each frame's words above its commands."""
-        lines = [f"# {title}", "", *(line.command for line in self._settings)]
-        for frame in self.frames:
-            deeds = deeds_of(frame)
-            if deeds:
-                lines += [f"# {frame.words.replace('*', '')}", *(line.command for line in deeds)]
-        return "\n".join([*lines, ""])
+    def caption(self, words: str) -> None:
+        """Write *words* above the next commands of the script."""
+        self.script.append(f"# {words.replace('*', '')}")
+
+    def perform(self, command: str) -> None:
+        """Carry out a *command* that no chapter has. Raises StoryError."""
+        self._perform(_line(command))
+
+    def beat(self, command: str) -> Beat | None:
+        """Do the same, and return what changes in the picture, if anything."""
+        return self._beat(_line(command))
 
     def _beat(self, line: Line) -> Beat | None:
-        """Carry out *line*; None if nothing changes in the picture."""
-        before, events = self._onlooker.look(), self.events
+        before, events = self.onlooker.look(), self.events
         self._perform(line)
-        scene = self._onlooker.look()
+        scene = self.onlooker.look()
         for message in scene["under_way"]:
             self.sent.setdefault(message["id"], self.turn)
         if scene == before:
@@ -106,7 +123,7 @@ class Playing:
         """Return the messages in flight *before* that have since arrived, and those lost."""
         ended: dict[str, list[dict[str, Any]]] = {"delivered": [], "dropped": []}
         known = {message["id"]: message for message in before["under_way"]}
-        for event in self._stage.events[events:]:
+        for event in self.stage.events[events:]:
             fields: Any = event.fields
             # A message sent and delivered within one command is not shown.
             if event.kind in ended and fields["id"] in known:
@@ -116,9 +133,18 @@ class Playing:
 
     def _perform(self, line: Line) -> None:
         try:
-            perform(self._stage, line)
+            perform(self.stage, line)
         except ScriptError as error:
             raise StoryError(f"{self._chapter}, {error}") from error
+        verb = line.command.split()[0]
+        if verb not in Stage.silent:
+            is_offstage = verb == "drop" and _is_sweep(line.command)
+            self.script.append(line.command + OFFSTAGE if is_offstage else line.command)
+
+
+def arrivals(frame: Frame) -> list[tuple[str, str]]:
+    """Return the server and the value of each customer of *frame* who has yet to order."""
+    return [(point.split()[-1], point.split()[0]) for point in frame.pointed("customer")]
 
 
 def settings_of(frame: Frame) -> tuple[Line, ...]:
@@ -130,6 +156,10 @@ def deeds_of(frame: Frame) -> tuple[Line, ...]:
     """Return the commands of *frame* that do something: no settings, and no expectations."""
     others = SETTINGS | Stage.silent
     return tuple(line for line in frame.commands if line.command.split()[0] not in others)
+
+
+def _line(command: str) -> Line:
+    return Line(number=0, command=command, caption="")
 
 
 def _is_sweep(command: str) -> bool:

@@ -11,12 +11,18 @@ A chapter as it is written: a Markdown page that can be read as it is.
         deliver A->B Prepare
 
     > around A B                            a line around these servers; the others step back
+    > around B C: promised 3.C              the same, with a label
     > look at B                             the same for one
     > show list                             what the cards show; above all frames, for the chapter
+    > customer z at C                       a customer who has not ordered yet
+    > plain words                           messages do not have their names yet
     > without clocks                        leases are not drawn yet
     > aside                                 what this frame does is undone after it
     > in short                              only its last change is shown
-    > play own-value                        a button opens this game; "correct" has no bug
+    > code Class.method                     on request, show these lines of the example
+    > drag clock                            something to drag: majorities, clock or backoff
+    > dare twice                            the reader delivers each message, to reach this goal
+    > solution crash A; deliver B->C *      commands that reach it
     (More about that.)                      a note, for who wants to know
 
     ## What may C propose?                  a question at this frame
@@ -37,10 +43,10 @@ from multipaxos.instruments.lab.story.chapter import Answer, Chapter, Frame, Que
 INDENT = "    "
 RULE = "---"
 POINT = re.compile(
-    r"around( \w+)+|look at( \w+)+|show (votes|tickets|numbers|list|members)|"
-    r"without clocks|aside|in short|play [\w-]+"
+    r"around( \w+)+(: .+)?|look at( \w+)+|show (votes|tickets|numbers|list|members)|"
+    r"customer [w-z] at \w+|plain words|without clocks|aside|in short|code [\w.]+|"
+    r"drag (majorities|clock|backoff)|dare (twice|double|duel)|solution .+"
 )
-"""The valid directives. The modules telling and playing describe the last three."""
 NAME = re.compile(r"(\d+)-[\w-]+")
 
 
@@ -124,7 +130,6 @@ class _Reader:
             name=self._name,
             number=number,
             title=self._title,
-            points=tuple(self._points),
             runs=runs,
         )
 
@@ -149,7 +154,7 @@ class _Reader:
         elif words:
             if self._asked is not None and not self._asked.newest:
                 raise self._fault("a question comes with its answers: ### ANSWER")
-            self._frames.append(Frame(words=words))
+            self._frames.append(Frame(words=words, points=[*self._points]))
 
     def _name_it(self, title: str) -> None:
         if self._title:
@@ -158,10 +163,7 @@ class _Reader:
 
     def _point(self, point: str) -> None:
         if not POINT.fullmatch(point):
-            raise self._fault(
-                f"{point!r} points at nothing: write around A B, look at A, aside, in short, "
-                "without clocks, play GAME, or show votes, tickets, numbers, list or members"
-            )
+            raise self._fault(f"{point!r} points at nothing; {__name__} lists what may follow a >")
         is_for_all = self._runs == [[]] and self._asked is None
         (self._points if is_for_all else self._newest.points).append(point)
 

@@ -1,13 +1,15 @@
 """What a picture of the story shows: one instant of a run, as plain data."""
 
+import math
 from collections.abc import Mapping
 from typing import Any, TypeAlias
 
-from composable_paxos import LOWEST
+from composable_paxos import LOWEST, AcceptorState
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen
 from multipaxos.instruments.lab.story.past import Past
-from multipaxos.instruments.lab.story.words import word_of, word_of_command, words_of_message
+from multipaxos.instruments.lab.story.words import word_of, word_of_order, words_of_message
+from multipaxos.instruments.simulation.calls import ClientCall
 from multipaxos.instruments.simulation.server import SimulatedServer
 from multipaxos.instruments.simulation.stage import Stage
 from multipaxos.trace import plain
@@ -15,24 +17,29 @@ from multipaxos.trace import plain
 Scene: TypeAlias = dict[str, Any]
 """*servers* by name, *orders* of their customers, *chosen* values, and messages *under_way*."""
 
+SOLD_OUT = "sold out"
+ROUND = ("Prepare", "Promise", "Accept", "Accepted", "Nack")
+
 
 class Onlooker:
     """
     Observes a *stage*: its disks and network for the present, its trace for the past.
 
-    State: the *past*, and the number of *events* in it.
+    Until the story has introduced slots there is *one_ticket*, and later slots are not shown.
+    Other state: the *past*, and the number of events in it.
     """
 
-    def __init__(self, stage: Stage) -> None:
+    def __init__(self, stage: Stage, *, one_ticket: bool) -> None:
         """Look at *stage*, on which nothing has happened yet."""
+        self.one_ticket = one_ticket
+        self.past = Past()
         self._stage = stage
-        self._past = Past()
         self._events = 0
 
     def forget_answers(self) -> None:
         """Remove the customers who have been answered."""
         self._watch()
-        self._past.answered.clear()
+        self.past.answered.clear()
 
     def look(self) -> Scene:
         """Return the current scene."""
@@ -44,32 +51,35 @@ class Onlooker:
             "chosen": self._chosen(servers),
             "under_way": self._under_way(),
         }
-        slot = min(server["at"] for server in servers.values())
-        found = {"asked": [*self._past.asked.get(slot, ())], "walls": self._walls()}
+        found = {
+            "asked": [*self.past.asked.get(1, ())] if self.one_ticket else [],
+            "walls": self._walls(),
+            "has_slots": not self.one_ticket,
+        }
         return scene | {name: value for name, value in found.items() if value}
+
+    def _shows(self, slot: int) -> bool:
+        return slot <= 1 or not self.one_ticket
 
     def _watch(self) -> None:
         events = self._stage.events
         for event in events[self._events :]:
-            self._past.see(event)
+            self.past.see(event)
         self._events = len(events)
 
     def _server(self, server: SimulatedServer) -> dict[str, Any]:
         state, now = server.disk.state, self._stage.cluster.time.now
-        status = "up" if server.up else "down"
-        if self._past.sleeps.get(server.uid, now) < now:
-            status = "asleep"
+        status = "down" if not server.up else "asleep" if server.gate.closed else "up"
         shown: dict[str, Any] = {"status": status, "at": 0 if state is None else state.instance}
         if state is None or state.is_blank:
             return shown | {"blank": True}
-        votes = state.acceptor
-        if votes.promised_id > LOWEST:
-            shown["promised"] = str(votes.promised_id)
-        if votes.accepted_id > LOWEST:
-            shown["accepted"] = [str(votes.accepted_id), word_of(plain(votes.accepted_value))]
-        learned = self._past.lists.get(server.uid)
+        if server.uid in self.past.voteless:
+            shown["voteless"] = True
+        if self._shows(state.instance):
+            shown |= _votes(state.acceptor)
+        learned = sorted(self.past.lists.get(server.uid, {}).items())
         if learned:
-            shown["list"] = [[slot, learned[slot]] for slot in sorted(learned)]
+            shown["list"] = [[slot, word] for slot, word in learned if self._shows(slot)]
         if state.snapshot.charter is not None:
             shown["members"] = list(state.snapshot.charter.voters)
         return shown | self._clocks(server, now)
@@ -78,36 +88,51 @@ class Onlooker:
         """Return what *server* waits for, and how much is left of the lease that it knows of."""
         shown: dict[str, Any] = {}
         if server.driver is not None and server.driver.seconds_left(Timer.BACKOFF) > 0:
-            shown["backs_off"] = True
-        if server.up and server.uid in self._past.leases:
-            master, begun, ends = self._past.leases[server.uid]
-            shown["lease"] = [master, round(max(0.0, (ends - now) / (ends - begun)), 3)]
+            shown["backs_off"] = self._shows(server.replica.instance)
+        if server.up and server.uid in self.past.leases:
+            master, begun, ends = self.past.leases[server.uid]
+            left = max(0.0, ends - now)
+            seconds = math.ceil(10 * round(left * server.clock.rate, 6)) / 10
+            shown["lease"] = [master, round(left / (ends - begun), 3), seconds]
             shown["trusts"] = server.trusts_lease
         return shown
 
     def _orders(self) -> list[dict[str, Any]]:
         """Return the pending orders, and those answered recently."""
-        orders = []
-        for request, call in self._stage.cluster.calls.items():
-            order: dict[str, Any] = {"at": call.tried[-1], "value": word_of_command(call.command)}
-            if isinstance(call.outcome, Chosen):
-                result = plain(call.outcome.result)
-                order["told"] = result if isinstance(result, str) else "yes"
-                if call.outcome.link < self._past.chosen_before[str(request)]:
-                    order["stale"] = True
-            elif call.answered:
-                order["told"] = "nothing"
-            if not call.answered or str(request) in self._past.answered:
-                orders.append(order)
-        return orders
+        return [
+            self._order(str(request), call)
+            for request, call in self._stage.cluster.calls.items()
+            if not call.answered or str(request) in self.past.answered
+        ]
+
+    def _order(self, request: str, call: ClientCall) -> dict[str, Any]:
+        uid, value = call.tried[-1], word_of_order(call.command, request)
+        order: dict[str, Any] = {"at": uid, "value": value, "id": request}
+        if self.one_ticket and self.past.lists.get(uid, {}).get(1, value) != value:
+            order["told"] = SOLD_OUT
+        elif isinstance(call.outcome, Chosen):
+            order["told"] = (plain(call.outcome.result) or "nobody") if value == "read" else "yes"
+            if call.outcome.link < self.past.chosen_before[request]:
+                order["stale"] = value == "read"
+        elif call.answered:
+            order["told"] = "nothing"
+        elif self.past.waits.get(request) != uid or not self._stage.cluster.servers[uid].up:
+            order["orphaned"] = True
+        return order
 
     def _chosen(self, servers: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-        """Return what is chosen for the newest slot, as long as a server has yet to learn it."""
-        choices = self._past.choices
-        newest = max((choice["slot"] for choice in choices), default=0)
+        """Return the choices for a slot with two values, else for the newest until all know it."""
+        slots: dict[int, list[Mapping[str, Any]]] = {}
+        for choice in self.past.choices:
+            if self._shows(choice["slot"]):
+                slots.setdefault(choice["slot"], []).append(choice)
+        for choices in slots.values():
+            if len({choice["value"] for choice in choices}) > 1:
+                return choices
+        newest = max(slots, default=0)
         if all(server["at"] > newest for server in servers.values() if server["status"] == "up"):
             return []
-        return [choice for choice in choices if choice["slot"] == newest]
+        return slots.get(newest, [])
 
     def _under_way(self) -> list[dict[str, Any]]:
         hand = self._stage.hand
@@ -119,6 +144,7 @@ class Onlooker:
                 **words_of_message(_fields(plain(envelope.message))),
             }
             for envelope in hand.on_their_way()
+            if self._shows(envelope.instance) or type(envelope.message).__name__ not in ROUND
         ]
 
     def _walls(self) -> list[int]:
@@ -133,6 +159,15 @@ class Onlooker:
                 for other in uids[place:]
             )
         ]
+
+
+def _votes(acceptor: AcceptorState) -> dict[str, Any]:
+    votes: dict[str, Any] = {}
+    if acceptor.promised_id > LOWEST:
+        votes["promised"] = str(acceptor.promised_id)
+    if acceptor.accepted_id > LOWEST:
+        votes["accepted"] = [str(acceptor.accepted_id), word_of(plain(acceptor.accepted_value))]
+    return votes
 
 
 def _fields(message: Any) -> Mapping[str, Any]:

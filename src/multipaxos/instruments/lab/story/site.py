@@ -2,8 +2,8 @@
 Export the lab as a static site that works under any path, and offline.
 
 ``index.html`` holds all chapters of the story, precomputed. ``runs`` has a lab page for each run,
-which "Take the wheel" opens. ``lab.html`` opens links to other runs. With Python for the browser,
-runs can be changed as in the served lab; without it, or from a disk, they are read-only.
+which the link "Lab" opens. ``lab.html`` opens links to other runs. With Python for the browser,
+pictures and runs can be changed as in the served lab; without it, or from a disk, they cannot.
 """
 
 from collections.abc import Iterator

@@ -6,26 +6,30 @@ The page gets plain data. Frames are named by position: ``3.4`` is the fourth of
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any
 
-from multipaxos.instruments.lab.game import GAMES
+from multipaxos.instruments.lab.play import OFFSTAGE
 from multipaxos.instruments.lab.story.chapter import Chapter, Frame, Question, StoryError
+from multipaxos.instruments.lab.story.excerpts import excerpt
+from multipaxos.instruments.lab.story.moves import Offers, offers
+from multipaxos.instruments.lab.story.playground import Playground, is_drawn
 from multipaxos.instruments.lab.story.playing import Beat, Playing, settings_of
 from multipaxos.instruments.lab.story.reading import chapters
+from multipaxos.instruments.lab.story.sliders import SLIDERS
 
 LETTERS = "abcdefgh"
-GAME = "play "
-"""Marks a frame that offers a game, whose name follows."""
 ASIDE = "aside"
 """Marks a hypothetical frame: its commands are undone afterwards."""
+WITH_SLOTS = {"show list", "show members"}
+"""A run with one of these points has more than one ticket."""
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Shot:
     """
-    A played *frame*, its *run*, and the number of *events* at that point.
+    A played *frame*, its *run*, and at that point its *past* frames, *events* and *offers*.
 
     It starts from the last scene of *since*. *side* is its position within a wrong answer, and
     empty in the main story. *futures* are the runs that continue from here; they determine which
@@ -37,17 +41,36 @@ class Shot:
     side: str
     beats: Sequence[Beat]
     run: Playing
+    past: Sequence[Frame]
     events: int
+    offers: Offers
     futures: Sequence[Playing]
 
 
 @cache
 def told(number: int) -> Mapping[str, Any]:
     """Return the chapter with this *number* as plain data. Raises StoryError."""
-    for chapter in chapters():
-        if chapter.number == number:
-            return tell(chapter)
-    raise StoryError(f"there is no chapter {number}: they are counted from 1 to {len(chapters())}")
+    return tell(_chapter(number))
+
+
+def touched(name: str, moves: Sequence[str], *, stop: int | None = None) -> Mapping[str, Any]:
+    """
+    Make the reader's *moves* in the frame *name*, with its slider at *stop*. Raises StoryError.
+
+    Return what the last of them leads to, as plain data.
+    """
+    shot = _named_shots(_chapter_of(name)).get(name)
+    if shot is None:
+        raise StoryError("the story has no frame of that name")
+    slider = SLIDERS.get("".join(shot.frame.pointed("drag")))
+    if slider is None or stop is None:
+        run = shot.run.replayed(shot.past)
+    elif stop < len(slider.values):
+        run = slider.play(shot.run, shot.frame, slider.values[stop])
+    else:
+        raise StoryError(f"the slider has {len(slider.values)} stops")
+    touch = Playground(run, shot.frame).touch(moves)
+    return touch | {"script": _script(run, "By hand, from the story")}
 
 
 def titles() -> list[str]:
@@ -55,16 +78,32 @@ def titles() -> list[str]:
     return [chapter.title for chapter in chapters()]
 
 
+def _chapter_of(name: str) -> int:
+    number = name.partition(".")[0]
+    return next((one.number for one in chapters() if str(one.number) == number), 0)
+
+
+@cache
+def _named_shots(number: int) -> Mapping[str, Shot]:
+    shots = _shots(_chapter(number))
+    return dict(zip(_names(number, shots), shots, strict=True))
+
+
+def _chapter(number: int) -> Chapter:
+    for chapter in chapters():
+        if chapter.number == number:
+            return chapter
+    raise StoryError(f"there is no chapter {number}: they are counted from 1 to {len(chapters())}")
+
+
 def tell(chapter: Chapter) -> Mapping[str, Any]:
     """Play *chapter*, and return it as plain data. Raises StoryError."""
-    shots = [shot for frames in chapter.runs for shot in _played(chapter, frames)]
+    shots = _shots(chapter)
     names = _names(chapter.number, shots)
     runs = list(dict.fromkeys(shot.run for shot in shots))
     frames = []
     for place, shot in enumerate(shots):
-        plain = (
-            _plain(shot, chapter.points) | _way(shots, names, place) | {"run": runs.index(shot.run)}
-        )
+        plain = _plain(shot) | _way(shots, names, place) | {"run": runs.index(shot.run)}
         if shot.since is not None:
             plain["since"] = names[shots.index(shot.since)]
         frames.append(plain)
@@ -72,16 +111,21 @@ def tell(chapter: Chapter) -> Mapping[str, Any]:
         "number": chapter.number,
         "title": chapter.title,
         "frames": frames,
-        "runs": [run.script(chapter.title) for run in runs],
+        "runs": [_script(run, chapter.title) + _tidying(run) for run in runs],
     }
 
 
 # -- the runs --------------------------------------------------------------------------------------
 
 
+def _shots(chapter: Chapter) -> list[Shot]:
+    return [shot for frames in chapter.runs for shot in _played(chapter, frames)]
+
+
 def _played(chapter: Chapter, frames: Sequence[Frame]) -> Iterator[Shot]:
     """Play one run of *chapter*, including its asides and wrong answers."""
-    run = Playing(chapter.name, settings_of(frames[0]))
+    points = {point for frame in frames for point in frame.points}
+    run = Playing(chapter.name, settings_of(frames[0]), one_ticket=not points & WITH_SLOTS)
     newest: Shot | None = None
     for frame in frames:
         if ASIDE in frame.points:
@@ -122,7 +166,9 @@ def _shot(
         since=since,
         beats=beats,
         run=run,
+        past=tuple(run.frames),
         events=run.events,
+        offers=offers(run, beats[-1].scene),
         futures=[run, *futures],
     )
 
@@ -170,36 +216,81 @@ def _question(question: Question, name: str, following: str) -> dict[str, Any]:
     return {"words": question.words, "answers": answers}
 
 
-def _plain(shot: Shot, points: Sequence[str]) -> dict[str, Any]:
+def _plain(shot: Shot) -> dict[str, Any]:
     frame = shot.frame
-    beats = [_beat(beat, shot.futures) for beat in shot.beats]
+    beats = [_beat(beat, shot).plain() for beat in shot.beats]
     changes = [
         beat
         for place, beat in enumerate(beats)
         if place == 0 or beat != {"scene": beats[place - 1]["scene"]}
     ]
-    plain: dict[str, Any] = {"words": frame.words, "beats": changes, "at": shot.events}
-    if frame.note:
-        plain["note"] = frame.note
-    for point in frame.points:
-        if point.startswith(GAME):
-            plain["play"] = _game(point.removeprefix(GAME))
-    return plain | {"points": [point.split() for point in (*frame.points, *points)]}
+    drag = "".join(frame.pointed("drag"))
+    extras = {
+        "note": frame.note,
+        "code": [excerpt(name) for name in frame.pointed("code")],
+        "dare": "".join(frame.pointed("dare")),
+        "is_solved": bool(frame.pointed("solution")),
+        "drag": drag,
+        "slider": _slider(shot, drag) if drag in SLIDERS else None,
+    }
+    return {
+        "words": frame.words,
+        "beats": changes,
+        "at": shot.events,
+        "offers": shot.offers,
+        "look": _look(frame),
+    } | {name: extra for name, extra in extras.items() if extra}
 
 
-def _game(name: str) -> str:
-    """Return the script that the game called *name* begins with. Raises StoryError."""
-    found = next((game for game in GAMES if game.name == name), None)
-    if found is None:
-        raise StoryError(f"there is no game {name!r}: {', '.join(game.name for game in GAMES)}")
-    return found.script
+def _look(frame: Frame) -> dict[str, Any]:
+    """Return how the page is to draw *frame*."""
+    around = [point.partition(": ") for point in frame.pointed("around")]
+    return {
+        "around": [members.split() for members, _, _ in around],
+        "labels": [label for _, _, label in around],
+        "lit": [uid for point in frame.pointed("look") for uid in point.split()[1:]],
+        "view": frame.view,
+        "isPlain": bool(frame.pointed("plain")),
+        "hasClocks": not frame.pointed("without"),
+    }
 
 
-def _beat(beat: Beat, futures: Sequence[Playing]) -> dict[str, Any]:
-    under_way = [m for m in beat.scene["under_way"] if _matters(m["id"], futures)]
-    plain: dict[str, Any] = {"scene": beat.scene | {"under_way": under_way}}
-    moves = {"moved": list(beat.moved), "lost": list(beat.lost)}
-    return plain | {name: messages for name, messages in moves.items() if messages}
+def _slider(shot: Shot, name: str) -> dict[str, Any]:
+    slider, stops = SLIDERS[name], []
+    for value in slider.values:
+        run = slider.play(shot.run, shot.frame, value)
+        scene = run.onlooker.look()
+        scene["under_way"] = []
+        stops.append(
+            {
+                "value": f"{value} {slider.unit}",
+                "words": slider.describe(run),
+                "beats": [{"scene": scene}],
+                "offers": offers(run, scene),
+                "script": _script(run, slider.label),
+            }
+        )
+    return {"label": slider.label, "stops": stops}
+
+
+def _script(run: Playing, title: str) -> str:
+    return "\n".join([f"# {title}", "", *run.script, ""])
+
+
+def _tidying(run: Playing) -> str:
+    """Return the command that keeps the lab from drawing messages that the story never drew."""
+    return "" if run.frames[-1].pointed("dare") else f"drop all{OFFSTAGE}\n"
+
+
+def _beat(beat: Beat, shot: Shot) -> Beat:
+    """Leave only the messages in flight that the story is about; in a dare, that is any of them."""
+    is_dare = shot.frame.pointed("dare")
+    under_way = [
+        message
+        for message in beat.scene["under_way"]
+        if (is_drawn(message) if is_dare else _matters(message["id"], shot.futures))
+    ]
+    return replace(beat, scene=beat.scene | {"under_way": under_way})
 
 
 def _matters(message: int, futures: Sequence[Playing]) -> bool:

@@ -1,0 +1,60 @@
+// The picture on the page: what it shows now, and in which layout.
+
+import { domNode } from "./dom.js";
+import { storyRowsMax } from "./story-card.js";
+import { storyPlay } from "./story-motion.js";
+import { storyLanes } from "./story-parking.js";
+import { storyPart } from "./story-text.js";
+import { storyDescription } from "./story-words.js";
+
+const STORY_TALL = 1.5; // below this ratio of width to height, the servers are stacked
+
+const storyScenes = (views) => views.flatMap(({ beats }) => beats.map(({ scene }) => scene));
+
+/** State: the `offers` for what is drawn, and how to `paint` it again. */
+export class StoryScreen {
+  constructor() {
+    this.svg = storyPart("picture");
+    this.offers = {};
+    this.paint = () => {};
+    this.stop = () => {};
+    addEventListener("resize", () => this.settle());
+  }
+
+  get isTall() {
+    const { clientWidth, clientHeight } = this.svg.parentElement;
+    return clientWidth < clientHeight * STORY_TALL;
+  }
+
+  /** End any motion, and draw where it leads. */
+  settle() {
+    this.stop();
+    this.paint(false);
+  }
+
+  /** Let *paint* draw the picture from now on, below these proposal *numbers*. */
+  use(paint, { offers = {}, numbers = [], moves = false } = {}) {
+    this.stop();
+    Object.assign(this, { paint, offers });
+    storyPart("menu").hidePopover();
+    storyPart("numbers").hidden = numbers.length === 0;
+    storyPart("numbers").replaceChildren(...numbers.map((number, place) => {
+      const step = domNode("li", { text: number });
+      step.style.setProperty("--step", place / Math.max(3, numbers.length - 1));
+      return step;
+    }));
+    paint(moves);
+  }
+
+  /** Show the *beats* that follow the scene *since*, with room for the cards of the views that are its *kin*. */
+  show({ beats, since = null, look, offers, kin = [] }, moves = false) {
+    const scenes = storyScenes([{ beats }]);
+    const paint = (inMotion) => {
+      const rows = storyRowsMax(scenes, look);
+      const sized = { ...look, offers, isTall: this.isTall, rows, most: Math.max(rows, storyRowsMax(storyScenes(kin), look)) };
+      this.stop = storyPlay(this.svg, beats, since, { ...sized, lanes: storyLanes(scenes, sized) }, inMotion);
+      this.svg.ariaLabel = storyDescription(scenes.at(-1), look);
+    };
+    this.use(paint, { offers, moves, numbers: look.view === "numbers" ? scenes.at(-1).asked : [] });
+  }
+}

@@ -1,0 +1,117 @@
+"""The reader's moves in a picture: the real protocol goes on, and a sentence says what happened."""
+
+from collections.abc import Mapping
+from random import Random
+from typing import Any
+
+import pytest
+
+from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.story.chapter import StoryError
+from multipaxos.instruments.lab.story.telling import titles, told, touched
+
+
+def frame_saying(words: str) -> Mapping[str, Any]:
+    """Return the first frame with these *words*."""
+    frames = (one for number in range(1, len(titles()) + 1) for one in told(number)["frames"])
+    found: Mapping[str, Any] = next(frame for frame in frames if words in frame["words"])
+    return found
+
+
+@pytest.mark.parametrize(
+    "words, moves, sentence",
+    [
+        (
+            "Then A, the proposer, dies",
+            ["run"],
+            "B hears no result, and takes over the vote; the ticket goes to x.",
+        ),
+        (
+            "C has never heard of x",
+            ["crash B, run"],
+            "C cannot get a majority of answers, so z must wait.",
+        ),
+        (
+            "C has never heard of x",
+            ["crash B, run", "restart A, run"],
+            "C gets too few answers, and asks again; the ticket goes to x.",
+        ),
+        ("Each server counts", ["read A, run"], "A answers z, which is up to date."),
+        ("At half speed", ["read A, run"], "A answers z, which is out of date."),
+        ("It fills the gap", ["order B, run"], "Slot 4 goes to w."),
+        ("It fills the gap", ["crash B"], "B forgets everything that is not on its disk."),
+    ],
+)
+def test_the_protocol_goes_on_from_a_move(words: str, moves: list[str], sentence: str) -> None:
+    """Timers run too: servers ask again, and take over from a dead proposer."""
+    assert touched(frame_saying(words)["name"], moves)["words"] == sentence
+
+
+def test_a_held_message_waits_while_the_rest_goes_on() -> None:
+    """It stays in the picture, and can still be delivered."""
+    frame = frame_saying("B promises, and adds")
+    (promise,) = frame["beats"][-1]["scene"]["under_way"]
+    number = f"#{promise['id']}"
+
+    answer = touched(frame["name"], [f"hold {number}, run"])
+
+    scene = answer["beats"][-1]["scene"]
+    assert scene["under_way"] == [promise | {"held": True}]
+    assert scene["servers"]["C"]["list"] == [[1, "x"]]
+    assert ["Deliver it", f"deliver {number}"] in answer["offers"][number]
+
+
+def test_until_there_are_slots_the_loser_gets_no_ticket() -> None:
+    """The servers would give z the next slot, which the reader would take for a second sale."""
+    answer = touched(frame_saying("C has never heard of x")["name"], ["run"])
+
+    scene = answer["beats"][-1]["scene"]
+    assert [order.get("told") for order in scene["orders"]] == [None, "sold out"]
+    assert scene["servers"]["C"]["list"] == [[1, "x"]]
+
+
+def test_a_move_starts_from_where_the_slider_stands() -> None:
+    """A's clock is right at the first stop, and 10 % slow at the last."""
+    name = frame_saying("Slow down A")["name"]
+
+    trusts = [
+        touched(name, ["pause C"], stop=stop)["since"]["servers"]["A"]["trusts"] for stop in (0, 10)
+    ]
+
+    assert trusts == [False, True]
+
+
+@pytest.mark.parametrize("chapter", range(1, len(titles()) + 1))
+def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
+    """The lab plays the same run, and servers that keep the rules never disagree in it."""
+    rng = Random(chapter)
+    for frame in rng.sample(told(chapter)["frames"], 3):
+        answer, moves = frame, []
+        for _ in range(3):
+            _, move = rng.choice(rng.choice(list(answer["offers"].values())))
+            moves.append(move + rng.choice(["", ", run"]))
+            answer = touched(frame["name"], moves)
+
+        stage = play(answer["script"]).stage
+        assert stage.setup.bug or "twice" not in answer["words"], (frame["name"], moves)
+
+
+@pytest.mark.parametrize(
+    "name, moves, stop, sentence",
+    [
+        ("3.99", ["run"], None, "no frame of that name"),
+        ("", ["run"], None, "there is no chapter"),
+        ("3.1", [], None, "1 to 100 moves"),
+        ("3.1", ["run"] * 101, None, "1 to 100 moves"),
+        ("3.1", ["restart A"], None, "not possible in this picture"),
+        ("3.1", ["advance 1000s"], None, "not possible in this picture"),
+        ("3.1", ["solve"], None, "not possible in this picture"),
+        ("7.14", ["run"], 11, "the slider has 11 stops"),
+    ],
+)
+def test_an_impossible_move_gets_a_sentence(
+    name: str, moves: list[str], stop: int | None, sentence: str
+) -> None:
+    """Only what the picture offers is played."""
+    with pytest.raises(StoryError, match=sentence):
+        touched(name, moves, stop=stop)
