@@ -146,7 +146,7 @@ def test_the_size_does_not_depend_on_the_way_to_a_state(
     state = machine.initial()
 
     for pipeline in pipelines:
-        state = apply_within(1, machine, state, pack(pipeline, reads=False)).state
+        state = apply_within(1, machine, state, pack(pipeline, reads=False))[0]
         assert size_of(state) == size_of(Map(state.items()) if isinstance(state, Map) else state)
 
 
@@ -171,7 +171,7 @@ def test_a_machine_of_ones_own_has_a_quota_too() -> None:
     """Its whole state is measured."""
     machine, add = Pipelining(Log()), ("ADD", "x" * (MIB // 2))
 
-    first = apply_within(1, machine, (), add)
+    state, result, _ = apply_within(1, machine, (), add)
 
-    assert first.result is True
-    assert is_over_quota(apply_within(1, machine, first.state, add).result)
+    assert result is True
+    assert is_over_quota(apply_within(1, machine, state, add)[1])

@@ -165,6 +165,16 @@ def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) ->
     assert service.port.info()["Stats"]["evicted_clients"] == 1
 
 
+def test_a_closed_connection_holds_nothing() -> None:
+    """The garbage collector may not come for a long time."""
+    connection, _ = Service(value_bytes_max=2**20).connect()
+    connection.dataReceived(MULTI + (request("SET", "k", LARGE) * 2)[:-10])
+
+    connection.connectionLost()
+
+    assert (len(connection.intake), connection.intake.session.queued) == (0, None)
+
+
 def test_unread_replies_count_until_they_are_read() -> None:
     """An idle client counts for nothing, however much it has sent."""
     service = Service(value_bytes_max=2**20)

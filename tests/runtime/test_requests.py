@@ -92,4 +92,5 @@ def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> Non
 
     outcomes_of(requests, reactor, "SET k v EXAT 9 NOW 7000")
 
-    assert requests.driver.replica.snapshot.value["k"] == ("v", 2_000_000)
+    after = requests.driver.replica.snapshot
+    assert after.value["k"] == ("v", after.time + 2_000_000)

@@ -5,8 +5,7 @@ All servers measure the state alike, so they refuse the same writes. A write tha
 state larger is never refused, so a state above its quota stays whole, and can be trimmed.
 """
 
-from collections.abc import Iterable
-from typing import NamedTuple
+from itertools import starmap
 from weakref import ref
 
 from immutables import Map
@@ -43,39 +42,35 @@ _sizes: dict[int, tuple[int, "ref[Map[str, State]]"]] = {}
 """The sizes of the states in use, by identity. To measure a large one takes a long time."""
 
 
-class Done(NamedTuple):
-    """The *state* after a command, its *result*, and those of its commands that were *applied*."""
-
-    state: State
-    result: Result
-    applied: tuple[Command, ...]
-
-
-def apply_within(quota_mib: int, machine: StateMachine, state: State, command: Command) -> Done:
+def apply_within(
+    quota_mib: int, machine: StateMachine, state: State, command: Command
+) -> tuple[State, Result, tuple[Command, ...]]:
     """
     Apply *command*, unless that makes *state* grow beyond *quota_mib*; 0 means no limit.
 
-    A transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
+    Return the state after it, its result, and those of its commands that were applied. A
+    transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
     """
     size = size_of(state)
     size_max = max(size, quota_mib * MIB)
     # A transaction of short commands must not build gigabytes, only to be refused then.
-    if not quota_mib or padding_of(command) <= max(size_max - size, COMMAND_BYTES_MAX):
+    padding = padding_of(command)
+    if padding <= COMMAND_BYTES_MAX or size + padding <= size_max or not quota_mib:
         after, result = apply_safely(machine, state, command)
         if after is state:
-            return Done(state, result, ())
-        if _size_after(machine, state, after, command) <= size_max or not quota_mib:
-            return Done(after, result, (command,))
+            return state, result, ()
+        if _size_after(machine, command, state, size, after) <= size_max or not quota_mib:
+            return after, result, (command,)
     steps = machine.steps(command)
     if steps == (command,):
-        return Done(state, _over_quota(quota_mib), ())
+        return state, _over_quota(quota_mib), ()
     results: list[Result] = []
     applied: list[Command] = []
     for step in steps:
         state, result, done = apply_within(quota_mib, machine, state, step)
         results.append(result)
         applied += done
-    return Done(state, tuple(results), tuple(applied))
+    return state, tuple(results), tuple(applied)
 
 
 def size_of(state: State) -> int:
@@ -85,10 +80,11 @@ def size_of(state: State) -> int:
     >>> size_of(Map({"key": "é"}))
     133
     """
-    if not isinstance(state, Map):
-        return _size_of_item(state)
     known = _sizes.get(id(state))
-    return _remember(state, _size_of_entries(state.items())) if known is None else known[0]
+    if known is not None:
+        return known[0]
+    size = _size_of_item(state)
+    return _remember(state, size) if isinstance(state, Map) else size
 
 
 def padding_of(command: Command) -> int:
@@ -112,15 +108,22 @@ def _padding_of_one(command: Command) -> int:
             return FLOAT_CHARACTERS_MAX if command[0] == "INCRBYFLOAT" else 0
 
 
-def _size_after(machine: StateMachine, before: State, after: State, command: Command) -> int:
-    """Return the size of the state *after* *command*; of a keyed one, measure only what changed."""
-    is_keyed = machine.is_keyed and isinstance(before, Map) and isinstance(after, Map)
+def _size_after(
+    machine: StateMachine, command: Command, before: State, size: int, after: State
+) -> int:
+    """Return the size *after* *command*, given the *size* *before*; measure only what changed."""
+    is_keyed = machine.is_keyed and type(before) is type(after) is Map
     keys = machine.keys_of_all((command,)) if is_keyed else None
     if keys is None:
         return size_of(after)
-    new = _size_of_entries([(key, after[key]) for key in keys if key in after])
-    old = _size_of_entries([(key, before[key]) for key in keys if key in before])
-    return _remember(after, size_of(before) + new - old)
+    for key in keys:
+        old, new = before.get(key), after.get(key)
+        if type(old) is type(new) is str and old.isascii() and new.isascii():
+            size += len(new) - len(old)
+        else:
+            size += _size_of_entry(key, new) if key in after else 0
+            size -= _size_of_entry(key, old) if key in before else 0
+    return _remember(after, size)
 
 
 def _remember(state: Map[str, State], size: int) -> int:
@@ -129,14 +132,10 @@ def _remember(state: Map[str, State], size: int) -> int:
     return size
 
 
-def _size_of_entries(entries: Iterable[tuple[str, State]]) -> int:
-    size = 0
-    for key, item in entries:
-        if type(item) is str and item.isascii() and key.isascii():
-            size += ENTRY_BYTES + len(key) + len(item)
-        else:
-            size += ENTRY_BYTES + _size_of_item(key) + _size_of_item(item)
-    return size
+def _size_of_entry(key: str, item: State) -> int:
+    if type(item) is str and item.isascii() and key.isascii():
+        return ENTRY_BYTES + len(key) + len(item)
+    return ENTRY_BYTES + _size_of_item(key) + _size_of_item(item)
 
 
 def _size_of_item(item: State) -> int:
@@ -149,7 +148,7 @@ def _size_of_item(item: State) -> int:
         case tuple():
             return ITEM_BYTES * len(item) + sum(map(_size_of_item, item))
         case Map():
-            return _size_of_entries(item.items())
+            return sum(starmap(_size_of_entry, item.items()))
         case _:
             return 0
 

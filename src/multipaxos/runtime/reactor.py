@@ -120,6 +120,13 @@ def is_drained(transport: TcpTransport) -> bool:
     )
 
 
+def discard_unsent(transport: TcpTransport) -> None:
+    """Free the write buffer of *transport*, which is closed or about to be aborted."""
+    twisted: Any = getattr(transport, "transport", transport)  # With TLS, the one below it.
+    twisted.dataBuffer, twisted.offset = b"", 0
+    twisted._tempDataBuffer, twisted._tempDataLen = [], 0  # noqa: SLF001 - they have no public names
+
+
 def send(transport: TcpTransport, data: bytes) -> None:
     """
     Send *data* now, as far as the network takes it, and the rest when it does.

@@ -19,7 +19,7 @@ from multipaxos.runtime.client_port.budget import Budget
 from multipaxos.runtime.client_port.connection import ClientConnection
 from multipaxos.runtime.client_port.replies import Info
 from multipaxos.runtime.memory import CLIENTS_SHARE, memory_bytes
-from multipaxos.runtime.reactor import Scheduler, TcpTransport
+from multipaxos.runtime.reactor import Scheduler, TcpTransport, discard_unsent
 from multipaxos.runtime.slices import Slices
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class ClientPort(Factory):
         self._telling = Slices(clock)
         self._to_be_told: deque[Callable[[], None]] = deque()
         self.connections: set[ClientConnection] = set()
-        self.budget = Budget(int(CLIENTS_SHARE * memory_bytes()), ClientConnection.evict)
+        self.budget = Budget(int(CLIENTS_SHARE * memory_bytes()), self._evict)
         self.loans: Loans | None = None
         self._opened = 0
         self._turned_away = 0
@@ -107,6 +107,11 @@ class ClientPort(Factory):
         """Unregister *connection*."""
         self.connections.discard(connection)
         self.budget.hold(connection, 0)
+        _release(connection)
+
+    def _evict(self, connection: ClientConnection) -> None:
+        connection.evict()
+        _release(connection)
 
     def tell_soon(self, tell: Callable[[], None]) -> None:
         """Queue a call to *tell*: thousands of clients may be watching a busy key."""
@@ -157,6 +162,15 @@ class ClientPort(Factory):
             connection.abort()
         if self.loans is not None:
             self.loans.close()
+
+
+def _release(connection: ClientConnection) -> None:
+    """Free what *connection* holds now: it is in reference cycles, which are rarely collected."""
+    intake = connection.intake
+    intake.clear()
+    intake.become(intake.session.without_transaction())
+    connection.output.stop()
+    discard_unsent(connection.tcp)
 
 
 class _OneTooMany(Protocol):

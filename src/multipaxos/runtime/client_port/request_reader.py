@@ -132,6 +132,12 @@ class RequestReader:
                 self._fed = len(received)
                 self.came_alone = True
 
+    def clear(self) -> None:
+        """Drop all that was received."""
+        self._stream, self._begin, self._headers = bytearray(), 0, _Headers()
+        self._ready.clear()
+        self._restart_parser()
+
     def next_request(self) -> list[bytes] | None:
         """
         Return the next request's arguments, at least one, or None while it is not complete.
