@@ -25,6 +25,8 @@ if TYPE_CHECKING:
         ProtocolError,
         Refused,
         RefusedError,
+        ReplicatedDict,
+        Snapshot,
         StaleValue,
         Unknown,
         UnknownOutcomeError,
@@ -32,10 +34,10 @@ if TYPE_CHECKING:
         connect,
         connect_async,
     )
-    from multipaxos.embedding import NotRunningError, ReplicatedValue
+    from multipaxos.embedding import BlockingReplicatedValue, NotRunningError, ReplicatedValue
     from multipaxos.errors import MultipaxosError
     from multipaxos.machines.state_machine import CommandForm, Failure, StateMachine
-    from multipaxos.runtime.config import ConfigError
+    from multipaxos.runtime.config import Config, ConfigError
     from multipaxos.runtime.options import NotStartedError
     from multipaxos.runtime.ports import StorageError
 
@@ -43,12 +45,14 @@ __all__ = [
     "AsyncValue",
     "AuthenticationError",
     "BadArgumentError",
+    "BlockingReplicatedValue",
     "Change",
     "Chosen",
     "ClientError",
     "ClosedError",
     "CommandError",
     "CommandForm",
+    "Config",
     "ConfigError",
     "Failure",
     "Member",
@@ -60,7 +64,9 @@ __all__ = [
     "ProtocolError",
     "Refused",
     "RefusedError",
+    "ReplicatedDict",
     "ReplicatedValue",
+    "Snapshot",
     "StaleValue",
     "StateMachine",
     "StorageError",
@@ -74,6 +80,8 @@ __all__ = [
 find_moved_modules()
 
 _HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
+    "BlockingReplicatedValue": "multipaxos.embedding",
+    "Config": "multipaxos.runtime.config",
     "CommandForm": "multipaxos.machines.state_machine",
     "Failure": "multipaxos.machines.state_machine",
     "ConfigError": "multipaxos.runtime.config",

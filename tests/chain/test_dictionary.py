@@ -295,7 +295,7 @@ def test_reads_are_told_from_writes() -> None:
     assert reads == {
         *("GET", "EXISTS", "TOUCH", "MGET", "STRLEN", "GETRANGE", "TYPE", "MEMORY"),
         *("KEYS", "SCAN", "RANDOMKEY", "DBSIZE"),
-        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "FINGERPRINT"),
+        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "FINGERPRINT", "GETPREFIX"),
     }
 
 

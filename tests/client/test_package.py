@@ -13,7 +13,17 @@ from tests.client.cluster import SocketCluster
 
 import multipaxos
 from multipaxos import client
-from multipaxos.client import async_value, calls, connect, connect_async, errors, servers, value
+from multipaxos.client import (
+    async_methods,
+    async_value,
+    calls,
+    connect,
+    connect_async,
+    errors,
+    mapping,
+    servers,
+    value,
+)
 from multipaxos.client.asynchronous import Streams
 from multipaxos.client.steps import Endpoint
 from multipaxos.errors import MultipaxosError
@@ -53,7 +63,9 @@ def test_errors_are_one_tree() -> None:
             assert name in (errors.__doc__ or "")
 
 
-@pytest.mark.parametrize("module", [client, value, async_value, calls, servers])
+@pytest.mark.parametrize(
+    "module", [client, value, async_methods, async_value, mapping, calls, servers]
+)
 def test_examples_in_docstrings_hold(module: ModuleType) -> None:
     """Every example is run as it stands; each docstring has a cluster of its own."""
     runner = doctest.DocTestRunner(optionflags=doctest.IGNORE_EXCEPTION_DETAIL)

@@ -449,7 +449,7 @@ def test_arguments_that_are_no_texts_are_a_mistake_of_the_program(tmp_path: Path
         (value,) = servers(tmp_path, "A", state="dictionary")
         async with running(value):
             with pytest.raises(TypeError, match="made of texts"):
-                await value.set("k", 5)  # type: ignore[call-overload]
+                await value.set("k", None)  # type: ignore[arg-type]
             with pytest.raises(RefusedError, match="too large"):
                 await value.set_many({"k": "v", "l": "x" * 2**21})
             await value.set("k", "v")

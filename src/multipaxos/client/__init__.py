@@ -15,9 +15,10 @@ Reading order: ``steps`` (the operations that the core asks a shell to perform),
 ``addresses`` and ``servers``, ``fate`` (what is known about a request), ``talk`` and ``watching``
 (the core), ``calls`` (each method as a command and how to read its result); ``roster`` and
 ``amending`` (the members, and how to change them); ``blocking`` and ``asynchronous`` (the shells),
-``opening`` and ``tls`` (their connections, where they are not plain), ``lanes``;
-``sharing`` (how calls share requests), with ``thread_sharing`` and ``async_sharing``; ``value`` and
-``async_value`` (the API); ``client`` makes a single attempt, for the command line.
+``opening`` and ``tls`` (their connections, where they are not plain), ``lanes``; ``sharing`` (how
+calls share requests), with ``thread_sharing`` and ``async_sharing``; ``async_methods``,
+``blocking_methods``, ``value``, ``async_value`` and ``mapping`` (the API); ``client`` makes a
+single attempt, for the command line.
 
 The asyncio part is loaded on first use, so that other programs start quickly.
 """
@@ -25,7 +26,7 @@ The asyncio part is loaded on first use, so that other programs start quickly.
 from typing import TYPE_CHECKING, Any
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
-from multipaxos.client.calls import StaleValue
+from multipaxos.client.calls import Snapshot, StaleValue
 from multipaxos.client.client import Client, HistoryLink
 from multipaxos.client.errors import (
     AuthenticationError,
@@ -41,6 +42,7 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.client.mapping import ReplicatedDict
 from multipaxos.client.roster import Member
 from multipaxos.client.servers import Identity
 from multipaxos.client.steps import Endpoint
@@ -74,8 +76,10 @@ __all__ = [
     "ProtocolError",
     "Refused",
     "RefusedError",
+    "ReplicatedDict",
     "Request",
     "RequestID",
+    "Snapshot",
     "StaleValue",
     "Unknown",
     "UnknownOutcomeError",

@@ -1,28 +1,36 @@
-"""The asyncio methods of a replicated value; all of them build on ``execute``."""
+"""
+The methods of a store, written once, as coroutines. All of them build on ``execute``.
+
+:mod:`~multipaxos.client.blocking_methods` derives the blocking ones, which the examples show.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, AnyStr, TypeVar, overload
+from typing import Any, AnyStr, TypeVar
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import amending, calls
 from multipaxos.client.amending import Amendment
-from multipaxos.client.calls import Call, Text
+from multipaxos.client.calls import Argument, Call, Snapshot, Text
 from multipaxos.client.roster import Member, Roster, members_of, rules_of
+from multipaxos.machines.patterns import literal
 
 A = TypeVar("A")
+
+DELETED_TOGETHER = 1000
+"""This many keys of the greatest length fit into one request."""
 
 
 class AsyncMethods(ABC):
     """
     Methods that return the results of :meth:`execute`, and raise its failed outcomes as errors.
 
-    All may raise RefusedError, CommandError and
-    UnknownOutcomeError, and whatever :meth:`execute` raises.
+    All may raise RefusedError, CommandError and UnknownOutcomeError, and whatever :meth:`execute`
+    raises. They call no public method, because the blocking class shares their code.
     """
 
     @abstractmethod
-    async def execute(self, *command: Text) -> Outcome:
+    async def execute(self, *command: Argument) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
 
     @abstractmethod
@@ -33,30 +41,17 @@ class AsyncMethods(ABC):
     async def _amend(self, amendment: Amendment, *, force: bool) -> int:
         """Make the change *amendment*; return the link that holds it."""
 
-    async def call(self, *command: Text) -> Any:
-        """Return the result of any *command*; CommandError if it failed."""
-        return calls.result_of(await self.execute(*command))
+    async def _execute(self, command: Sequence[Argument]) -> Outcome:
+        return await self.execute(*command)
+
+    async def _call(self, call: Call[A]) -> A:
+        return call.answer(await self.execute(*call.command))
 
     # -- one value, or one key ---------------------------------------------------------------------
 
-    @overload
-    async def set(self, value: Text, /) -> bool: ...
-
-    @overload
     async def set(
         self,
-        key: Text,
-        value: Text,
-        /,
-        *,
-        nx: bool = False,
-        xx: bool = False,
-        expires_seconds: float | None = None,
-    ) -> bool: ...
-
-    async def set(
-        self,
-        *arguments: Text,
+        *arguments: Argument,
         nx: bool = False,
         xx: bool = False,
         expires_seconds: float | None = None,
@@ -64,44 +59,70 @@ class AsyncMethods(ABC):
         """
         Set the value, or the value of a key; return whether it was set.
 
-        See :meth:`Value.set`.
+        With *nx*, set it only if the key does not exist yet; with *xx*, only if it does. The key is
+        gone after *expires_seconds*, counted from the call, and never before.
+
+        >>> value.set("hello")
+        True
+        >>> dictionary.set("colour", "blue", nx=True)
+        True
+        >>> dictionary.set("colour", "red", nx=True)
+        False
         """
         return await self._call(
             calls.set_value(*arguments, nx=nx, xx=xx, expires_seconds=expires_seconds)
         )
 
-    @overload
-    async def get(self, key: bytes, /) -> bytes | None: ...
+    async def get(self, *key: AnyStr) -> AnyStr | None:
+        """
+        Return the value, or the value of *key*; None if there is none.
 
-    @overload
-    async def get(self, *key: str) -> str | None: ...
+        >>> dictionary.get("shape") is None
+        True
+        """
+        found: AnyStr | None = await self._call(calls.get(*key))
+        return found
 
-    async def get(self, *key: Text) -> Any:
-        """Return the value, or the value of *key*; None if there is none."""
-        return await self._call(calls.get(*key))
+    async def compare_and_set(self, *arguments: Argument | None) -> bool:
+        """
+        Set the value, or that of a key, to *new* if it is *expected*; return whether it was.
 
-    @overload
-    async def compare_and_set(self, expected: Text | None, new: Text, /) -> bool: ...
+        An expected None means that there is no value yet.
 
-    @overload
-    async def compare_and_set(self, key: Text, expected: Text | None, new: Text, /) -> bool: ...
-
-    async def compare_and_set(self, *arguments: Text | None) -> bool:
-        """Set the value, or that of a key, to *new* if it is *expected*; return whether it was."""
+        >>> dictionary.compare_and_set("turn", None, "ann")
+        True
+        >>> dictionary.compare_and_set("turn", "bob", "ann")
+        False
+        """
         return await self._call(calls.compare_and_set(*arguments))
 
     # -- many keys --------------------------------------------------------------------------------
 
     async def delete(self, *keys: Text) -> int:
-        """Delete *keys*; return how many existed."""
-        return await self._call(calls.delete(*keys))
+        """
+        Delete *keys*; return how many existed.
+
+        >>> dictionary.set_many({"a": "1", "b": "2"})
+        >>> dictionary.delete("a", "b", "c")
+        2
+        """
+        return await self._call(calls.delete(*keys)) if keys else 0
 
     async def exists(self, *keys: Text) -> int:
         """Return how many of *keys* exist; a repeated key counts each time."""
-        return await self._call(calls.exists(*keys))
+        return await self._call(calls.exists(*keys)) if keys else 0
 
     async def expire(self, key: Text, seconds: float | None) -> bool:
-        """Expire *key* in *seconds*, or never if that is None. See :meth:`Value.expire`."""
+        """
+        Expire *key* in *seconds*, or never if that is None; tell whether that changed anything.
+
+        >>> dictionary.set("session", "ann", expires_seconds=60)
+        True
+        >>> dictionary.expire("session", None)
+        True
+        >>> dictionary.seconds_left("session")
+        inf
+        """
         return await self._call(calls.expire(key, seconds))
 
     async def seconds_left(self, key: Text) -> float | None:
@@ -109,47 +130,96 @@ class AsyncMethods(ABC):
         return await self._call(calls.seconds_left(key))
 
     async def increment(self, key: Text, amount: int = 1) -> int:
-        """Add *amount* to the whole number at *key*, or to 0 if there is none; return the sum."""
+        """
+        Add *amount* to the whole number at *key*, or to 0 if there is none; return the sum.
+
+        >>> dictionary.increment("visits")
+        1
+        >>> dictionary.increment("visits", 10)
+        11
+        >>> dictionary.set("visits", "many")
+        True
+        >>> dictionary.increment("visits")
+        Traceback (most recent call last):
+        multipaxos.client.errors.CommandError: value is not an integer or out of range
+        """
         return await self._call(calls.increment(key, amount))
 
     async def append(self, key: Text, text: Text) -> int:
         """Append *text* to the value of *key*; return the new length in bytes."""
         return await self._call(calls.append(key, text))
 
-    async def set_many(self, texts: Mapping[str, Text] | Mapping[bytes, Text]) -> None:
+    async def set_many(self, texts: Mapping[AnyStr, Argument]) -> None:
         """Set all these keys in one step: no reader sees only some of them set."""
-        await self._call(calls.set_many(texts))
+        if texts:
+            await self._call(calls.set_many(texts))
 
     async def get_many(self, *keys: AnyStr) -> list[AnyStr | None]:
         """Return the values of *keys* at one moment; None for each key that does not exist."""
-        return await self._call(calls.get_many(*keys))
+        return await self._call(calls.get_many(*keys)) if keys else []
+
+    async def get_prefix(self, prefix: AnyStr) -> Snapshot[AnyStr]:
+        """
+        Return the keys that begin with *prefix* and their values, all at one moment, as a dict.
+
+        To follow them from there without a gap, pass its ``link`` to ``watch`` as *from_link*.
+
+        >>> dictionary.set_many({"db/host": "alpha", "db/port": 5432, "debug": "no"})
+        >>> dictionary.get_prefix("db/")
+        {'db/host': 'alpha', 'db/port': '5432'}
+        """
+        return calls.snapshot_of(await self._execute(("GETPREFIX", prefix)))
+
+    async def delete_prefix(self, prefix: Text) -> int:
+        """
+        Delete the keys that begin with *prefix*; return how many were deleted.
+
+        It lists them, then deletes up to 1,000 in each step. A key that is added meanwhile stays.
+
+        >>> dictionary.set_many({"job[1]/a": "1", "job[1]/b": "2", "job1/a": "3"})
+        >>> dictionary.delete_prefix("job[1]/")
+        2
+        """
+        keys = await self._call(calls.keys(literal(*calls.as_texts([prefix])) + "*"))
+        deleted = 0
+        for first in range(0, len(keys), DELETED_TOGETHER):
+            deleted += await self._call(calls.delete(*keys[first : first + DELETED_TOGETHER]))
+        return deleted
 
     async def transaction(
         self,
-        watched: Mapping[str, Text | None] | Mapping[bytes, Text | None],
-        *commands: Sequence[Text],
+        watched: Mapping[AnyStr, Argument | None],
+        *commands: Sequence[Argument],
     ) -> list[Any] | None:
-        """Run *commands* atomically if the *watched* keys have these values: see :class:`Value`."""
+        """
+        Run *commands* atomically and once, if each *watched* key still has its value.
+
+        Return their results, or None if a key differs and nothing was done. Watch for None to
+        require that a key does not exist.
+
+        >>> dictionary.set("stock", "3")
+        True
+        >>> dictionary.transaction({"stock": "3"}, ("DECR", "stock"), ("SET", "order:17", "ann"))
+        [2, True]
+        >>> dictionary.transaction({"stock": "3"}, ("DECR", "stock")) is None
+        True
+        """
         return await self._call(calls.transaction(watched, commands))
-
-    @overload
-    async def keys(self, pattern: bytes) -> list[bytes]: ...
-
-    @overload
-    async def keys(self, pattern: str = "*") -> list[str]: ...
 
     async def keys(self, pattern: Text = "*") -> list[Any]:
         """Return the keys that match *pattern*: ``*``, ``?``, ``[abc]``, as in Redis."""
         return await self._call(calls.keys(pattern))
 
-    @overload
-    def scan(self, pattern: bytes) -> AsyncIterator[bytes]: ...
-
-    @overload
-    def scan(self, pattern: str = "*") -> AsyncIterator[str]: ...
-
     async def scan(self, pattern: Text = "*") -> AsyncIterator[Any]:
-        """Yield the keys that match *pattern*, fetched in batches. See :meth:`Value.scan`."""
+        """
+        Yield the keys that match *pattern*, fetched in batches.
+
+        A key that exists throughout is yielded; one that is added or deleted meanwhile may be.
+
+        >>> dictionary.set_many({"user:1": "ann", "user:2": "bob"})
+        >>> sorted(dictionary.scan("user:*"))
+        ['user:1', 'user:2']
+        """
         cursor = ""
         while cursor != calls.SCAN_END:
             cursor, found = await self._call(calls.scan(cursor or calls.SCAN_END, pattern))
@@ -159,6 +229,22 @@ class AsyncMethods(ABC):
     async def size(self) -> int:
         """Return the number of keys."""
         return await self._call(calls.size())
+
+    # -- anything ----------------------------------------------------------------------------------
+
+    async def call(self, *command: Argument) -> Any:
+        """
+        Return the result of any *command*, such as one of your own state machine.
+
+        Raises CommandError if the command fails.
+
+        >>> dictionary.call("SET", "colour", "blue", "GET") is None
+        True
+        >>> dictionary.call("INCR", "colour")
+        Traceback (most recent call last):
+        multipaxos.client.errors.CommandError: value is not an integer or out of range
+        """
+        return calls.result_of(await self._execute(command))
 
     # -- members and rules -------------------------------------------------------------------------
 
@@ -204,6 +290,3 @@ class AsyncMethods(ABC):
     async def set_rule(self, name: str, value: int, *, force: bool = False) -> int:
         """Change the rule *name* from the next link on; return the link that holds the change."""
         return await self._amend(amending.set_rule(name, value), force=force)
-
-    async def _call(self, call: Call[A]) -> A:
-        return call.answer(await self.execute(*call.command))

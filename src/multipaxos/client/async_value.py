@@ -2,36 +2,35 @@
 
 import json
 import time
-from collections.abc import AsyncIterator, Callable, Generator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Mapping
 from typing import Any, Self, TypeVar
 
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import calls
-from multipaxos.client.addresses import read_addresses
 from multipaxos.client.amending import Amendment
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.async_sharing import AsyncSharing, run
 from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_streams
-from multipaxos.client.calls import StaleValue, Text
+from multipaxos.client.calls import Argument, StaleValue, Text
 from multipaxos.client.connected import amend_through, roster
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.lanes import Lane, Lanes
-from multipaxos.client.opening import File, tls_context
+from multipaxos.client.opening import File, Where, find_cluster
 from multipaxos.client.roster import Roster
-from multipaxos.client.servers import Identity, Servers, check_name, check_timeout
+from multipaxos.client.servers import Identity, check_timeout
 from multipaxos.client.steps import Endpoint, Steps
 from multipaxos.client.talk import Talk
 from multipaxos.client.value import TIMEOUT_SECONDS
-from multipaxos.client.watching import Change, Watching, newest_link
+from multipaxos.client.watching import Change, Watching, link_before
 from multipaxos.client.wire import pack
 
 A = TypeVar("A")
 
 
 def connect_async(  # noqa: PLR0913 - as many as connect has
-    addresses: str | Sequence[str],
+    addresses: Where,
     *,
     timeout_seconds: float = TIMEOUT_SECONDS,
     password: str | None = None,
@@ -52,27 +51,18 @@ def connect_async(  # noqa: PLR0913 - as many as connect has
     >>> asyncio.run(main())
     'hello'
     """
-    given = read_addresses(addresses)
-    context = tls_context(
-        is_wanted=given.uses_tls,
-        ca_file=tls_ca_file,
-        certificate_file=tls_certificate_file,
-        key_file=tls_key_file,
+    cluster = find_cluster(
+        addresses,
+        password=password,
+        identities=identities,
+        tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
         opens_itself=open_streams is not connect_streams,
     )
-    if context is not None:
+    if cluster.tls is not None:
         from multipaxos.client.tls import opens_streams  # noqa: PLC0415 - most need no TLS
 
-        open_streams = opens_streams(context)
-    seconds = time.monotonic
-    lanes = Lanes(
-        name=check_name(name),
-        servers=Servers(given.endpoints()),
-        password=given.password if password is None else password,
-        seconds=seconds,
-        make_shell=lambda: AsyncShell(open_streams, seconds=seconds),
-        identities=identities,
-    )
+        open_streams = opens_streams(cluster.tls)
+    lanes = cluster.lanes(name, lambda: AsyncShell(open_streams, seconds=time.monotonic))
     return Connecting(AsyncValue(lanes, timeout_seconds=check_timeout(timeout_seconds)))
 
 
@@ -118,7 +108,7 @@ class AsyncValue(AsyncMethods):
     # -- anything ----------------------------------------------------------------------------------
 
     @override
-    async def execute(self, *command: Text) -> Outcome:
+    async def execute(self, *command: Argument) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
         outcome = await self._sharing.execute(calls.as_texts(command), self.timeout_seconds)
         return calls.told(outcome, command)
@@ -137,7 +127,9 @@ class AsyncValue(AsyncMethods):
         found: dict[str, Any] = json.loads(calls.text_of(reply))
         return found
 
-    def watch(self, key: Text | None = None, *, prefix: Text | None = None) -> "AsyncWatch":
+    def watch(
+        self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
+    ) -> "AsyncWatch":
         """
         Return an iterator over all changes: of *key*, of those with *prefix*, or of everything.
 
@@ -152,7 +144,13 @@ class AsyncValue(AsyncMethods):
         >>> asyncio.run(main())
         'hello'
         """
-        return AsyncWatch(self._lanes, key=key, prefix=prefix, timeout_seconds=self.timeout_seconds)
+        return AsyncWatch(
+            self._lanes,
+            key=key,
+            prefix=prefix,
+            from_link=from_link,
+            timeout_seconds=self.timeout_seconds,
+        )
 
     async def meet(self) -> None:
         """Greet a server; raises NotReachableError if none answers, or another ClientError."""
@@ -204,6 +202,7 @@ class AsyncWatch(AsyncIterator[Change]):
         *,
         key: Text | None,
         prefix: Text | None = None,
+        from_link: int | None = None,
         timeout_seconds: float,
     ) -> None:
         """Start without a connection. Use :meth:`AsyncValue.watch`."""
@@ -211,6 +210,7 @@ class AsyncWatch(AsyncIterator[Change]):
         self._lane: Lane[AsyncShell] = lanes.make()
         self._key = key
         self._prefix = prefix
+        self._from_link = from_link
         self._timeout_seconds = timeout_seconds
         self._watching: Watching | None = None
 
@@ -238,7 +238,9 @@ class AsyncWatch(AsyncIterator[Change]):
         if self._watching is None:
             talk = self._lane.talk
             deadline = talk.seconds() + self._timeout_seconds
-            link = await self._lane.shell.run(newest_link(talk, self._key, deadline=deadline))
+            link = await self._lane.shell.run(
+                link_before(talk, self._key, self._from_link, deadline=deadline)
+            )
             self._watching = Watching(
                 talk, self._lanes.make_talk(), link=link, key=self._key, prefix=self._prefix
             )

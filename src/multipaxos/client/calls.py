@@ -8,7 +8,7 @@ number of arguments decides.
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import ceil, inf
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, AnyStr, Generic, TypeAlias, TypeVar
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.client.errors import (
@@ -32,6 +32,9 @@ A = TypeVar("A")
 Text: TypeAlias = str | bytes
 """An argument or result. A call with any bytes argument returns bytes."""
 
+Argument: TypeAlias = Text | int | float
+"""An argument. A number is sent as its digits, so it comes back as a text."""
+
 SCAN_COUNT = 100
 """The approximate number of keys to fetch at a time."""
 SCAN_END = "0"
@@ -46,6 +49,12 @@ class StaleValue:
     server: str
 
 
+class Snapshot(dict[AnyStr, AnyStr]):
+    """Keys with their values at one moment. *link* is the link in which they were read."""
+
+    link: int
+
+
 @dataclass(frozen=True, slots=True)
 class Call(Generic[A]):
     """A *command*, and how to *read* its result."""
@@ -58,14 +67,24 @@ class Call(Generic[A]):
         return self.read(result_of(outcome))
 
 
-def as_texts(command: Sequence[Text]) -> Command:
+def as_texts(command: Sequence[Argument]) -> Command:
     """Return *command* as strings; an undecodable byte is a lone surrogate (PEP 383)."""
-    return tuple(
-        one.decode(errors="surrogateescape") if isinstance(one, bytes) else one for one in command
-    )
+    return tuple(one if isinstance(one, str) else _as_text(one) for one in command)
 
 
-def told(outcome: Outcome, command: Sequence[Text]) -> Outcome:
+def _as_text(argument: object) -> Any:
+    match argument:
+        case bytes():
+            return argument.decode(errors="surrogateescape")
+        case float():
+            return float.__repr__(argument)
+        case int() if not isinstance(argument, bool):
+            return int.__repr__(argument)
+        case _:
+            return argument  # Sending refuses it. Nobody could guess how True or None is stored.
+
+
+def told(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
     """Return *outcome* with bytes instead of strings if *command* has any bytes."""
     if isinstance(outcome, Chosen) and any(isinstance(one, bytes) for one in command):
         return Chosen(link=outcome.link, result=in_bytes(outcome.result))
@@ -95,7 +114,7 @@ def result_of(outcome: Outcome) -> Result:
 
 
 def set_value(
-    *arguments: Text, nx: bool, xx: bool, expires_seconds: float | None = None
+    *arguments: Argument, nx: bool, xx: bool, expires_seconds: float | None = None
 ) -> Call[bool]:
     """Return the call that sets a key, or the value without one."""
     end = () if expires_seconds is None else ("PX", _milliseconds(expires_seconds))
@@ -132,9 +151,9 @@ def get(*key: Text) -> Call[Any]:
     return Call(("GET", *key), _text)
 
 
-def compare_and_set(*arguments: Text | None) -> Call[bool]:
+def compare_and_set(*arguments: Argument | None) -> Call[bool]:
     """Return the call that sets a key, or the value without one, if it is as expected."""
-    texts: tuple[Text | None, ...]
+    texts: tuple[Argument | None, ...]
     match arguments:
         case (None, new):
             texts = ("CAS", new)
@@ -175,7 +194,7 @@ def append(key: Text, text: Text) -> Call[int]:
     return Call(("APPEND", key, text), _count)
 
 
-def set_many(texts: Mapping[Any, Text]) -> Call[bool]:
+def set_many(texts: Mapping[Any, Argument]) -> Call[bool]:
     """Return the call that sets many keys at once."""
     return Call(("MSET", *(part for item in texts.items() for part in item)), _done)
 
@@ -183,6 +202,15 @@ def set_many(texts: Mapping[Any, Text]) -> Call[bool]:
 def get_many(*keys: Text) -> Call[list[Any]]:
     """Return the call that reads many keys at once."""
     return Call(("MGET", *keys), lambda result: [_text(item) for item in _items(result)])
+
+
+def snapshot_of(outcome: Outcome) -> Snapshot[Any]:
+    """Return the keys and values in the *outcome* of a GETPREFIX, or raise an OutcomeError."""
+    texts = _texts(result_of(outcome))
+    assert isinstance(outcome, Chosen), "only a chosen update has a result"
+    snapshot = Snapshot(zip(texts[::2], texts[1::2], strict=True))
+    snapshot.link = outcome.link
+    return snapshot
 
 
 def transaction(

@@ -11,6 +11,7 @@ import hiredis
 from multipaxos.chain.links import Chosen
 from multipaxos.client.calls import Text, as_texts, in_bytes, result_of
 from multipaxos.client.errors import (
+    BadArgumentError,
     ClientError,
     CommandError,
     NoReplyError,
@@ -80,6 +81,22 @@ def newest_link(talk: Talk, key: Text | None, *, deadline: float) -> Steps[int]:
     # A user's state machine may have neither command. Changes requested from now on are in no link
     # below the one in progress, but the first reported changes may be older.
     return max(0, talk.progress.link - 1)
+
+
+def link_before(
+    talk: Talk, key: Text | None, from_link: int | None, *, deadline: float
+) -> Steps[int]:
+    """Return the link after which a watch begins: before *from_link*, or else the newest."""
+    if from_link is None:
+        return (yield from newest_link(talk, key, deadline=deadline))
+    return max(0, check_link(from_link) - 1)
+
+
+def check_link(link: int) -> int:
+    """Return *link*, or raise BadArgumentError if it is no link number."""
+    if type(link) is not int or not 0 <= link < 2**63:
+        raise BadArgumentError(f"from_link must be the number of a link, not {link!r}")
+    return link
 
 
 class Watching:

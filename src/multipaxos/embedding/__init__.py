@@ -1,7 +1,7 @@
 """
-A server embedded in your program; see :class:`ReplicatedValue`.
+A server embedded in your program; see :class:`ReplicatedValue` and its blocking form.
 
-Read it in this order: replicated_value, surroundings, local_watch, own.
+Read it in this order: replicated_value, surroundings, local_watch, own, blocking.
 """
 
 from multipaxos.runtime.systems import why_no_servers
@@ -9,7 +9,8 @@ from multipaxos.runtime.systems import why_no_servers
 if _why := why_no_servers():
     raise ImportError(f"ReplicatedValue does not work on this system: {_why}")
 
+from multipaxos.embedding.blocking import BlockingReplicatedValue
 from multipaxos.embedding.replicated_value import ReplicatedValue
 from multipaxos.embedding.surroundings import NotRunningError
 
-__all__ = ["NotRunningError", "ReplicatedValue"]
+__all__ = ["BlockingReplicatedValue", "NotRunningError", "ReplicatedValue"]

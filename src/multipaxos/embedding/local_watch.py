@@ -10,9 +10,16 @@ from typing_extensions import override
 from multipaxos.chain.effects import Changes
 from multipaxos.client import Change
 from multipaxos.client.calls import Text, as_texts, in_bytes
+from multipaxos.client.watching import check_link
 from multipaxos.embedding.surroundings import Promise, Surroundings
 from multipaxos.machines.texts import as_given, text_from
-from multipaxos.runtime.change_log import ChangesMissingError, PlacedChange, is_watched
+from multipaxos.runtime.change_log import (
+    END_OF_LINK,
+    ChangesMissingError,
+    PlacedChange,
+    Position,
+    is_watched,
+)
 from multipaxos.runtime.server import Server
 
 
@@ -29,8 +36,9 @@ class LocalWatch(AsyncIterator[Change]):
         surroundings: Surroundings,
         key: Text | None,
         prefix: Text | None = None,
+        from_link: int | None = None,
     ) -> None:
-        """Begin with the next change."""
+        """Begin with the next change, or with those of *from_link*."""
         self._server = server
         self._surroundings = surroundings
         self._key = None if key is None else text_from(*as_texts([key]))
@@ -41,6 +49,12 @@ class LocalWatch(AsyncIterator[Change]):
         self._waiting: list[Change] = []
         self._promise: Promise[None] | None = None
         self._is_closed = False
+        self._from_link = 0 if from_link is None else check_link(from_link)
+        if from_link is not None:
+            try:
+                self._number = self._log.number_after(Position(max(0, from_link - 1), END_OF_LINK))
+            except ChangesMissingError:
+                self._waiting.append(_missed(server, self._key))
 
     @override
     async def __anext__(self) -> Change:
@@ -81,6 +95,7 @@ class LocalWatch(AsyncIterator[Change]):
                 _plain(change)
                 for change in found
                 if is_watched(change.key, self._key, self._prefix)
+                and change.position.link >= self._from_link
             ]
 
     async def _woken(self) -> None:

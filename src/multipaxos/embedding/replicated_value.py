@@ -15,7 +15,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
 from multipaxos.client.amending import Amendment, amend
 from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.calls import Text, as_texts, in_bytes, result_of, stale_command
+from multipaxos.client.calls import Argument, Text, as_texts, in_bytes, result_of, stale_command
 from multipaxos.client.fate import BUSY
 from multipaxos.client.following import follow_async
 from multipaxos.client.roster import Roster, read_roster
@@ -23,9 +23,10 @@ from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.embedding.own import Own
 from multipaxos.embedding.surroundings import NotRunningError, Surroundings
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import as_given, text_from
 from multipaxos.runtime.building import STORAGES, build_server
+from multipaxos.runtime.client_port.backups import LOOK
 from multipaxos.runtime.client_port.own_commands import fault_of
 from multipaxos.runtime.client_port.request_reader import limits_for
 from multipaxos.runtime.clock import wall_milliseconds
@@ -55,7 +56,7 @@ class ReplicatedValue(AsyncMethods):
     It serves its peers and other clients as ``multipaxos server`` does, on the addresses in
     *config*: a :class:`Config`, the path of a TOML file, or None for three servers on this machine.
     *state*, *storage*, *master*, *directory* and *trace* match that command's options, and *extra*
-    matches ``--with``.
+    matches ``--with``. *state* may also be your own subclass of StateMachine.
 
     >>> async def main():
     ...     async with ReplicatedValue("A", "cluster.toml", directory="state") as value:
@@ -77,7 +78,7 @@ class ReplicatedValue(AsyncMethods):
         uid: str,
         config: Config | Path | str | None = None,
         *,
-        state: str = "register",
+        state: str | type[StateMachine] = "register",
         storage: str | None = None,
         master: bool = False,
         extra: Sequence[str] = (),
@@ -108,7 +109,7 @@ class ReplicatedValue(AsyncMethods):
             uid=uid,
             directory=user_path(directory or default_directory(config.cluster)),
             storage=storage or "",
-            state=state,
+            state=_machine_name(state),
             is_master=master,
             extra=tuple(extra),
             without=tuple(without),
@@ -162,6 +163,20 @@ class ReplicatedValue(AsyncMethods):
             server.stop()
             raise
 
+    async def wait_until_ready(self) -> None:
+        """
+        Wait until the cluster answers this server's requests, however long that takes.
+
+        A new cluster needs all its servers once; afterwards a majority is enough. Raises
+        NotRunningError if this server stops.
+        """
+        while True:
+            server, surroundings = self._running()
+            deadline = server.clock.seconds() + self.timeout_seconds
+            if isinstance(await self._ask(self._take_name(), LOOK, deadline), Chosen):
+                return
+            await surroundings.sleep(PAUSE_SECONDS_MAX)
+
     async def stop(self) -> None:
         """Stop the server. Its saved state stays; open requests have an unknown outcome."""
         if self._surroundings is not None:
@@ -198,14 +213,14 @@ class ReplicatedValue(AsyncMethods):
     # -- asking ------------------------------------------------------------------------------------
 
     @override
-    async def execute(self, *command: Text) -> Outcome:
+    async def execute(self, *command: Argument) -> Outcome:
         """
         Run *command* and return its outcome, which is Unknown after *timeout_seconds*.
 
         Raises NotRunningError, without submitting anything, if the server is not running.
         """
-        if not all(isinstance(text, str | bytes) for text in command):
-            raise TypeError("a command is made of texts or bytes")
+        if not all(isinstance(text, str) for text in as_texts(command)):
+            raise TypeError("a command is made of texts or bytes, or numbers")
         server, surroundings = self._running()
         try:
             texts = _texts_from(command)
@@ -250,16 +265,19 @@ class ReplicatedValue(AsyncMethods):
             raise CommandError("the value is not a text: read it with execute")
         return StaleValue(value=value, link=read.link, server=self.options.uid)
 
-    def watch(self, key: Text | None = None, *, prefix: Text | None = None) -> LocalWatch:
+    def watch(
+        self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
+    ) -> LocalWatch:
         """
         Return an iterator over all changes from now on: of *key*, or of everything.
 
-        With *prefix*, watch all keys that start with it.
+        With *prefix*, watch all keys that start with it. With *from_link*, begin with the changes
+        of that link.
 
         If this server skips links in a catch-up, one Change reports that some were *missed*.
         """
         server, surroundings = self._running()
-        return LocalWatch(server, surroundings, key, prefix)
+        return LocalWatch(server, surroundings, key, prefix, from_link)
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -357,11 +375,11 @@ class ReplicatedValue(AsyncMethods):
             keep(Unknown(reason=f"the server stopped before the answer came: {reason}"))
 
 
-def _texts_from(command: Sequence[Text]) -> Command:
+def _texts_from(command: Sequence[Argument]) -> Command:
     return tuple(map(text_from, as_texts(command)))
 
 
-def _as_asked(chosen: Chosen, command: Sequence[Text]) -> Chosen:
+def _as_asked(chosen: Chosen, command: Sequence[Argument]) -> Chosen:
     result = as_given(chosen.result)
     is_in_bytes = any(isinstance(one, bytes) for one in command)
     return Chosen(link=chosen.link, result=in_bytes(result) if is_in_bytes else result)
@@ -386,6 +404,17 @@ def _fault(command: Command, server: Server) -> str | None:
     if command[0] == MULTIPAXOS:
         return fault_of(command, server.machine)
     return server.machine.refusal(command)
+
+
+def _machine_name(state: object) -> str:
+    """Return the name by which a server finds the state machine *state*."""
+    if isinstance(state, str):
+        return state
+    if not (isinstance(state, type) and issubclass(state, StateMachine)):
+        raise ConfigError(f"state must be a name or a subclass of StateMachine, not {state!r}")
+    if state.__qualname__ != state.__name__:
+        raise ConfigError(f"define the class {state.__name__} at the top level of its module")
+    return f"{state.__module__}:{state.__name__}"
 
 
 def _read(config: Config | Path | str | None) -> Config:

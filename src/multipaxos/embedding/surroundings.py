@@ -13,7 +13,7 @@ from multipaxos.runtime.forking import let_go
 A = TypeVar("A")
 
 _reactors: dict[asyncio.AbstractEventLoop, Any] = {}
-"""The reactor of each loop. Those of closed loops are removed on the next lookup."""
+"""The reactor of each loop. Those of closed loops stay until :func:`close_reactors`."""
 
 
 class NotRunningError(MultipaxosError):
@@ -125,11 +125,17 @@ def _loop_of_this_task() -> asyncio.AbstractEventLoop | None:
 def _reactor_on(loop: asyncio.AbstractEventLoop) -> Any:
     from twisted.internet.asyncioreactor import AsyncioSelectorReactor  # noqa: PLC0415 - optional
 
-    for other in [each for each in _reactors if each.is_closed()]:
-        _close(_reactors.pop(other))
+    close_reactors()
     if loop not in _reactors:
         _reactors[loop] = AsyncioSelectorReactor(loop)
     return _reactors[loop]
+
+
+def close_reactors() -> None:
+    """Release the reactors of closed loops. Any thread may call this."""
+    for loop in tuple(_reactors):
+        if loop.is_closed() and (reactor := _reactors.pop(loop, None)) is not None:
+            _close(reactor)
 
 
 def _close(reactor: Any) -> None:

@@ -9,6 +9,7 @@ from typing_extensions import override
 from multipaxos.machines.expiry import (
     EXPIRY_COMMANDS,
     FINGERPRINT,
+    GETPREFIX,
     Entries,
     ExpiryCommand,
     apply_to_texts,
@@ -39,10 +40,12 @@ from multipaxos.machines.strings import (
 
 KEY_CHARACTERS_MAX = 4096
 
+_NEW_IN_THIRD = {"FINGERPRINT": FINGERPRINT, "GETPREFIX": GETPREFIX}
+
 _TIMED: Mapping[str, ExpiryCommand] = {
     **EXPIRY_COMMANDS,
     "EVALSHA": EVALSHA,
-    "FINGERPRINT": FINGERPRINT,
+    **_NEW_IN_THIRD,
 }
 """Commands that set or read a key's time to live."""
 
@@ -233,11 +236,11 @@ class Dictionary(FirstDictionary):
 
 
 class SecondDictionary(Dictionary):
-    """The dictionary of the second release: it lacks FINGERPRINT, and takes only durations."""
+    """The dictionary of the second release: it lacks two reads, and takes only durations."""
 
     version = 2
     earlier: ClassVar = FirstDictionary
-    forms: ClassVar = {name: form for name, form in FORMS.items() if name != "FINGERPRINT"}
+    forms: ClassVar = {name: form for name, form in FORMS.items() if name not in _NEW_IN_THIRD}
 
 
 Dictionary.earlier = SecondDictionary

@@ -5,7 +5,7 @@ An expiring value is stored together with its expiry time. The string commands a
 they see only the value, or nothing once it has expired.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias
@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeAlias
 from immutables import Map
 
 from multipaxos.machines.fingerprints import fingerprint
+from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 from multipaxos.machines.state_machine import EXPIRED, Command, CommandForm, Failure, Result
 from multipaxos.machines.strings import COMMANDS, INTEGER_MAX, NO_INTEGER, SYNTAX, integer
 from multipaxos.machines.usage import form_of
@@ -203,6 +204,18 @@ def _fingerprints(time: int, entries: Entries, arguments: Command) -> _Applied:
     return entries, tuple(None if entry is None else fingerprint(entry) for entry in found)
 
 
+def with_values(time: int, entries: Entries, keys: Iterable[str]) -> Result:
+    """Return each of *keys* that exists at *time*, followed by its value."""
+    found = ((key, text_at(time, entries[key])) for key in keys)
+    texts = tuple(part for key, text in found if text is not None for part in (key, text))
+    return texts if sum(map(len, texts)) <= REPLY_CHARACTERS_MAX else TOO_LONG
+
+
+def _get_prefix(time: int, entries: Entries, arguments: Command) -> _Applied:
+    keys = sorted(key for key in entries if key.startswith(arguments[0]))
+    return entries, with_values(time, entries, keys)
+
+
 def _remove(time: int, entries: Entries, arguments: Command) -> _Applied:
     ends = {key: end_of(entries.get(key)) for key in arguments}
     gone = [key for key, end in ends.items() if end is not None and end <= time]
@@ -318,6 +331,16 @@ FINGERPRINT = ExpiryCommand(
         reads=True,
     ),
     _fingerprints,
+)
+
+GETPREFIX = ExpiryCommand(
+    form_of(
+        "GETPREFIX prefix",
+        returns="sorted keys, each followed by its value",
+        does="reads all keys that begin with *prefix*, in one step",
+        reads=True,
+    ),
+    _get_prefix,
 )
 
 # ---------------------------------------------------------------------------------------- arguments

@@ -11,7 +11,7 @@ from typing import TypeAlias, TypeVar
 from zlib import crc32
 
 from multipaxos.machines.dictionary import FirstDictionary
-from multipaxos.machines.expiry import Entries, text_at
+from multipaxos.machines.expiry import Entries, text_at, with_values
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import READS, commands_of, inner
 from multipaxos.machines.state_machine import (
@@ -29,7 +29,7 @@ T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 """A generator that yields after each step, and returns the result."""
 
-WALKING = frozenset({"KEYS", "SCAN", "RANDOMKEY"})
+WALKING = frozenset({"KEYS", "GETPREFIX", "SCAN", "RANDOMKEY"})
 """The dictionary's commands that look at all keys."""
 MAY_WALK = WALKING | {READS}
 """The command names for which :func:`is_walk` may be true."""
@@ -110,7 +110,7 @@ class ScanOrder:
             groups[crc32(key.encode()) >> shift].append(key)
 
 
-def walk(
+def walk(  # noqa: PLR0911 - a case for each command
     machine: StateMachine, state: State, command: Command, *, time: int, order: ScanOrder | None
 ) -> Steps[Result]:
     """
@@ -132,7 +132,10 @@ def walk(
 
     match command:
         case ("KEYS", pattern):
-            return tuple((yield from _keys(state, pattern, time)))
+            return tuple((yield from _keys(state, matcher(pattern), time)))
+        case ("GETPREFIX", prefix):
+            keys = yield from _keys(state, lambda key: key.startswith(prefix), time)
+            return with_values(time, state, keys)
         case ("SCAN", *arguments):
             assert order is not None, "whoever scans has an order"
             return (yield from _scan(state, tuple(arguments), is_there, order))
@@ -143,8 +146,7 @@ def walk(
             return apply_safely(machine.at(time), state, command)[1]
 
 
-def _keys(state: Entries, pattern: str, time: int) -> Steps[list[str]]:
-    matches = matcher(pattern)
+def _keys(state: Entries, matches: Callable[[str], object], time: int) -> Steps[list[str]]:
     found: list[str] = []
     left = iter(state.items())
     while entries := list(islice(left, KEYS_TOGETHER)):

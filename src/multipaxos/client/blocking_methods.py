@@ -1,0 +1,89 @@
+"""The methods of a store for ordinary, blocking code, derived from the coroutines."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from multipaxos.chain.links import Outcome
+from multipaxos.client.amending import Amendment
+from multipaxos.client.async_methods import AsyncMethods
+from multipaxos.client.calls import Argument, Call, Text
+from multipaxos.client.roster import Roster
+
+A = TypeVar("A")
+P = ParamSpec("P")
+
+
+def _finish(awaitable: Awaitable[A]) -> A:
+    """Return the result of *awaitable*, which may block but must never suspend. Needs no loop."""
+    try:
+        next(awaitable.__await__())
+    except StopIteration as end:
+        result: A = end.value
+        return result
+    raise AssertionError("a blocking store awaits only what is done at once")
+
+
+def _blocking(
+    method: Callable[Concatenate[AsyncMethods, P], Awaitable[A]],
+) -> Callable[Concatenate[Any, P], A]:
+    """Return *method* as an ordinary one, with the same signature and docstring."""
+
+    @wraps(method)
+    def blocking(self: Any, /, *arguments: P.args, **options: P.kwargs) -> A:
+        return _finish(method(self, *arguments, **options))
+
+    return blocking
+
+
+class BlockingMethods(ABC):
+    """The methods of :class:`AsyncMethods`, for a store whose :meth:`execute` blocks."""
+
+    @abstractmethod
+    def execute(self, *command: Argument) -> Outcome:
+        """Return the outcome of any *command* as a value, even if it failed."""
+
+    @abstractmethod
+    async def _roster(self) -> Roster:
+        """Return what one server knows about the members. It blocks."""
+
+    @abstractmethod
+    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
+        """Make the change *amendment*; return the link that holds it. It blocks."""
+
+    async def _execute(self, command: Sequence[Argument]) -> Outcome:
+        return self.execute(*command)
+
+    async def _call(self, call: Call[A]) -> A:
+        return call.answer(self.execute(*call.command))
+
+    def scan(self, pattern: Text = "*") -> Iterator[Any]:
+        """Yield the keys that match *pattern*, fetched in batches."""
+        keys = AsyncMethods.scan(self, pattern)  # type: ignore[arg-type]
+        while (key := _finish(anext(keys, None))) is not None:
+            yield key
+
+    set = _blocking(AsyncMethods.set)
+    get = _blocking(AsyncMethods.get)
+    compare_and_set = _blocking(AsyncMethods.compare_and_set)
+    delete = _blocking(AsyncMethods.delete)
+    exists = _blocking(AsyncMethods.exists)
+    expire = _blocking(AsyncMethods.expire)
+    seconds_left = _blocking(AsyncMethods.seconds_left)
+    increment = _blocking(AsyncMethods.increment)
+    append = _blocking(AsyncMethods.append)
+    set_many = _blocking(AsyncMethods.set_many)
+    get_many = _blocking(AsyncMethods.get_many)
+    get_prefix = _blocking(AsyncMethods.get_prefix)
+    delete_prefix = _blocking(AsyncMethods.delete_prefix)
+    transaction = _blocking(AsyncMethods.transaction)
+    keys = _blocking(AsyncMethods.keys)
+    size = _blocking(AsyncMethods.size)
+    call = _blocking(AsyncMethods.call)
+    members = _blocking(AsyncMethods.members)
+    add_member = _blocking(AsyncMethods.add_member)
+    remove_member = _blocking(AsyncMethods.remove_member)
+    replace_member = _blocking(AsyncMethods.replace_member)
+    rules = _blocking(AsyncMethods.rules)
+    set_rule = _blocking(AsyncMethods.set_rule)

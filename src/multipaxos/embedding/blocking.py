@@ -1,0 +1,214 @@
+"""An embedded server for programs without an event loop: it runs one in a thread of its own."""
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import CancelledError
+from typing import Any, Self, TypeVar
+
+from typing_extensions import override
+
+from multipaxos.chain.links import Outcome, Unknown
+from multipaxos.client import Change, StaleValue, UnknownOutcomeError
+from multipaxos.client.amending import Amendment
+from multipaxos.client.blocking_methods import BlockingMethods
+from multipaxos.client.calls import Argument, Text
+from multipaxos.client.roster import Roster
+from multipaxos.embedding.local_watch import LocalWatch
+from multipaxos.embedding.replicated_value import ReplicatedValue
+from multipaxos.embedding.surroundings import NotRunningError, close_reactors
+from multipaxos.runtime.forking import tell_after_fork
+from multipaxos.runtime.options import NotStartedError
+
+A = TypeVar("A")
+
+
+class BlockingReplicatedValue(BlockingMethods):
+    """
+    A :class:`ReplicatedValue` with ordinary methods, which any thread may call.
+
+    It takes the same arguments. *on_change* and *on_halt* run in the server's thread, so they must
+    be quick and cannot call this object; iterate over :meth:`watch` for that.
+
+    >>> with BlockingReplicatedValue("A", "cluster.toml", directory="state") as value:
+    ...     value.set("greeting", "hello")
+    ...     value.get("greeting")
+    True
+    'hello'
+    """
+
+    def __init__(self, uid: str, config: Any = None, **options: Any) -> None:
+        """Check the arguments; nothing runs before :meth:`start`. Raises ConfigError."""
+        self._value = ReplicatedValue(uid, config, **options)
+        self._thread: _LoopThread | None = None
+        self._why_not = "it was not started"
+        tell_after_fork(self)
+
+    def start(self) -> None:
+        """Start the server and its thread. See :meth:`ReplicatedValue.start`."""
+        if self.is_running:
+            raise NotStartedError(f"server {self._uid} is already running in this program")
+        self.stop()  # The thread of a server that halted is still there.
+        self._thread = _LoopThread(f"multipaxos server {self._uid}")
+        try:
+            self._run(self._value.start)
+        except BaseException:
+            self.stop()
+            raise
+
+    def wait_until_ready(self) -> None:
+        """Wait until the cluster answers. See :meth:`ReplicatedValue.wait_until_ready`."""
+        self._run(self._value.wait_until_ready)
+
+    def stop(self) -> None:
+        """Stop the server and its thread. Open requests have an unknown outcome."""
+        if (thread := self._thread) is not None:
+            self._run(self._value.stop)
+            self._thread, self._why_not = None, "it was stopped"
+            thread.end()
+
+    def after_fork(self) -> None:
+        """Leave the server to the parent; its thread does not exist here."""
+        if self._thread is not None:
+            self._thread = None
+            self._why_not = "it runs in the process that this one was forked from"
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the server is running."""
+        return self._value.is_running
+
+    @property
+    def timeout_seconds(self) -> float:
+        """The time after which a request's outcome is unknown."""
+        return self._value.timeout_seconds
+
+    @override
+    def execute(self, *command: Argument) -> Outcome:
+        """Run *command* and return its outcome. See :meth:`ReplicatedValue.execute`."""
+        try:
+            return self._run(lambda: self._value.execute(*command))
+        except UnknownOutcomeError as error:
+            return Unknown(reason=str(error))
+
+    def stale_get(self, *key: Text) -> StaleValue:
+        """Read the local value without asking the peers; it may be out of date."""
+        return self._run(lambda: self._value.stale_get(*key))
+
+    def watch(
+        self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
+    ) -> "BlockingWatch":
+        """Return an iterator over changes. See :meth:`ReplicatedValue.watch`."""
+
+        async def begin() -> LocalWatch:
+            return self._value.watch(key, prefix=prefix, from_link=from_link)
+
+        return BlockingWatch(self._run(begin), self._running())
+
+    @override
+    async def _roster(self) -> Roster:
+        return self._run(self._value._roster)  # noqa: SLF001 - the same method, on its thread
+
+    @override
+    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
+        return self._run(lambda: self._value._amend(amendment, force=force))  # noqa: SLF001
+
+    @property
+    def _uid(self) -> str:
+        return self._value.options.uid
+
+    def _running(self) -> "_LoopThread":
+        if (thread := self._thread) is None:
+            raise NotRunningError(f"server {self._uid} is not running: {self._why_not}")
+        return thread
+
+    def _run(self, work: Callable[[], Awaitable[A]]) -> A:
+        return self._running().run(work)
+
+
+class BlockingWatch(Iterator[Change]):
+    """The changes at an embedded server, until it stops. Any thread may close it."""
+
+    def __init__(self, watch: LocalWatch, thread: "_LoopThread") -> None:
+        self._watch = watch
+        self._thread = thread
+
+    @override
+    def __next__(self) -> Change:
+        change = self._unless_ended(lambda: anext(self._watch, None))
+        if change is None:
+            raise StopIteration
+        return change
+
+    def close(self) -> None:
+        """End the watch."""
+        self._unless_ended(self._watch.close)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _unless_ended(self, work: Callable[[], Awaitable[A]]) -> A | None:
+        try:
+            return self._thread.run(work)
+        except (NotRunningError, UnknownOutcomeError):
+            if self._thread.is_open:
+                raise
+            return None
+
+
+class _LoopThread:
+    """An event loop in a daemon thread. *is_open*: true until it ends, or the process forks."""
+
+    def __init__(self, name: str) -> None:
+        self.is_open = True
+        self._loop = asyncio.new_event_loop()
+        self._lock = threading.Lock()
+        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self._thread.start()
+        tell_after_fork(self)
+
+    def run(self, work: Callable[[], Awaitable[A]]) -> A:
+        """Await *work* in the loop, and block until it is done."""
+        if threading.current_thread() is self._thread:
+            raise NotRunningError("on_change and on_halt cannot call the server: use watch instead")
+
+        async def task() -> A:
+            return await work()
+
+        # Under the lock, so that all work is submitted before the loop is told to end.
+        with self._lock:
+            if not self.is_open:
+                raise NotRunningError("the server is not running here any more")
+            future = asyncio.run_coroutine_threadsafe(task(), self._loop)
+        try:
+            return future.result()
+        except CancelledError:
+            raise UnknownOutcomeError("the server stopped before the answer came") from None
+        finally:
+            future.cancel()  # The caller may have been interrupted.
+
+    def end(self) -> None:
+        """Cancel all work, and wait for the thread."""
+        with self._lock:
+            self.is_open = False
+            self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        close_reactors()
+
+    def after_fork(self) -> None:
+        self.is_open, self._lock = False, threading.Lock()
+
+    def _serve(self) -> None:
+        # The runner cancels the tasks that are left, and closes the loop.
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.get_loop().run_forever()

@@ -1,0 +1,183 @@
+"""The calls that a Python developer tries first: numbers, nothing, prefixes, a file, a dict."""
+
+import asyncio
+import inspect
+from collections.abc import Iterator
+from contextlib import closing
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.client.cluster import SocketCluster
+
+from multipaxos import (
+    AsyncValue,
+    BadArgumentError,
+    ReplicatedDict,
+    Value,
+    connect,
+    connect_async,
+)
+from multipaxos.client import async_methods
+from multipaxos.client.async_methods import AsyncMethods
+from multipaxos.client.asynchronous import Streams
+from multipaxos.client.opening import find_cluster
+from multipaxos.client.servers import Identity
+from multipaxos.client.steps import Endpoint
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.runtime.config import built_in_config
+
+ENDPOINTS = [("127.0.0.1", port) for port in (7001, 7002, 7003)]
+ADDRESSES = [f"{host}:{port}" for host, port in ENDPOINTS]
+TOML = """
+cluster = "shop"
+client_password_file = "password"
+[servers.A]
+client = "127.0.0.1:7001"
+peer = "127.0.0.1:7101"
+"""
+
+
+@pytest.fixture
+def cluster() -> Iterator[SocketCluster]:
+    """Give three servers with a dictionary."""
+    cluster = SocketCluster(*ENDPOINTS, machine=Dictionary())
+    yield cluster
+    cluster.end()
+
+
+@pytest.fixture
+def store(cluster: SocketCluster) -> Iterator[Value]:
+    """Give a client of that cluster."""
+    with closing(connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=60)) as store:
+        yield store
+
+
+def test_numbers_are_stored_as_their_digits(store: Value) -> None:
+    """In every call that takes a value."""
+    store.set("a", 1)
+    store.set_many({"b": 0.1, "c": HTTPStatus.OK})
+
+    assert store.call("INCRBY", "a", 5) == 6
+    assert store.compare_and_set("a", 6, 7)
+    assert store.transaction({"a": 7}, ("INCRBY", "a", -8)) == [-1]
+    assert store.get_many("a", "b", "c") == ["-1", "0.1", "200"]
+
+
+@pytest.mark.parametrize("value", [True, None, [1]])
+def test_other_objects_are_refused(store: Value, value: Any) -> None:
+    """Nobody could guess how they are stored."""
+    with pytest.raises(TypeError):
+        store.set("a", value)
+
+    assert store.size() == 0
+
+
+def test_calls_without_keys_do_nothing(store: Value) -> None:
+    """So that the result of keys() can be passed on as it is."""
+    store.set_many({})
+
+    assert (store.delete(), store.exists(), store.get_many()) == (0, 0, [])
+
+
+def test_a_prefix_is_not_a_pattern(store: Value, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Bytes work too, and a deletion may take several steps."""
+    monkeypatch.setattr(async_methods, "DELETED_TOGETHER", 2)
+    store.set_many({"a*/1": "x", "a*/2": "y", "a*/3": "z", "ab/1": "other"})
+    store.set(b"\xff/1", b"\xfe")
+
+    assert store.get_prefix("a*/") == {"a*/1": "x", "a*/2": "y", "a*/3": "z"}
+    assert store.get_prefix(b"\xff") == {b"\xff/1": b"\xfe"}
+    assert (store.delete_prefix("a*/"), store.delete_prefix(b"\xff")) == (3, 1)
+    assert store.keys() == ["ab/1"]
+
+
+@pytest.mark.parametrize("link", [-1, "5", 1.5, 2**63])
+def test_a_watch_refuses_an_invalid_link(store: Value, link: Any) -> None:
+    """At once."""
+    with pytest.raises(BadArgumentError, match="from_link"):
+        store.watch(from_link=link)
+
+
+def test_blocking_and_asyncio_stores_have_the_same_methods() -> None:
+    """With the same arguments."""
+    for name in (name for name in vars(AsyncMethods) if not name.startswith("_")):
+        blocking, awaited = getattr(Value, name), getattr(AsyncValue, name)
+        assert not inspect.iscoroutinefunction(blocking)
+        assert inspect.signature(blocking).parameters == inspect.signature(awaited).parameters
+
+
+def test_a_configuration_gives_addresses_names_and_the_password(tmp_path: Path) -> None:
+    """As a path, a text or an object. A password that is passed needs no file."""
+    path = tmp_path / "cluster.toml"
+    path.write_text(TOML)
+
+    def found(where: Any, password: str | None = None) -> tuple[object, ...]:
+        cluster = find_cluster(
+            where, password=password, identities=None, tls_files=(None,) * 3, opens_itself=False
+        )
+        return cluster.identities, cluster.password
+
+    assert found(path, "mine") == ({ENDPOINTS[0]: Identity("shop", "A")}, "mine")
+    (tmp_path / "password").write_text("secret\n")
+    (tmp_path / "password").chmod(0o600)
+    assert found(str(path)) == ({ENDPOINTS[0]: Identity("shop", "A")}, "secret")
+    assert found(built_in_config(1)) == ({ENDPOINTS[0]: Identity("main", "A")}, None)
+    with pytest.raises(BadArgumentError, match=r"cannot read missing\.toml"):
+        connect("missing.toml")
+
+
+def test_a_replicated_dict_behaves_like_a_dict(store: Value) -> None:
+    """The same operations give the same results; other keys of the store are left alone."""
+    store.set("s1/other", "not JSON")
+    results = []
+    for each in (dict[str, Any](), ReplicatedDict(store, "s?/")):
+        each["a"] = {"b": [1, 2.5, None, "é"]}
+        each.update({"": None, "*": 0}, z=False)
+        del each["z"]
+        seen = [each.setdefault("", 1), each.setdefault("n", 2), each.pop("*"), each.pop("*", 9)]
+        seen += [len(each), sorted(each), "" in each, "q" in each, each.get("q"), each.copy()]
+        results.append([*seen, sorted(each.items()), len(each.values())])
+        each.clear()
+        each["last"] = 1
+        assert each.popitem() == ("last", 1)
+        for missing in (each.__getitem__, each.__delitem__, each.pop):
+            with pytest.raises(KeyError):
+                missing("q")
+        with pytest.raises(KeyError):
+            each.popitem()
+
+    assert results[0] == results[1]
+    assert store.keys() == ["s1/other"]
+
+
+def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
+    """A failed update changes nothing."""
+    shared: Any = ReplicatedDict(store)
+    store.set("dict/raw", "hello")
+
+    with pytest.raises(ValueError, match="'dict/raw' does not hold JSON"):
+        shared["raw"]
+    with pytest.raises(TypeError, match="keys of a ReplicatedDict are texts"):
+        shared[1] = 2
+    with pytest.raises(TypeError, match="not JSON serializable"):
+        shared.update(good=1, bad={2})
+    assert store.keys() == ["dict/raw"]
+
+
+def test_an_asyncio_store_has_the_new_calls_but_no_dict(cluster: SocketCluster) -> None:
+    """The syntax of a dict cannot await."""
+
+    async def open_streams(server: Endpoint) -> Streams:
+        return await asyncio.open_connection(sock=cluster.connect(server))
+
+    async def main() -> None:
+        async with connect_async(ADDRESSES, open_streams=open_streams) as store:
+            await store.set("a/1", 1)
+            assert await store.get_prefix("a/") == {"a/1": "1"}
+            assert await store.delete_prefix("a/") == 1
+            with pytest.raises(TypeError, match="needs connect"):
+                ReplicatedDict(store)  # type: ignore[arg-type]
+
+    asyncio.run(main())
