@@ -45,6 +45,8 @@ def read(command: Command, order: ScanOrder | None = None) -> Result:
         ("KEYS", "*"),
         ("KEYS", "key 1*"),
         ("KEYS", "nothing"),
+        ("GETPREFIX", "key 1"),
+        ("GETPREFIX", "*"),
         ("RANDOMKEY", "12345"),
         ("RANDOMKEY", "1"),
         ("SCAN", "0", "COUNT", "10000"),

@@ -114,7 +114,7 @@ def test_a_child_does_not_wait_for_the_threads_of_its_parent() -> None:
 
         def check() -> None:
             value.timeout_seconds = 0.5
-            asks_nobody(servers, value.get)()
+            asks_nobody(servers, lambda: value.get())()  # noqa: PLW0108 - for mypy
             value.close()
             with pytest.raises(ClosedError):
                 value.get()

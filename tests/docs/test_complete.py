@@ -281,10 +281,10 @@ def test_the_manual_s_first_page_lists_every_page() -> None:
     listed = set(re.findall(r"^\| \[[^]]+\]\(([^)]+)\)", read("docs/README.md"), re.MULTILINE))
     pages = {str(path.relative_to(ROOT / "docs")) for path in (ROOT / "docs").rglob("*.md")}
 
-    assert listed == pages - {"README.md"} | {"../ARCHITECTURE.md"}
+    assert listed == pages - {"README.md"} | {"../ARCHITECTURE.md", "../example/README.md"}
 
 
-@pytest.mark.parametrize("document", [*documents(), "benchmarks/README.md"])
+@pytest.mark.parametrize("document", [*documents(), "benchmarks/README.md", "example/README.md"])
 def test_links_lead_somewhere(document: str) -> None:
     """A link to a file or to a heading finds it, in the repository and on the site."""
     for target in re.findall(r"\]\(([^)\s]+)\)", read(document)):
