@@ -198,7 +198,7 @@ def test_the_exercises_are_checked_in_the_page(page: Page, site: str) -> None:
     assert "receive_prepare does not terminate" in check(page, ENDLESS)
     assert "takes too much memory" in check(page, GREEDY)
 
-    assert check(page, NOTHING_REMEMBERED) == "Not yet: 1 of 6 cases are right."
+    assert check(page, NOTHING_REMEMBERED) == "Not yet: two different values are chosen."
     assert page.title == "What promise.py does"
     kept = json.loads(page.run("return localStorage.getItem('multipaxos-practice')"))
     assert kept == {"promise": {"source": NOTHING_REMEMBERED, "isRight": False}}

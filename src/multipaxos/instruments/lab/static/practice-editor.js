@@ -1,6 +1,8 @@
 // A field for Python: Tab indents, Enter keeps the indentation, Ctrl+Enter checks. Escape, then Tab, leaves it.
+// Its text is transparent, and lies exactly over a highlighted copy, which also gives it its height.
 
 import { domNode } from "./dom.js";
+import { highlightPython } from "./practice-highlight.js";
 
 const EDITOR_INDENT = "    ";
 
@@ -28,11 +30,16 @@ function editorUnindent(field) {
 /** Make the field: *changed* gets what is written in it, *check* is called on Ctrl+Enter. */
 export function createPracticeEditor(changed, check) {
   const field = domNode("textarea", {
-    class: "practice-code", rows: "24", wrap: "off", spellcheck: "false", autocapitalize: "off", autocomplete: "off",
+    class: "practice-code", spellcheck: "false", autocapitalize: "off", autocomplete: "off",
     "aria-label": "Your code", title: "Tab indents; Escape, then Tab, leaves the field",
   });
   let leaves = false;
-  field.addEventListener("input", () => changed(field.value));
+  const copy = domNode("div", { class: "practice-highlighted", "aria-hidden": "true" });
+  const draw = () => copy.replaceChildren(...highlightPython(field.value));
+  field.addEventListener("input", () => {
+    draw();
+    changed(field.value);
+  });
   field.addEventListener("keydown", (event) => {
     event.stopPropagation(); // The lab's own keys are letters.
     const isTab = event.key === "Tab" && !leaves;
@@ -47,12 +54,24 @@ export function createPracticeEditor(changed, check) {
     event.preventDefault();
   });
   return {
-    element: field,
+    element: domNode("div", { class: "practice-editor" }, copy, field),
     get value() {
       return field.value;
     },
     set value(text) {
       field.value = text;
+      draw();
+    },
+    /** Mark the lines with these *numbers*, and no others, until the next edit. */
+    mark(numbers) {
+      [...copy.children].forEach((line, place) => line.classList.toggle("is-marked", numbers.includes(place + 1)));
+    },
+    /** Put the caret at the end of line *number*, and scroll there. */
+    goTo(number) {
+      const end = field.value.split("\n").slice(0, number).join("\n").length;
+      field.focus({ preventScroll: true });
+      field.setSelectionRange(end, end);
+      copy.children[number - 1]?.scrollIntoView({ block: "center" });
     },
     write(text) {
       field.select();

@@ -23,8 +23,13 @@ function practiceKeep(progress) {
   }
 }
 
+/** Return the lines of the solution that *verdict* points at, each with its number and text. */
+function practiceCode(verdict) {
+  return [...verdict.code.matchAll(/^(\d+): (.*)$/gm)].map(([, number, text]) => ({ number: Number(number), text }));
+}
+
 /** Say what came of a check, as nodes. */
-function practiceVerdict(verdict, following, showRun) {
+function practiceVerdict(verdict, following, { showRun, goTo }) {
   const line = (name, text) => text && domNode("p", { class: `practice-line is-${name}` }, domNode("b", { text: name }), ` ${text}`);
   const lines = verdict.printed.split("\n");
   const more = lines.length > PRACTICE_LINES_MAX ? "\n..." : "";
@@ -33,27 +38,45 @@ function practiceVerdict(verdict, following, showRun) {
     const next = following && `Next: ${following.title}.`;
     return [printed, domNode("h3", { class: "is-good", text: "Right." }), domNode("p", { text: `It passed ${verdict.said}. ${next ?? ""}` })];
   }
-  if (verdict.outcome !== "wrong") return [printed, domNode("h3", { class: "is-bad", text: verdict.said })];
+  const code = practiceCode(verdict).map(({ number, text }) =>
+    domNode("button", { type: "button", class: "practice-line is-code", onclick: () => goTo(number) }, domNode("b", { text: `line ${number}` }), domNode("code", { text: text.trim() })),
+  );
   return [
     printed,
-    domNode("h3", { class: "is-bad", text: `Not yet: ${verdict.passed} of ${verdict.cases} cases are right.` }),
+    domNode("h3", { class: "is-bad", text: verdict.headline }),
+    verdict.story && domNode("p", { class: "practice-story", text: verdict.story.replaceAll("\n", " ") }),
     verdict.situation && domNode("p", { text: verdict.situation }),
     line("right", verdict.right),
     line("yours", verdict.yours),
+    ...code,
     line("hint", verdict.hint),
-    verdict.harm && domNode("p", { text: `The consequence: ${verdict.harm}.` }),
-    // A long run does not come with the verdict of a process.
-    !verdict.run && verdict.diagram && domNode("pre", { class: "practice-diagram", text: verdict.diagram }),
     verdict.run && domNode("button", { type: "button", class: "tool practice-run", text: "Show the diagram", onclick: showRun }),
   ];
 }
 
-/** Open *run* at the last rule that it breaks, which says most, in place of the one before it. */
-function practiceShow(run, name, store, actions) {
-  actions.openRun(run, name, { at: (run.violations.at(-1)?.event ?? Infinity) + 1 });
-  const { branches } = store.state;
-  const before = branches.findIndex((branch) => branch.name === name);
-  if (before < branches.length - 1) actions.closeBranch(before);
+/**
+ * Make a function that shows the run of an attempt, at the last rule that it breaks, which says most.
+ *
+ * The runs of earlier attempts go. Without a run, the one that was shown before them comes back.
+ */
+function practiceRuns(store, actions) {
+  const attempts = new WeakSet();
+  let before = null;
+  const isOfAttempt = ({ run, parent }) => attempts.has(run.payload) || (parent !== null && isOfAttempt(store.state.branches[parent]));
+  return (run, name) => {
+    const { branches, branch, at } = store.state;
+    const stale = branches.filter(isOfAttempt).map((one) => one.run);
+    if (branches[branch] && !stale.includes(branches[branch].run)) before = { ...branches[branch], at };
+    if (run) {
+      attempts.add(run);
+      actions.openRun(run, name, { beside: true, at: (run.violations.at(-1)?.event ?? Infinity) + 1 });
+    } else if (before && stale.length === branches.length) {
+      actions.openRun(before.run.payload, before.name, { beside: true, at: before.at });
+    }
+    // A script is easy to open again. A trace stays beside the attempt.
+    const gone = run ? branches.filter((one) => one.run.payload.source === "script").map((one) => one.run) : [];
+    for (const old of new Set([...stale, ...gone])) actions.closeBranch(store.state.branches.findIndex((one) => one.run === old));
+  };
 }
 
 /** Make the panel in *element*. */
@@ -61,6 +84,7 @@ export function createPracticeView(element, store, actions) {
   const view = { exercises: null, name: "", progress: practiceRead() };
   const choice = domNode("select", { "aria-label": "Exercise" });
   const said = domNode("div", { class: "practice-said", role: "status" });
+  const showRun = practiceRuns(store, actions);
   const keep = (patch) => {
     view.progress[view.name] = { ...view.progress[view.name], ...patch };
     practiceKeep(view.progress);
@@ -68,24 +92,35 @@ export function createPracticeView(element, store, actions) {
   const check = async () => {
     if (button.disabled) return;
     const { name } = view;
+    const source = editor.value;
     const hadFocus = document.activeElement === button;
-    button.disabled = true;
+    button.disabled = choice.disabled = true;
+    said.classList.remove("is-outdated");
     said.replaceChildren(domNode("p", { text: "Checking. This may take half a minute." }));
     try {
-      const verdict = await actions.api.check(name, editor.value);
-      const place = view.exercises.findIndex((one) => one.name === name);
-      said.replaceChildren(...practiceVerdict(verdict, view.exercises[place + 1], () => actions.setPanel("why")).filter(Boolean));
-      if (name === view.name) keep({ isRight: verdict.outcome === "right" });
+      const verdict = await actions.api.check(name, source);
+      const following = view.exercises[view.exercises.findIndex((one) => one.name === name) + 1];
+      said.replaceChildren(...practiceVerdict(verdict, following, { showRun: () => actions.setPanel("why"), goTo: editor.goTo }).filter(Boolean));
+      if (editor.value === source) {
+        keep({ isRight: verdict.outcome === "right" });
+        editor.mark(practiceCode(verdict).map(({ number }) => number));
+      }
       list();
-      if (verdict.run) practiceShow(verdict.run, name, store, actions);
+      showRun(verdict.run, name);
     } catch (error) {
       said.replaceChildren(domNode("h3", { class: "is-bad", text: error.message }));
+      showRun(null);
     }
-    button.disabled = false;
+    button.disabled = choice.disabled = false;
     if (hadFocus && document.activeElement === document.body) button.focus();
     element.scrollTop = 0;
   };
-  const editor = createPracticeEditor((source) => keep({ source, isRight: false }), check);
+  const edited = (source) => {
+    keep({ source, isRight: false });
+    said.classList.add("is-outdated");
+    list();
+  };
+  const editor = createPracticeEditor(edited, check);
   const button = domNode("button", { type: "button", class: "tool is-main", text: "Check", title: "Ctrl+Enter", "data-practice": "check", onclick: check });
   const skeleton = () => view.exercises.find((one) => one.name === view.name).skeleton;
   const again = domNode("button", { type: "button", class: "tool", text: "Start over", onclick: () => editor.write(skeleton()) });
@@ -98,6 +133,7 @@ export function createPracticeView(element, store, actions) {
     view.name = name;
     editor.value = view.progress[name]?.source ?? skeleton();
     said.replaceChildren();
+    showRun(null);
     list();
   };
   choice.addEventListener("change", () => open(choice.value));
