@@ -82,7 +82,7 @@ def test_an_endless_solution_is_stopped(tmp_path: Path) -> None:
     (tmp_path / "quorum.py").write_text("while True: pass\n")
     check = "from multipaxos.instruments.practice.confined import main; main()"
 
-    without_posix(tmp_path, check, "quorum", "80")
+    without_posix(tmp_path, check, "quorum")
 
     assert "does not terminate" in (tmp_path / "verdict.json").read_text()
 

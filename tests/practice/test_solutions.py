@@ -1,15 +1,23 @@
 """Each exercise tells a right solution from plausible wrong ones, and shows what these do."""
 
+import re
+from io import StringIO
 from pathlib import Path
 
 import pytest
+from rich.console import Console
 
+from multipaxos.instruments.cli.practice_report import tell_verdict
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.practice.checking import check
 from multipaxos.instruments.practice.shelf import exercises
-from multipaxos.instruments.practice.verdict import Outcome
+from multipaxos.instruments.practice.story import DAMAGE
+from multipaxos.instruments.practice.verdict import Outcome, Verdict
 
 SOLUTIONS = Path(__file__).with_name("solutions")
+
+SCREEN_LINES = 24
+UNTAUGHT = r"\bI\d|Sync|CatchUp|SET|chain|timer|resolve|invariant|snapshot|session"
 
 WRONG = {
     # A part of the right solution, what stands there instead, the harm, and a word of the hint.
@@ -178,6 +186,14 @@ def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.chdir(tmp_path)
 
 
+def report_of(verdict: Verdict) -> str:
+    """Return what a terminal of 80 columns shows of *verdict*."""
+    screen = StringIO()
+    script = Path("run.txt") if verdict.script else None
+    tell_verdict(Console(file=screen, width=80), verdict, printed="", script=script, following="")
+    return screen.getvalue()
+
+
 @pytest.mark.parametrize("name", list(exercises()))
 def test_the_model_solution_is_right(name: str) -> None:
     """There is one for each exercise, and neither questions nor attacks find fault with it."""
@@ -196,7 +212,7 @@ def test_the_model_solution_is_right(name: str) -> None:
 def test_a_plausible_mistake_is_found_and_shown(
     name: str, right: str, wrong: str, harm: str, hint: str
 ) -> None:
-    """The run that shows it is real: the lab's servers do the same under its script."""
+    """The lab's servers do the same under its script, and its report fits one screen."""
     source = (SOLUTIONS / f"{name}.py").read_text()
     assert right in source
     Path(f"{name}.py").write_text(source.replace(right, wrong))
@@ -204,7 +220,14 @@ def test_a_plausible_mistake_is_found_and_shown(
     verdict = check(name)
 
     assert verdict.outcome is Outcome.WRONG
-    assert harm in verdict.harm if harm else not verdict.harm
     assert hint in verdict.hint
-    if verdict.harm.startswith("I"):
-        assert verdict.harm in map(str, play(verdict.script).stage.cluster.violations.values())
+    if harm.startswith("I"):
+        broken = play(verdict.script).stage.cluster.violations.values()
+        assert any(v.name.startswith(harm) and DAMAGE[v.name] == verdict.harm for v in broken)
+    else:
+        assert harm in verdict.harm if harm else not verdict.harm
+    report = report_of(verdict)
+    assert len(report.splitlines()) <= SCREEN_LINES, report
+    assert "  line " in report
+    untaught = UNTAUGHT if name == "behind" else f"{UNTAUGHT}|link"
+    assert not re.search(untaught, report), report

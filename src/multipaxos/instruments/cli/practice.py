@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from multipaxos.instruments.practice.exercise import Exercises
     from multipaxos.instruments.practice.verdict import Outcome
 
-WIDTH = 80
 
 USAGE = (
     "Use 'practice', 'practice start EXERCISE', 'practice check EXERCISE' or 'practice grade "
@@ -112,8 +111,7 @@ def _check(exercises: "Exercises", name: str) -> None:
     path = Path(f"{name}.py")
     source = _read(path)
     console = open_console()
-    width = console.width if sys.stdout.isatty() else WIDTH
-    verdict, printed = check_apart(name, source, width=width)
+    verdict, printed = check_apart(name, source)
     _note(name, source, verdict.outcome)
     script = _save_script(name, verdict.script)
     following = next((other for other in exercises if not Path(f"{other}.py").exists()), "")

@@ -2,11 +2,12 @@
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from textwrap import dedent, wrap
 
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.instruments.cli.simulate_report import Page
+from multipaxos.instruments.cli.simulate_report import INDENT, LABEL_WIDTH, Page
 from multipaxos.instruments.practice.grading import HEAD, Grade
 from multipaxos.instruments.practice.verdict import Outcome, Verdict
 from multipaxos.trace import printable
@@ -73,25 +74,34 @@ def tell_verdict(
         if following:
             page.say(f"Next: multipaxos practice start {following}")
         return
-    if verdict.outcome is not Outcome.WRONG:
-        page.say(printable(verdict.said), style=f"bold {RED}")
-        return
-    page.say(f"Not yet: {verdict.passed} of {verdict.cases} cases are right.", style=f"bold {RED}")
+    page.say(printable(verdict.headline), style=f"bold {RED}")
+    for line in verdict.story.splitlines():
+        for part in wrap(
+            printable(line), page.width, initial_indent=INDENT, subsequent_indent=INDENT
+        ):
+            console.print(Text(part))
     if verdict.situation:
         page.say()
         page.say(printable(verdict.situation))
+    if verdict.right:
         page.label("right", printable(verdict.right), GREEN)
         page.label("yours", printable(verdict.yours), RED)
-    if verdict.harm:
-        page.say()
-        page.say(f"The consequence: {printable(verdict.harm)}.")
-        page.say()
-        for line in verdict.diagram.splitlines():
-            console.print(Text(printable(line)), soft_wrap=True)
-    page.say()
-    page.label("hint", printable(verdict.hint), AMBER)
+    _tell_code(page, verdict.code)
+    if verdict.hint:
+        page.label("hint", printable(verdict.hint), AMBER)
     if script is not None:
         page.label("step by step", f"multipaxos lab --script {script}")
+
+
+def _tell_code(page: Page, code: str) -> None:
+    """Print the numbered lines of *code*, without the indentation that they share."""
+    numbered = [line.partition(": ") for line in code.splitlines()]
+    texts = dedent("\n".join(text.expandtabs(4) for *_, text in numbered)).split("\n")
+    for (number, *_), text in zip(numbered, texts, strict=False):
+        label = f"line {printable(number)}".ljust(LABEL_WIDTH)
+        line = Text.assemble(INDENT, (label, "dim"), printable(text))
+        line.truncate(page.width, overflow="ellipsis")
+        page.console.print(line)
 
 
 def _tell_printed(page: Page, printed: str) -> None:

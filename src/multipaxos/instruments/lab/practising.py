@@ -8,30 +8,15 @@ lab's server uses a separate process instead.
 from collections.abc import Mapping
 from contextlib import redirect_stdout
 from dataclasses import asdict
-from errno import EFBIG
-from io import StringIO
 from pathlib import Path
 from typing import Any
 
-from typing_extensions import override
-
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
-from multipaxos.instruments.practice.checking import check
+from multipaxos.instruments.practice.checking import Output, check
 from multipaxos.instruments.practice.shelf import exercises, find_exercise
 
 PRINTED_LENGTH_MAX = 2_000
-OUTPUT_LENGTH_MAX = 2**20
-
-
-class _Output(StringIO):
-    """Collects what a solution prints, with the same limit as a confined process."""
-
-    @override
-    def write(self, text: str, /) -> int:
-        if self.tell() + len(text) > OUTPUT_LENGTH_MAX:
-            raise OSError(EFBIG, "too much output")
-        return super().write(text)
 
 
 def exercises_told() -> list[Mapping[str, str]]:
@@ -51,8 +36,13 @@ def check_told(name: str, source: str) -> Mapping[str, Any]:
     """
     find_exercise(name)
     Path(f"{name}.py").write_text(source, encoding="utf-8")
-    printed = _Output()
+    printed = Output()
     with redirect_stdout(printed):
-        verdict = check(name, draws=False)
+        verdict = check(name, traces=False)
+    with redirect_stdout(Output()):
         run = run_of(play(verdict.script)) if verdict.script else None
-    return asdict(verdict) | {"run": run, "printed": printed.getvalue()[:PRINTED_LENGTH_MAX]}
+    return asdict(verdict) | {
+        "headline": verdict.headline,
+        "run": run,
+        "printed": printed.getvalue()[:PRINTED_LENGTH_MAX],
+    }

@@ -24,7 +24,7 @@ def check_confined(name: str, source: str) -> Mapping[str, Any]:
     find_exercise(name)
     verdict, printed = check_apart(name, source)
     run = _run(verdict.trace, title=f"What {name}.py does")
-    return asdict(verdict) | {"run": run, "printed": printed}
+    return asdict(verdict) | {"headline": verdict.headline, "run": run, "printed": printed}
 
 
 def _run(trace: str, *, title: str) -> Run | None:

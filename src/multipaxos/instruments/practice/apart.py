@@ -23,7 +23,7 @@ BEGIN = (
 )
 
 
-def check_apart(name: str, source: str, *, width: int = 80) -> tuple[Verdict, str]:
+def check_apart(name: str, source: str) -> tuple[Verdict, str]:
     """
     Check *source*, a solution of the exercise *name*; return the verdict and its output.
 
@@ -32,7 +32,7 @@ def check_apart(name: str, source: str, *, width: int = 80) -> tuple[Verdict, st
     with tempfile.TemporaryDirectory(prefix="multipaxos-") as folder:
         (Path(folder) / f"{name}.py").write_text(source, encoding="utf-8")
         printed = Path(folder) / "printed.txt"
-        ended = _run(name, width, Path(folder), printed)
+        ended = _run(name, Path(folder), printed)
         verdict = _read_verdict(Path(folder) / "verdict.json") or Verdict(
             outcome=Outcome.FAILED, said=_why_not(ended)
         )
@@ -40,7 +40,7 @@ def check_apart(name: str, source: str, *, width: int = 80) -> tuple[Verdict, st
             return verdict, file.read(PRINTED_LENGTH_MAX)
 
 
-def _run(name: str, width: int, folder: Path, printed: Path) -> int | None:
+def _run(name: str, folder: Path, printed: Path) -> int | None:
     """Run the check in *folder*; return its exit code, None if it did not end."""
     here = Path.cwd()
     paths = [path for path in sys.path if path and Path(path) != here]
@@ -52,7 +52,7 @@ def _run(name: str, width: int, folder: Path, printed: Path) -> int | None:
         environment[VARIABLE] = str(Path(more).absolute())
     with printed.open("wb") as output:
         process = subprocess.Popen(  # noqa: S603 - this very program
-            [sys.executable, "-sP", "-c", BEGIN, json.dumps(paths), name, str(width)],
+            [sys.executable, "-sP", "-c", BEGIN, json.dumps(paths), name],
             cwd=folder,
             env=environment,
             stdin=subprocess.DEVNULL,

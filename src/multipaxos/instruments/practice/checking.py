@@ -1,30 +1,70 @@
-"""Check a solution: the cases first, then the attacks."""
+"""Check a solution: the cases first, then their variations, then the attacks."""
 
-from collections.abc import Sequence
-from dataclasses import replace
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import redirect_stdout, suppress
+from dataclasses import dataclass, replace
+from errno import EFBIG
+from io import StringIO, TextIOBase
+from pathlib import Path
 
-from multipaxos.instruments import diagram
+from typing_extensions import override
+
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
+from multipaxos.instruments.practice.lines import last_statements
 from multipaxos.instruments.practice.orders import play_orders
-from multipaxos.instruments.practice.runs import Harm, play_run, settings_for
+from multipaxos.instruments.practice.runs import Harm, play_run, replay, settings_for
 from multipaxos.instruments.practice.shelf import find_exercise
 from multipaxos.instruments.practice.solution import Solution, SolutionError, UnwrittenError
+from multipaxos.instruments.practice.story import story_of_script, story_of_votes
 from multipaxos.instruments.practice.untouched import Untouched
 from multipaxos.instruments.practice.verdict import Outcome, Verdict
 from multipaxos.instruments.practice.words import in_words
 from multipaxos.instruments.practice.yours import read_solution
+from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 from multipaxos.trace.file import format_line
 
-LINES_MAX, HEAD_LINES = 80, 20
 TRACE_LENGTH_MAX = 500_000
+OUTPUT_LENGTH_MAX = 2**20
+CODE_LENGTH_MAX = 200
 
 
-def check(name: str, *, width: int = 80, draws: bool = True) -> Verdict:
+class Output(StringIO):
+    """Collects what a solution prints, up to a limit."""
+
+    @override
+    def write(self, text: str, /) -> int:
+        if self.tell() + len(text) > OUTPUT_LENGTH_MAX:
+            raise OSError(EFBIG, "too much output")
+        return super().write(text)
+
+
+class _Discarded(TextIOBase):
+    @override
+    def write(self, text: str, /) -> int:
+        return len(text)
+
+
+@dataclass(frozen=True, slots=True)
+class _Answer:
+    """What a solution gave for a *case*: a *value* or a SolutionError; and what it *printed*."""
+
+    case: Case
+    value: object
+    printed: str
+
+    @property
+    def is_right(self) -> bool:
+        return not isinstance(self.value, SolutionError) and self.case.is_right(self.value)
+
+
+def check(name: str, *, traces: bool = True) -> Verdict:
     """
     Check the solution of the exercise *name* in the current folder.
 
-    If it *draws*, the run that goes wrong has a trace, and a diagram of *width* columns.
+    If it *traces*, the run that goes wrong has a trace. Standard output gets what the solution
+    printed in the first case that it failed, or else in all cases.
 
     Raises ExerciseError if there is no such exercise.
     """
@@ -33,74 +73,111 @@ def check(name: str, *, width: int = 80, draws: bool = True) -> Verdict:
     try:
         solution = read_solution(name)
         untouched.check()
-        verdict = _check(name, exercise, solution, width if draws else 0)
+        verdict = _check(name, exercise, solution, traces=traces)
         solution.check_memory()
         untouched.check()
-    except UnwrittenError as error:
-        return Verdict(outcome=Outcome.UNWRITTEN, said=_sentence(error), cases=len(exercise.cases))
     except SolutionError as error:
-        return Verdict(outcome=Outcome.FAILED, said=_sentence(error), cases=len(exercise.cases))
+        return _failed(name, exercise, error)
     return verdict
 
 
-def _check(name: str, exercise: Exercise, solution: Solution, width: int) -> Verdict:
-    answers = _answers(exercise, solution)
-    wrong = [(case, answer) for case, answer in answers if answer != case.answer]
+def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -> Verdict:
+    answers = _answers(exercise.cases, solution)
+    variations = list(exercise.variations())
+    wrong = _first_wrong(answers) or _first_wrong(_ask(case, solution) for case in variations)
+    sys.stdout.write("".join(each.printed for each in ([wrong] if wrong else answers)))
+    if wrong and isinstance(wrong.value, SolutionError):
+        return replace(_failed(name, exercise, wrong.value), situation=wrong.case.situation)
     try:
-        harm, tried = _attack(name, exercise, solution)
+        with redirect_stdout(_Discarded()):
+            harm, tried = _attack(name, exercise, solution)
     except SolutionError:
         if not wrong:
             raise
         harm, tried = None, []
     verdict = Verdict(
         outcome=Outcome.WRONG if wrong or harm else Outcome.RIGHT,
-        said=_listed([_counted(len(answers), "case"), *tried]),
-        passed=len(answers) - len(wrong),
+        said=_listed([_counted(len(answers) + len(variations), "case"), *tried]),
+        passed=sum(answer.is_right for answer in answers),
         cases=len(answers),
     )
     if harm is not None:
+        is_of_votes = exercise.mixin is None
+        story = story_of_votes(harm.events) if is_of_votes else story_of_script(harm.commands)
         verdict = replace(
             verdict,
             said=harm.what,
             harm=harm.what,
+            story="\n".join(story),
             script=_script(name, harm),
-            diagram=_drawn(harm, width) if width else "",
-            trace=_traced(harm) if width else "",
+            trace=_traced(harm) if traces else "",
             hint=harm.hint,
         )
-    return _compared(verdict, *wrong[0]) if wrong else verdict
+        if not wrong:
+            with redirect_stdout(_Discarded()):
+                lines = last_statements(solution, lambda: replay(harm))
+            return replace(verdict, code=_numbered(lines))
+    return _compared(verdict, wrong, solution) if wrong else verdict
 
 
-def _answers(exercise: Exercise, solution: Solution) -> Sequence[tuple[Case, object]]:
-    """
-    Return each case with the answer of *solution*.
-
-    The first mistake counts: an error is raised only if no wrong answer came before it.
-    """
-    answers: list[tuple[Case, object]] = []
-    for case in exercise.cases:
+def _ask(case: Case, solution: Solution) -> _Answer:
+    with redirect_stdout(Output()) as printed:
         try:
-            answers.append((case, case.ask(solution)))
+            value = case.ask(solution)
         except UnwrittenError:
             raise
         except SolutionError as error:
-            if all(answer == known.answer for known, answer in answers):
-                raise
-            answers.append((case, error))
+            value = error
+    return _Answer(case, value, printed.getvalue())
+
+
+def _answers(cases: Sequence[Case], solution: Solution) -> Sequence[_Answer]:
+    """Return the answers of *solution*; they end early if its first mistake is an error."""
+    answers: list[_Answer] = []
+    for case in cases:
+        answers.append(answer := _ask(case, solution))
+        if isinstance(answer.value, SolutionError) and _first_wrong(answers) is answer:
+            break
     return answers
 
 
-def _compared(verdict: Verdict, case: Case, answer: object) -> Verdict:
-    """Add the wrong *answer* to *case*, and the right one, to *verdict*."""
-    right, yours = in_words(case.answer), in_words(answer)
+def _first_wrong(answers: Iterable[_Answer]) -> _Answer | None:
+    return next((answer for answer in answers if not answer.is_right), None)
+
+
+def _compared(verdict: Verdict, wrong: _Answer, solution: Solution) -> Verdict:
+    """Add the *wrong* answer, the lines that gave it, and the right answer to *verdict*."""
+    case = wrong.case
+    right, yours = in_words(case.answer), in_words(wrong.value)
+    if right == yours:
+        right, yours = in_words(repr(case.answer)), in_words(repr(wrong.value))
     return replace(
         verdict,
         said=f"{case.situation} Right: {right}. This one: {yours}.",
         situation=case.situation,
         right=right,
         yours=yours,
+        code=_numbered(last_statements(solution, lambda: _ask(case, solution))),
         hint=case.hint,
     )
+
+
+def _failed(name: str, exercise: Exercise, error: SolutionError) -> Verdict:
+    """Return the verdict on a solution that ran into *error*."""
+    lines: dict[int, str] = {}
+    if error.line is not None:
+        with suppress(OSError, TextFileError, IndexError):
+            lines[error.line] = read_text(Path(f"{name}.py")).split("\n")[error.line - 1]
+    return Verdict(
+        outcome=Outcome.UNWRITTEN if isinstance(error, UnwrittenError) else Outcome.FAILED,
+        said=_sentence(error),
+        cases=len(exercise.cases),
+        code=_numbered(lines),
+    )
+
+
+def _numbered(lines: Mapping[int, str]) -> str:
+    return "\n".join(f"{number}: {text[:CODE_LENGTH_MAX]}" for number, text in lines.items())
 
 
 def _attack(name: str, exercise: Exercise, solution: Solution) -> tuple[Harm | None, Sequence[str]]:
@@ -120,16 +197,6 @@ def _attack(name: str, exercise: Exercise, solution: Solution) -> tuple[Harm | N
     return None, [*tried, *[_counted(runs, "other run")] * (runs > 0)]
 
 
-def _drawn(harm: Harm, width: int) -> str:
-    """Return a diagram of *harm*. A long one loses its middle, since the end matters most."""
-    drawn = str(diagram.text_diagram(harm.events, width=width))
-    lines = drawn.splitlines()
-    if len(lines) <= LINES_MAX:
-        return drawn
-    rest = f"... {len(lines) - LINES_MAX} lines ..."
-    return "\n".join([*lines[:HEAD_LINES], rest, *lines[HEAD_LINES - LINES_MAX :]])
-
-
 def _traced(harm: Harm) -> str:
     """Return the trace of *harm* in file format, or nothing if it is too long."""
     trace = "".join(f"{format_line(event)}\n" for event in harm.events)
@@ -140,7 +207,7 @@ def _script(name: str, harm: Harm) -> str:
     """Return *harm* as a script of the lab, which shows a run's end first."""
     if not harm.commands:
         return ""
-    comment = [f"# What {name}.py does", f"# {printable(harm.what)}"]
+    comment = [f"# What {name}.py does", f"# Here {printable(harm.what)}."]
     return "\n".join([*comment, "", *harm.commands, ""])
 
 

@@ -67,14 +67,14 @@ WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 
 def main() -> None:
     """Check the solution that the command line names, and leave the verdict in a file."""
-    name, width = sys.argv[1], int(sys.argv[2])
+    name = sys.argv[1]
     exercises()
     with Path(RESULT).open("w", encoding="ascii") as result:
         _limit()
         _watch(f"{name}.py")
         vars(time)["sleep"] = _sleep
         sys.addaudithook(_gate())
-        json.dump(asdict(check(name, width=width)), result)
+        json.dump(asdict(check(name)), result)
     with suppress(OSError):
         sys.stdout.flush()
     # Skip any exit handlers that the solution registered.

@@ -4,9 +4,9 @@ The parts of an exercise: a file that defines an :class:`Exercise` called ``EXER
 The file's name is also the name of the exercise and of the reader's file.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from composable_paxos import PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -18,13 +18,23 @@ class Case:
     """
     A unit case: *ask* calls the solution's functions, and must return *answer*.
 
-    *situation* describes the case, and *hint* is shown if it fails.
+    *situation* describes the case, and *hint* is shown if it fails. If several answers are right,
+    *accepts* tells which, and *answer* describes them.
     """
 
     situation: str
     ask: Callable[[Solution], object]
     answer: object
     hint: str
+    accepts: Callable[[Any], bool] | None = None
+
+    def is_right(self, answer: object) -> bool:
+        """Return whether *answer* passes."""
+        return answer == self.answer if self.accepts is None else self.accepts(answer)
+
+
+FALSY_VALUES = ("", 0)
+"""Values like any other, which ``if value`` and ``value or other`` take for none."""
 
 
 STATES_MAX = 6_000
@@ -62,20 +72,20 @@ class Run:
     seeds: int = 1
 
 
-def runs_by_chance(*, hint: str) -> Run:
+def runs_by_chance(*, hint: str, patience_seconds: int = 10) -> Run:
     """Return random runs: faults strike while clients ask, and then the cluster must recover."""
     return Run(
-        script="""
+        script=f"""
 # Clients ask. For four seconds messages are lost, servers crash and the network splits.
 clients 3 4 4s
 faults rough 4s
 advance 15s
 # The faults stop.
 propose A last as ann/1
-advance 10s
+advance {patience_seconds}s
 expect answered ann/1
 """,
-        otherwise="the faults are over, and Ann has no answer after 10 s",
+        otherwise=f"the faults are over, and Ann has no answer after {patience_seconds} s",
         hint=hint,
         seeds=3,
     )
@@ -90,7 +100,9 @@ class Exercise:
     A part of the protocol for a reader to write.
 
     *level* orders the exercises, easiest first. *skeleton* is the reader's starting file: it states
-    the rule and leaves *functions* unwritten. The *cases* run first, then the *attacks*.
+    the rule and leaves *functions* unwritten. The *cases* run first. Then come the
+    *variations*, which are more cases, generated to vary what a solution might hard-code; and then
+    the *attacks*.
 
     The functions plug in as in :class:`multipaxos.instruments.bugs.Bug`: as the *roles* of
     single-decree Paxos, as the *quorums*, or as a *mixin* over all strategies. Roles and mixin find
@@ -104,6 +116,7 @@ class Exercise:
     functions: tuple[str, ...]
     cases: Sequence[Case]
     attacks: Sequence[Attack]
+    variations: Callable[[], Iterable[Case]] = tuple
     roles: type[PaxosInstance] | None = None
     quorums: Callable[[Solution, Collection[PeerID]], Quorums] | None = None
     mixin: type[BaseReplicatedValue] | None = None

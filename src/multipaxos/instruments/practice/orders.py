@@ -22,6 +22,7 @@ from multipaxos.instruments.invariants.names import AGREEMENT, NAMES
 from multipaxos.instruments.practice.exercise import Exercise, Orders
 from multipaxos.instruments.practice.runs import Harm, broken_on
 from multipaxos.instruments.practice.solution import Solution, SolutionError
+from multipaxos.instruments.practice.story import DAMAGE
 from multipaxos.instruments.practice.yours import parts_of
 from multipaxos.instruments.simulation.manual_network import way_of
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
@@ -78,7 +79,10 @@ def _told(
     """
     story = RoleStory(_model(orders, exercise, solution, NAMES), {})
     story.play(found.path)
-    return Harm(what=str(found.violation), hint=orders.hint, commands=(), events=story.events)
+    assert found.violation is not None, "only a run that does harm is told"
+    return Harm(
+        what=DAMAGE[found.violation.name], hint=orders.hint, commands=(), events=story.events
+    )
 
 
 def _numbered_as_in_a_chain(roles: type[PaxosInstance]) -> type[PaxosInstance]:

@@ -5,10 +5,12 @@ However a mistake was found, it is replayed here on the real servers, as the lab
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from multipaxos.instruments.practice.exercise import Run
 from multipaxos.instruments.practice.solution import SolutionError
+from multipaxos.instruments.practice.story import DAMAGE
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage, Step
@@ -17,7 +19,7 @@ from multipaxos.trace import TraceEvent
 EXPECT = "expect"
 EVENTS_MAX = 5_000
 SHOWN_STEPS = 30
-ENDLESS = f"the servers never come to rest: more than {EVENTS_MAX:,} events happen"
+ENDLESS = "the servers never come to rest, and flood each other with messages"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,10 +51,18 @@ def play_run(head: Sequence[str], run: Run) -> Harm | None:
     return min(found, key=lambda harm: len(harm.events), default=None)
 
 
+def replay(harm: Harm) -> None:
+    """Play the script of *harm* again, as far as it goes."""
+    stage = Stage(tolerant=True, on_step=lambda: _check_length(stage))
+    with suppress(BadCommandError, NoSuchMessageError, _EndlessError):
+        for command in filter(None, map(command_of, harm.commands)):
+            stage.perform(command)
+
+
 def broken_on(stage: Stage) -> str:
     """Return which invariant broke last on *stage*, in words; nothing if none did."""
-    violations = [str(violation) for violation in stage.cluster.violations.values()]
-    return violations[-1] if violations else ""
+    broken = [violation.name for violation in stage.cluster.violations.values()]
+    return DAMAGE[broken[-1]] if broken else ""
 
 
 def _play(head: Sequence[str], run: Run) -> Harm | None:

@@ -1,5 +1,6 @@
 """Load and call a reader's solution, and turn its errors into messages."""
 
+import sys
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -12,10 +13,16 @@ from multipaxos.instruments.simulation.stage import BadCommandError
 from multipaxos.trace import printable
 
 SAID_LENGTH_MAX = 200
+MODULE = "multipaxos_solution"
 
 
 class SolutionError(BadCommandError):
-    """A solution cannot be used, or went wrong; the message says how, and in which line."""
+    """A solution cannot be used, or went wrong; the message says how, and in which *line*."""
+
+    def __init__(self, message: str, line: int | None = None) -> None:
+        """Report *message*; *line* is None if no line of the solution is to blame."""
+        super().__init__(message)
+        self.line = line
 
 
 class UnwrittenError(SolutionError):
@@ -54,7 +61,9 @@ class Solution:
     def __init__(self, filename: str, source: str, functions: Sequence[str]) -> None:
         """Run *source*, the text of the file called *filename*. Raises SolutionError."""
         self.filename = filename
-        self._module = ModuleType(filename.removesuffix(".py"))
+        self.source = source
+        # Dataclasses look their module up by its name.
+        self._module = sys.modules[MODULE] = ModuleType(MODULE)
         with self._told("the file"):
             code = compile(source, filename, "exec", dont_inherit=True)
             exec(code, vars(self._module))  # noqa: S102 - a solution is there to be run
@@ -104,21 +113,27 @@ class Solution:
         """Turn whatever goes wrong in *what* into a SolutionError."""
         try:
             yield
-        except SolutionError:
+        except SolutionError as error:
+            error.line = error.line or self._line_of(error)
             raise
         except NotImplementedError as error:
-            raise UnwrittenError(self._say(error, f"{what} is not written yet")) from error
+            raise UnwrittenError(*self._say(error, f"{what} is not written yet")) from error
         except SyntaxError as error:
             said = f"{self.filename} is not valid Python: {error.msg}, in line {error.lineno}"
-            raise SolutionError(said) from error
+            raise SolutionError(said, error.lineno) from error
         except (Exception, SystemExit, OutOfTimeError) as error:
-            raise SolutionError(self._say(error, f"{what} {_deed(error)}")) from error
+            raise SolutionError(*self._say(error, f"{what} {_deed(error)}")) from error
 
-    def _say(self, error: BaseException, text: str) -> str:
-        """Return *text* with the innermost line of the file that *error* came through."""
+    def _say(self, error: BaseException, text: str) -> tuple[str, int | None]:
+        """Return *text* with the line of *error* in it, and that line."""
+        line = self._line_of(error)
+        return f"in line {line} of {self.filename}, {text}" if line else text, line
+
+    def _line_of(self, error: BaseException) -> int | None:
+        """Return the innermost line of the file that *error* came through."""
         frames = traceback.walk_tb(error.__traceback__)
         lines = [line for frame, line in frames if frame.f_code.co_filename == self.filename]
-        return f"in line {lines[-1]} of {self.filename}, {text}" if lines else text
+        return lines[-1] if lines else None
 
 
 def _deed(error: BaseException) -> str:

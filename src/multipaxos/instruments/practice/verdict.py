@@ -20,9 +20,10 @@ class Verdict:
     The verdict on a solution, in strings and numbers only.
 
     It *passed* some of the *cases*. *said* is one sentence: what is wrong, or what was tried. The
-    first failed case has a *situation*, the *right* answer, and *yours*. The run that shows the
-    mistake has its *harm*, a lab *script*, a *diagram*, and a *trace* unless that is too long.
-    There is one *hint*.
+    first failed case has a *situation*, the *right* answer, and *yours*. *code* holds the lines
+    that gave that answer or an error, each as ``number: text``. The run that shows the mistake has
+    its *harm*, a *story* of one step per line, a lab *script*, and a *trace* unless that is too
+    long. There is one *hint*.
     """
 
     outcome: Outcome
@@ -32,8 +33,16 @@ class Verdict:
     situation: str = ""
     right: str = ""
     yours: str = ""
+    code: str = ""
     harm: str = ""
+    story: str = ""
     script: str = ""
-    diagram: str = ""
     trace: str = ""
     hint: str = ""
+
+    @property
+    def headline(self) -> str:
+        """The first line for a solution that is not right: what goes wrong."""
+        if self.outcome is not Outcome.WRONG:
+            return self.said
+        return f"Not yet: {self.harm or 'one of its answers is wrong'}."

@@ -19,13 +19,15 @@ def _told(value: object) -> str:
         case AcceptorState():
             told = [f"promised {value.promised_id}"] if value.promised_id > LOWEST else []
             if value.accepted_id > LOWEST:
-                told.append(f"accepted {value.accepted_id} {value.accepted_value}")
+                told.append(f"accepted {value.accepted_id} {_told(value.accepted_value)}")
             return f"remembers: {', '.join(told) or 'nothing'}"
         case tuple():
             return "; ".join(map(_told, value))
         case str():
-            return value
+            return value or '""'
         case _ if isinstance(value, Message):
-            return " ".join(describe_message(plain(value)).split())  # type: ignore[arg-type]
+            words = describe_message(plain(value)).split()  # type: ignore[arg-type]
+            text = " ".join("nothing" if word == str(LOWEST) else word for word in words)
+            return f"{value.acceptor} says {text}" if hasattr(value, "acceptor") else text
         case _:
             return repr(value)

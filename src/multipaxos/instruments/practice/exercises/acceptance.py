@@ -1,5 +1,8 @@
 """The acceptor's acceptance: phase 2b."""
 
+from collections.abc import Iterator
+from itertools import product
+
 from typing_extensions import override
 
 from composable_paxos import (
@@ -10,18 +13,28 @@ from composable_paxos import (
     Nack,
     PaxosInstance,
     ProposalID,
+    Value,
+)
+from multipaxos.instruments.practice.acceptors import (
+    NUMBERS,
+    VALUES,
+    acceptor_states,
+    describe_acceptor,
 )
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
 from multipaxos.instruments.practice.solution import Solution
+from multipaxos.instruments.practice.words import in_words
 
 SKELETON = '''\
 """
 The acceptor's acceptance.
 
-The rule (Paxos Made Simple, section 2.2, phase 2b): an acceptor that is asked to accept a proposal
-accepts it, unless it has promised a higher number. It need not have promised this very number.
+The rule (Paxos Made Simple, section 2.2, phase 2b): an acceptor that is
+asked to accept a proposal accepts it, unless it has promised a higher
+number. It need not have promised this very number.
 
-Accepting a number also promises it: from then on, lower numbers are too late.
+Accepting a number also promises it: from then on, lower numbers are too
+late.
 """
 
 from composable_paxos import Accept, Accepted, Acceptor, AcceptorState, Nack
@@ -29,15 +42,18 @@ from composable_paxos import Accept, Accepted, Acceptor, AcceptorState, Nack
 
 def receive_accept(acceptor: Acceptor, message: Accept) -> Accepted | Nack:
     """
-    Answer *message*, and record in *acceptor.state* what must be remembered.
+    Answer *message*, and record in *acceptor.state* what must be
+    remembered.
 
-    message.proposal_id is the proposal's number, such as 2.A, and message.value its value.
+    message.proposal_id is the proposal's number, such as 2.A, and
+    message.value its value.
     acceptor.uid is this acceptor's name.
-    acceptor.state is an AcceptorState: promised_id, accepted_id, accepted_value. It cannot be
-    changed; give the acceptor a new one.
+    acceptor.state is an AcceptorState: promised_id, accepted_id,
+    accepted_value. It cannot be changed; give the acceptor a new one.
 
-    Return Accepted(acceptor=..., proposal_id=..., value=...)
-    or Nack(acceptor=..., proposal_id=..., promised_id=...).
+    Return one of these, with the arguments by name:
+    Accepted(acceptor=, proposal_id=, value=)
+    Nack(acceptor=, proposal_id=, promised_id=)
     """
     raise NotImplementedError
 '''
@@ -45,17 +61,40 @@ def receive_accept(acceptor: Acceptor, message: Accept) -> Accepted | Nack:
 A2, B2, C3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "C")
 
 
-def _case(situation: str, state: AcceptorState, asked: ProposalID, hint: str) -> Case:
-    accept = Accept(proposal_id=asked, value="y")
+def _case(
+    situation: str,
+    state: AcceptorState,
+    asked: ProposalID,
+    hint: str,
+    *,
+    uid: str = "B",
+    value: Value = "y",
+) -> Case:
+    accept = Accept(proposal_id=asked, value=value)
 
     def ask(solution: Solution) -> object:
-        acceptor = Acceptor("B", state)
+        acceptor = Acceptor(uid, state)
         reply = solution.ask("receive_accept", acceptor, accept, gives=(Accepted, Nack))
         return reply, acceptor.state
 
-    right = Acceptor("B", state)
+    right = Acceptor(uid, state)
     answer = right.receive_accept(accept), right.state
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+
+
+def _variations() -> Iterator[Case]:
+    for state, asked, value in product(acceptor_states(), NUMBERS, VALUES):
+        if asked == state.accepted_id and value != state.accepted_value:
+            continue  # A number has one value.
+        yield _case(
+            f"{describe_acceptor('D', state)} {asked.uid} asks it to accept {in_words(value)} "
+            f"under {asked}.",
+            state,
+            asked,
+            "Only the promised number decides, whatever the values are.",
+            uid="D",
+            value=value,
+        )
 
 
 class Accepting(PaxosInstance):
@@ -116,6 +155,7 @@ EXERCISE = Exercise(
             "Numbers are compared first, then names: 2.A is lower than 2.B.",
         ),
     ),
+    variations=_variations,
     roles=Accepting,
     attacks=(
         Orders(

@@ -1,6 +1,7 @@
 """Catching up."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import product
 from typing import Any
 
 from typing_extensions import override
@@ -9,21 +10,31 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import CatchUp, Envelope, Sync
 from multipaxos.chain.strategy import Strategy
-from multipaxos.instruments.practice.exercise import Case, Exercise, Run, runs_by_chance
+from multipaxos.instruments.practice.exercise import (
+    FALSY_VALUES,
+    Case,
+    Exercise,
+    Run,
+    runs_by_chance,
+)
 from multipaxos.instruments.practice.solution import Solution, SolutionError
+from multipaxos.instruments.practice.words import in_words
 from multipaxos.strategies.sync import Synchronization
 
 SKELETON = '''\
 """
 Catching up.
 
-The rule (Paxos Made Simple, section 3; Viewstamped Replication Revisited, 2012, section 5): servers
-decide one link after the other, and each applies all of them in order. A server that was away has
-missed some. It need not learn them one by one: the state that they lead to is enough, and the
-number of the link that comes next.
+The rule (Paxos Made Simple, section 3; Viewstamped Replication Revisited,
+2012, section 5): servers decide one link after the other, and each applies
+all of them in order. A server that was away has missed some. It need not
+learn them one by one: the state that they lead to is enough, and the number
+of the link that comes next.
 
-Every message carries its sender's link, and from time to time each server tells another one where
-it is. Messages may be late: a state may arrive that was sent long ago.
+Every message carries its sender's link, and from time to time each server
+tells another one where it is. Whoever finds out that one of the two is
+behind acts on it at once. Messages may be late: a state may arrive that was
+sent long ago.
 """
 
 from typing import Any
@@ -46,8 +57,8 @@ def take(server: Server, link: int, state: Any) -> None:
     """
     Handle the *state* after all links below *link*, sent by another server.
 
-    server.install(link, state) continues from there, and discards what this server has promised
-    and accepted on its own link.
+    server.install(link, state) continues from there, and discards what this
+    server has promised and accepted on its own link.
     """
     raise NotImplementedError
 '''
@@ -134,26 +145,53 @@ class CatchingUp(Synchronization):
 # -- cases -----------------------------------------------------------------------------------------
 
 
-def _did(solution: Solution, function: str, *arguments: object) -> str:
-    """Return what *solution* does at link 5, in words."""
+def _did(solution: Solution, link: int, function: str, *arguments: object) -> str:
+    """Return what *solution* does at *link*, in words."""
     did: list[str] = []
     server = Server(
-        5,
+        link,
         on_tell=lambda uid: did.append(f"tell {uid}"),
         on_help=lambda uid: did.append(f"help {uid}"),
-        on_install=lambda link, state: did.append(f"install {state}, go on at link {link}"),
+        on_install=lambda link, state: did.append(_installs(link, state)),
     )
     solution.ask(function, server, *arguments, gives=object)
-    return " and ".join(did) or "nothing"
+    return " and ".join(sorted(did)) or "nothing"
 
 
-def _case(situation: str, function: str, *arguments: object, answer: str, hint: str) -> Case:
+def _installs(link: int, state: object) -> str:
+    return f"install {in_words(state)}, go on at link {link}"
+
+
+def _hears(sender: str, link: int, hint: str, *, own: int = 5) -> Case:
+    answers = [f"tell {sender}" if link > own else "nothing"]
+    if link < own:
+        answers = [f"help {sender}", f"help {sender} and tell {sender}"]
     return Case(
-        situation=f"A server works on link 5. {situation}",
-        ask=lambda solution: _did(solution, function, *arguments),
-        answer=answer,
+        situation=f"A server works on link {own}. It hears that {sender} works on link {link}.",
+        ask=lambda solution: _did(solution, own, "hear", sender, link),
+        answer=answers[0],
+        accepts=answers.__contains__,
         hint=hint,
     )
+
+
+def _takes(link: int, hint: str, *, own: int = 5, state: object = "the state") -> Case:
+    return Case(
+        situation=f"A server works on link {own}. It gets {in_words(state)} after all links below "
+        f"{link}.",
+        ask=lambda solution: _did(solution, own, "take", link, state),
+        answer=_installs(link, state) if link > own else "nothing",
+        hint=hint,
+    )
+
+
+def _variations() -> Iterator[Case]:
+    hint = "It only matters who is ahead, not by how much."
+    for own, link in product((5, 0, 1, 2, 1000), (4, 6, 0, 1, 2, 999, 1000, 1001, 10**6)):
+        yield _hears("C", link, hint, own=int(str(own)))  # Equal, but not the same object.
+        yield _takes(link, hint, own=int(str(own)))
+    for falsy in FALSY_VALUES:
+        yield _takes(8, f"{in_words(falsy)} is a state like any other.", state=falsy)
 
 
 EXERCISE = Exercise(
@@ -162,43 +200,16 @@ EXERCISE = Exercise(
     skeleton=SKELETON,
     functions=("hear", "take"),
     cases=(
-        _case(
-            "It hears that B works on link 3.",
-            *("hear", "B", 3),
-            answer="help B",
-            hint="B has missed links 3 and 4, and may not know it.",
+        _hears("B", 3, "B has missed links 3 and 4, and may not know it."),
+        _hears("B", 8, "B helps a server once it hears that the server is behind."),
+        _hears(
+            "B", 5, "Nobody is behind. Answering every message would start an endless exchange."
         ),
-        _case(
-            "It hears that B works on link 8.",
-            *("hear", "B", 8),
-            answer="tell B",
-            hint="B helps a server once it hears that the server is behind.",
-        ),
-        _case(
-            "It hears that B works on link 5, too.",
-            *("hear", "B", 5),
-            answer="nothing",
-            hint="Nobody is behind. Answering every message would start an endless exchange.",
-        ),
-        _case(
-            "It gets the state after all links below 8.",
-            *("take", 8, "the state"),
-            answer="install the state, go on at link 8",
-            hint="This is what it has missed.",
-        ),
-        _case(
-            "It gets the state after all links below 3.",
-            *("take", 3, "the state"),
-            answer="nothing",
-            hint="This is old news: links 3 and 4 would be undone.",
-        ),
-        _case(
-            "It gets the state after all links below 5.",
-            *("take", 5, "the state"),
-            answer="nothing",
-            hint="It has that state, and has perhaps promised something on link 5 since.",
-        ),
+        _takes(8, "This is what it has missed."),
+        _takes(3, "This is old news: links 3 and 4 would be undone."),
+        _takes(5, "It has that state, and has perhaps promised something on link 5 since."),
     ),
+    variations=_variations,
     mixin=CatchingUp,
     settings=("without sync",),
     attacks=(

@@ -1,22 +1,26 @@
 """The learner: it finds out that a value is chosen."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import permutations
 from typing import Any
 
 from typing_extensions import override
 
-from composable_paxos import Accepted, PaxosInstance, PeerID, ProposalID, Quorums, Resolution
-from multipaxos.instruments.practice.exercise import Case, Exercise, Orders, Run
+from composable_paxos import Accepted, PaxosInstance, PeerID, ProposalID, Quorums, Resolution, Value
+from multipaxos.instruments.practice.exercise import FALSY_VALUES, Case, Exercise, Orders, Run
 from multipaxos.instruments.practice.solution import Solution
+from multipaxos.instruments.practice.words import in_words
 
 SKELETON = '''\
 """
 The learner.
 
-The rule (Paxos Made Simple, sections 2.1 and 2.3): a proposal, which is a number with its value, is
-chosen when a majority of the acceptors has accepted it. Each acceptor tells the learners of every
-proposal that it accepts. A learner that declares a value chosen must be right: its server acts on
-it, and tells its clients.
+The rule (Paxos Made Simple, sections 2.1 and 2.3): a proposal, which is a
+number with its value, is chosen when a majority of the acceptors has
+accepted it. Each acceptor tells the learners of every proposal that it
+accepts. A learner that declares a value chosen must be right: its server
+acts on it, and tells its clients.
 """
 
 from collections.abc import Sequence
@@ -24,35 +28,78 @@ from collections.abc import Sequence
 from composable_paxos import Accepted, ProposalID, Quorums
 
 
-def find_chosen(acceptances: Sequence[Accepted], quorums: Quorums) -> ProposalID | None:
+def find_chosen(
+    acceptances: Sequence[Accepted], quorums: Quorums
+) -> ProposalID | None:
     """
-    Return the number of a proposal that is certainly chosen; None if none is known to be.
+    Return the number of a proposal that is certainly chosen; None if none
+    is known to be.
 
-    acceptances are all those this server has received, unordered. The network may have duplicated
-    some of them. Each has an acceptor, a proposal_id and a value.
-    quorums.have_accepted(names) tells whether these acceptors are a majority: {"A", "B"} of three.
+    acceptances are all those this server has received, unordered. The
+    network may have duplicated some of them, and servers without a vote may
+    have sent some. Each has an acceptor, a proposal_id and a value.
+    quorums.have_accepted(names) tells whether these acceptors are a
+    majority: {"A", "B"} of three.
     """
     raise NotImplementedError
 '''
 
 A2, B3, C4 = ProposalID(2, "A"), ProposalID(3, "B"), ProposalID(4, "C")
-ABC = Quorums.majority("ABC")
 
 
-def _accepted(uid: PeerID, number: ProposalID, value: str) -> Accepted:
+def _accepted(uid: PeerID, number: ProposalID, value: Value) -> Accepted:
     return Accepted(acceptor=uid, proposal_id=number, value=value)
 
 
-def _case(heard: Sequence[Accepted], answer: ProposalID | None, hint: str) -> Case:
+def _case(
+    heard: Sequence[Accepted], answer: ProposalID | None, hint: str, servers: str = "ABC"
+) -> Case:
     told = "; ".join(
-        f"{each.acceptor} accepted {each.value} under {each.proposal_id}" for each in heard
+        f"{each.acceptor} accepted {in_words(each.value)} under {each.proposal_id}"
+        for each in heard
     )
     return Case(
-        situation=f"Of three servers, this was heard: {told}.",
-        ask=lambda solution: _ask(solution, heard, ABC),
+        situation=f"The servers are {', '.join(servers)}. This was heard: {told or 'nothing'}.",
+        ask=lambda solution: _ask(solution, heard, Quorums.majority(servers)),
         answer=answer,
         hint=hint,
     )
+
+
+def _variations() -> Iterator[Case]:
+    for size in (5, 4, 3, 2, 1, 7):
+        servers = "ABCDEFG"[:size]
+        for count in range(size + 1):
+            heard = [_accepted(uid, A2, "x") for uid in servers[size - count :]]
+            answer = A2 if 2 * count > size else None
+            yield _case(heard, answer, "Ask quorums whether these are enough.", servers)
+            if count in (size // 2, size // 2 + 1):
+                yield _case(heard * 2, answer, "Count acceptors, not messages.", servers)
+                stranger = _accepted("X", A2, "x")
+                yield _case([stranger, *heard], answer, "X has no vote.", servers)
+    for falsy in FALSY_VALUES:
+        heard = [_accepted(uid, A2, falsy) for uid in "AB"]
+        yield _case(heard, A2, f"{in_words(falsy)} is a value like any other.")
+    yield _case(
+        [_accepted("A", A2, "x"), _accepted("B", ProposalID(2, "B"), "y")],
+        None,
+        "2.A and 2.B are two proposals.",
+    )
+    yield from _in_any_order()
+
+
+def _in_any_order() -> Iterator[Case]:
+    hint = "Acceptances arrive in any order, and a chosen proposal stays chosen."
+    chosen = [_accepted(uid, B3, "x") for uid in "AB"]
+    for other in (_accepted("A", A2, "y"), _accepted("C", A2, "y"), _accepted("C", C4, "x")):
+        for heard in permutations([*chosen, other]):
+            yield _case(heard, B3, hint)
+    for heard in permutations(
+        [_accepted("A", A2, "x"), _accepted("A", B3, "y"), _accepted("C", C4, "y")]
+    ):
+        yield _case(heard, None, "No proposal has two acceptors.")
+    for heard in permutations([*chosen, _accepted("B", C4, "x"), _accepted("C", C4, "x")]):
+        yield replace(_case(heard, None, hint), answer="3.B or 4.C", accepts=(B3, C4).__contains__)
 
 
 def _ask(solution: Solution, heard: Sequence[Accepted], quorums: Quorums) -> ProposalID | None:
@@ -124,6 +171,7 @@ EXERCISE = Exercise(
             "Look at each proposal, not only at the first one.",
         ),
     ),
+    variations=_variations,
     roles=Learning,
     attacks=(
         Run(

@@ -1,5 +1,6 @@
 """A lease."""
 
+from collections.abc import Iterator
 from typing import Any
 
 from typing_extensions import override
@@ -15,15 +16,20 @@ SKELETON = '''\
 """
 A lease.
 
-The rule (Gray and Cheriton, Leases, 1989): the servers have elected a master, which answers reads
-alone for a while. Until that is over, the others elect nobody else: otherwise two servers would
-answer, and one of them with an old value.
+The rule (Gray and Cheriton, Leases, 1989): the servers have elected a
+master, which answers reads alone for a while. Until that is over, the
+others elect nobody else: otherwise two servers would answer, and one of
+them with an old value.
 
-Nobody can compare two clocks. Each server measures time by its own, and any clock may be wrong by a
-fraction, clock_error: with 0.01, 10 s on a clock take from 9.9 to 10.1 s. And news takes a
-while, nobody knows how long: the others may know of an election before the master does.
+Nobody can compare two clocks. Each server measures time by its own, and any
+clock may be wrong by a fraction, clock_error: with 0.01, 10 s on a clock
+take from 9.9 to 10.1 s; it is never above 0.2. And news takes a while,
+nobody knows how long: the others may know of an election before the master
+does.
 
-So the master must be the first to stop, in each run.
+So the master must be the first to stop, in each run. It may stop early, or
+the others may wait longer, or both. With good clocks, keep both times
+between half the lease and twice the lease.
 """
 
 from multipaxos.instruments.practice.exercises.lease import Server
@@ -31,17 +37,22 @@ from multipaxos.instruments.practice.exercises.lease import Server
 
 def asked(server: Server) -> None:
     """
-    Called when this server asks the others to elect it: its request leaves now.
+    Called when this server asks the others to elect it: its request leaves
+    now.
 
-    server.trust(seconds) lets it answer reads alone once it is elected, for that many seconds
-    from now. A later call restarts the count.
-    server.lease_seconds is how long a lease is to last; server.clock_error is the fraction above.
+    server.trust(seconds) lets it answer reads alone once it is elected, for
+    that many seconds from now. A later call restarts the count.
+    server.lease_seconds is how long a lease is to last; server.clock_error
+    is the fraction above.
     """
     raise NotImplementedError
 
 
 def elected(server: Server) -> None:
-    """Called when this server learns of its election. There may be nothing to do."""
+    """
+    Called when this server learns of its election. There may be nothing to
+    do.
+    """
     raise NotImplementedError
 
 
@@ -49,30 +60,34 @@ def other_elected(server: Server) -> None:
     """
     Called when this server learns that another one is the master.
 
-    It is called after a restart, too: a server that was down does not know how long ago that was.
-    server.refuse_rivals(seconds) keeps this server from helping anybody else for that long.
+    It is called after a restart, too: a server that was down does not know
+    how long ago that was.
+    server.refuse_rivals(seconds) keeps this server from helping anybody
+    else for that long.
     """
     raise NotImplementedError
 '''
 
 LEASE_SECONDS = 10.0
 CLOCK_ERROR = 0.01
-HELD_SECONDS = LEASE_SECONDS * (1 - CLOCK_ERROR) / (1 + CLOCK_ERROR)
-"""A slow clock needs as long for this as a fast one for the whole lease."""
 AT_ONCE = 0.001
+ROUNDING = 1e-12
 UNTURNED = LEASE_SECONDS
 """Duration of a lease timer that the solution has not set yet; it must outlast the election."""
 HOURGLASSES = (Timer.HOURGLASS_LEFT, Timer.HOURGLASS_RIGHT)
 
 
 class Server:
-    """The solution's interface. State: the argument of each method's last call, or None."""
+    """
+    The solution's interface.
 
-    lease_seconds = LEASE_SECONDS
-    clock_error = CLOCK_ERROR
+    State: the lease and the clocks' error, and the argument of each method's last call, or None.
+    """
 
-    def __init__(self) -> None:
+    def __init__(self, lease_seconds: float, clock_error: float) -> None:
         """Begin with nothing called."""
+        self.lease_seconds = lease_seconds
+        self.clock_error = clock_error
         self.trusted_seconds: float | None = None
         self.refused_seconds: float | None = None
 
@@ -91,9 +106,11 @@ def _checked(name: str, seconds: float) -> float:
     return max(seconds, AT_ONCE)
 
 
-def _tell(solution: Solution, event: str) -> Server:
+def _tell(
+    solution: Solution, event: str, lease: float = LEASE_SECONDS, error: float = CLOCK_ERROR
+) -> Server:
     """Tell *solution* of *event*, and return what it used."""
-    server = Server()
+    server = Server(lease, error)
     solution.ask(event, server, gives=object)
     return server
 
@@ -136,17 +153,66 @@ class Leasing(BaseReplicatedValue):
 # -- cases -----------------------------------------------------------------------------------------
 
 
-def _told(solution: Solution, event: str) -> str:
-    server = _tell(solution, event)
-    trusted, refused = server.trusted_seconds, server.refused_seconds
-    did = []
-    if trusted is not None:
-        is_good = LEASE_SECONDS / 2 <= trusted <= HELD_SECONDS + AT_ONCE
-        did.append(f"trusts its lease for {'9.8' if is_good else format(trusted, '.4g')} s")
-    if refused is not None:
-        is_good = LEASE_SECONDS <= refused <= 2 * LEASE_SECONDS
-        did.append(f"refuses rivals for {'10' if is_good else format(refused, '.4g')} s")
-    return " and ".join(did) or "nothing"
+def _duration_case(event: str, situation: str, hint: str, lease: float = LEASE_SECONDS) -> Case:
+    """Return the case that the time which *event* sets is of some use."""
+    deed = "trusts its lease" if event == "asked" else "refuses rivals"
+    answer = f"{deed} for {lease / 2:g} to {2 * lease:g} s"
+
+    def ask(solution: Solution) -> str:
+        server = _tell(solution, event, lease)
+        seconds = server.trusted_seconds if event == "asked" else server.refused_seconds
+        if seconds is None:
+            return f"never {deed}"
+        return answer if lease / 2 <= seconds <= 2 * lease else f"{deed} for {seconds:.4g} s"
+
+    return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+
+
+def _late_trust_case(event: str, situation: str, hint: str) -> Case:
+    """Return the case that *event* is too late to begin counting a lease."""
+    answer = "begins no new count for its own lease"
+
+    def ask(solution: Solution) -> str:
+        seconds = _tell(solution, event).trusted_seconds
+        is_harmless = seconds is None or (seconds == AT_ONCE and event == "other_elected")
+        return answer if is_harmless else f"trusts its lease for {seconds:.4g} s from now"
+
+    return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+
+
+def _margin_case(lease: float, error: float) -> Case:
+    """Return the case that the slowest master stops before the fastest of the others."""
+    answer = "the master stops first"
+
+    def ask(solution: Solution) -> str:
+        refused = _tell(solution, "other_elected", lease, error).refused_seconds or 0.0
+        trusted = _tell(solution, "asked", lease, error).trusted_seconds or 0.0
+        master, others = trusted * (1 + error), refused * (1 - error)
+        if master <= others * (1 + ROUNDING):
+            return answer
+        return f"the master stops after {master:.7g} s, the others after {others:.7g} s"
+
+    return Case(
+        situation=f"The lease is {lease:g} s, and clock_error is {error:g}. The master's clock is "
+        "slow, and those of the others are fast.",
+        ask=ask,
+        answer=answer,
+        hint="The slowest clock needs seconds * (1 + clock_error) to count so many seconds, and "
+        "the fastest only seconds * (1 - clock_error).",
+    )
+
+
+def _variations() -> Iterator[Case]:
+    yield _late_trust_case(
+        "other_elected", "A server learns that another one is master.", "It has no lease to trust."
+    )
+    for lease in (LEASE_SECONDS, 60.0, 4.0):
+        for error in (0.1, 0.2, CLOCK_ERROR, 0.001, 0.0):
+            yield _margin_case(lease, error)
+        hint = "Work the time out from server.lease_seconds."
+        yield _duration_case("asked", f"A server asks for a lease of {lease:g} s.", hint, lease)
+        situation = f"A server learns that another one is master, for {lease:g} s."
+        yield _duration_case("other_elected", situation, hint, lease)
 
 
 HINT = "Whatever the clocks and the network do, the master must stop before the others do."
@@ -165,27 +231,25 @@ EXERCISE = Exercise(
     skeleton=SKELETON,
     functions=("asked", "elected", "other_elected"),
     cases=(
-        Case(
-            situation="A server asks the others to elect it, for a lease of 10 s.",
-            ask=lambda solution: _told(solution, "asked"),
-            answer="trusts its lease for 9.8 s",
-            hint="Count from here, and stop so that the slowest clock ends before the fastest: "
-            "10 (1 - 0.01) / (1 + 0.01).",
+        _duration_case(
+            "asked",
+            "A server asks the others to elect it, for a lease of 10 s.",
+            "Count from here: later on, the others may have known of it for seconds.",
         ),
-        Case(
-            situation="It learns that it was elected.",
-            ask=lambda solution: _told(solution, "elected"),
-            answer="nothing",
-            hint="The others may have known of it for seconds. Only the time before it asked is "
+        _late_trust_case(
+            "elected",
+            "A server learns that it was elected.",
+            "The others may have known of it for seconds. Only the time before it asked is "
             "certainly earlier than theirs.",
         ),
-        Case(
-            situation="A server learns that another one is master, for 10 s.",
-            ask=lambda solution: _told(solution, "other_elected"),
-            answer="refuses rivals for 10 s",
-            hint="The master relies on the whole lease.",
+        _duration_case(
+            "other_elected",
+            "A server learns that another one is master, for 10 s.",
+            "The master relies on the whole lease.",
         ),
+        _margin_case(LEASE_SECONDS, CLOCK_ERROR),
     ),
+    variations=_variations,
     mixin=Leasing,
     settings=("master",),
     attacks=(

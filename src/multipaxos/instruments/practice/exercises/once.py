@@ -1,15 +1,23 @@
 """Applying once."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from itertools import product
 
 from typing_extensions import override
 
 from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import Link, RequestID, Session, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.practice.exercise import Case, Exercise, Run, runs_by_chance
+from multipaxos.instruments.practice.exercise import (
+    FALSY_VALUES,
+    Case,
+    Exercise,
+    Run,
+    runs_by_chance,
+)
 from multipaxos.instruments.practice.solution import Solution, SolutionError
+from multipaxos.instruments.practice.words import in_words
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.state_machine import Command, Result
 
@@ -17,12 +25,14 @@ SKELETON = '''\
 """
 Applying once.
 
-The rule (Schneider, State Machine Approach, 1990; Paxos Made Simple, section 3): servers apply the
-same commands in the same order, and each request once.
+The rule (Schneider, State Machine Approach, 1990; Paxos Made Simple,
+section 3): servers apply the same commands in the same order, and each
+request once.
 
-A client that gets no answer asks again, through another server. So a request may be chosen twice,
-and what somebody else wrote in between must not be undone. Each client numbers its requests 1, 2, 3
-and so on, and makes one at a time. A copy of an old request may still turn up long after newer
+A client that gets no answer asks again, through another server. So a
+request may be chosen twice, and what somebody else wrote in between must
+not be undone. Each client numbers its requests 1, 2, 3 and so on, and makes
+one at a time. A copy of an old request may still turn up long after newer
 ones.
 """
 
@@ -33,50 +43,80 @@ from multipaxos.machines.state_machine import Result
 
 
 def apply(
-    request: RequestID, newest: Mapping[str, Session], do: Callable[[], Result]
+    request: RequestID,
+    newest: Mapping[str, Session],
+    do: Callable[[], Result],
 ) -> Result:
     """
-    Apply a chosen request, unless that was done before, and return the result for its client.
+    Apply a chosen request, unless that was done before, and return the
+    result for its client.
 
-    request.client and request.sequence say whose request it is, and its number.
-    newest has, by client, the newest request that was applied: its sequence, and its result. All
-    servers have the same. It is kept for you.
+    request.client and request.sequence say whose request it is, and its
+    number.
+    newest has, by client, the newest request that was applied: its
+    sequence, and its result. All servers have the same. It is kept for you.
     do() applies the command, and returns the result.
 
-    A duplicate gets the original result. If it is older than the newest, nobody waits for its
-    result: return None.
+    A duplicate gets the original result. If it is older than the newest,
+    nobody waits for its result: return None.
     """
     raise NotImplementedError
 '''
 
 
-def _applied(solution: Solution, sequence: int, newest: Mapping[str, Session]) -> str:
-    """Return what *solution* does with ann's request number *sequence*, in words."""
-    times = 0
-
-    def do() -> str:
-        nonlocal times
-        times += 1
-        return "new"
-
-    result = solution.ask(
-        "apply", RequestID("ann", sequence), newest, do, gives=(str, int, type(None))
-    )
+def _outcome(times: int, result: Result) -> str:
     applied = {0: "not applied", 1: "applied"}.get(times, f"applied {times} times")
-    return f"{applied}, and the result is {result}"
+    return f"{applied}, and the result is {in_words(result)}"
 
 
-def _case(situation: str, sequence: int, newest: Mapping[str, int], answer: str, hint: str) -> Case:
-    sessions = {
-        client: Session(sequence=number, link=number, result="old")
-        for client, number in newest.items()
-    }
-    return Case(
-        situation=situation,
-        ask=lambda solution: _applied(solution, sequence, sessions),
-        answer=answer,
-        hint=hint,
-    )
+def _case(
+    situation: str,
+    sequence: int,
+    newest: Mapping[str, int],
+    hint: str,
+    *,
+    old: Result = "old",
+    new: Result = "new",
+) -> Case:
+    """Return the case of Ann's request *sequence*; applied requests had the result *old*."""
+
+    def ask(solution: Solution) -> str:
+        times = 0
+
+        def do() -> Result:
+            nonlocal times
+            times += 1
+            return new
+
+        sessions = {
+            client: Session(sequence=number, link=number + 20, result=old)
+            for client, number in newest.items()
+        }
+        result = solution.ask("apply", RequestID("ann", sequence), sessions, do, gives=object)
+        return _outcome(times, result)
+
+    last = newest.get("ann", 0)
+    answer = _outcome(1, new) if sequence > last else _outcome(0, old if sequence == last else None)
+    return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+
+
+def _variations() -> Iterator[Case]:
+    for result in (None, *FALSY_VALUES):
+        shown = in_words(result)
+        hint = f"{shown} is a result like any other: only the numbers tell what was applied."
+        before = f"Request 1 of Ann was applied, with the result {shown}."
+        yield _case(f"{before} It is chosen once more.", 1, {"ann": 1}, hint, old=result)
+        yield _case(f"{before} Her request 2 is chosen.", 2, {"ann": 1}, hint, old=result)
+        yield _case(f"Ann's request 1 is chosen, and do() gives {shown}.", 1, {}, hint, new=result)
+    for last, other in product((3, 9, 10, 1000), (1, 10, 2000)):
+        for sequence in (1, last - 2, last - 1, last, last + 1):
+            yield _case(
+                f"Ann's requests up to {last} were applied, and Bob's up to {other}. Her request "
+                f"{sequence} is chosen.",
+                int(str(sequence)),  # An equal number need not be the same object.
+                {"bob": other, "ann": last} if other < last else {"ann": last, "bob": other},
+                "Compare its number with that of Ann's newest request.",
+            )
 
 
 class Applying(BaseReplicatedValue):
@@ -110,7 +150,8 @@ class Applying(BaseReplicatedValue):
             applied.append(update.command)
             return self.machine.apply(self.snapshot.value, update.command)[1]
 
-        result = self.solution.ask("apply", update.request_id, sessions, do, gives=object)
+        newest = _without_gap(sessions, update.request_id, self.instance)
+        result = self.solution.ask("apply", update.request_id, newest, do, gives=object)
         if len(applied) > 1:
             raise SolutionError("apply calls do() more than once")
         if applied and not is_new:
@@ -121,6 +162,20 @@ class Applying(BaseReplicatedValue):
         else:
             return
         self.snapshot = replace(self.snapshot, sessions=sessions)
+
+
+def _without_gap(
+    sessions: Mapping[str, Session], request: RequestID, link: int
+) -> dict[str, Session]:
+    """
+    Return *sessions* as the skeleton promises them: the requests before *request* were applied.
+
+    Real clients skip numbers, for reads and for requests that they gave up.
+    """
+    known, before = sessions.get(request.client), request.sequence - 1
+    if before <= (0 if known is None else known.sequence):
+        return dict(sessions)
+    return {**sessions, request.client: Session(sequence=before, link=link, result=None)}
 
 
 HINT = "Work out whether this request was applied before, and how you can tell."
@@ -135,38 +190,34 @@ EXERCISE = Exercise(
             "Ann has never asked for anything. Her request 1 is chosen.",
             1,
             {},
-            "applied, and the result is new",
             "A client that is not in newest has had nothing applied.",
         ),
         _case(
             "Request 1 of Ann was applied. Her request 2 is chosen.",
             2,
             {"ann": 1},
-            "applied, and the result is new",
             "Another number is another request.",
         ),
         _case(
             "Request 1 of Ann was applied, and is chosen once more.",
             1,
             {"ann": 1},
-            "not applied, and the result is old",
             "Ann waits for an answer: she gets the original result.",
         ),
         _case(
             "Requests 1 and 2 of Ann were applied. A copy of request 1 is chosen.",
             1,
             {"ann": 2},
-            "not applied, and the result is None",
             "Ann numbers her requests, so whatever is below the newest was applied, too.",
         ),
         _case(
             "Request 5 of Bob was applied. Ann's request 1 is chosen.",
             1,
             {"bob": 5},
-            "applied, and the result is new",
             "Each client numbers its own requests.",
         ),
     ),
+    variations=_variations,
     mixin=Applying,
     attacks=(
         Run(

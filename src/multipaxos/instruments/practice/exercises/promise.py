@@ -1,5 +1,8 @@
 """The acceptor's promise: phase 1b."""
 
+from collections.abc import Iterator
+from itertools import product
+
 from typing_extensions import override
 
 from composable_paxos import (
@@ -11,6 +14,11 @@ from composable_paxos import (
     Promise,
     ProposalID,
 )
+from multipaxos.instruments.practice.acceptors import (
+    NUMBERS,
+    acceptor_states,
+    describe_acceptor,
+)
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
 from multipaxos.instruments.practice.solution import Solution
 
@@ -18,12 +26,14 @@ SKELETON = '''\
 """
 The acceptor's promise.
 
-The rule (Paxos Made Simple, section 2.2, phase 1b): a proposer asks for a promise to its number. An
-acceptor that has promised no higher number gives it: from now on it accepts nothing below that
-number. With the promise it reports the newest proposal that it has accepted, if there is one.
+The rule (Paxos Made Simple, section 2.2, phase 1b): a proposer asks for a
+promise to its number. An acceptor that has promised no higher number gives
+it: from now on it accepts nothing below that number. With the promise it
+reports the newest proposal that it has accepted, if there is one.
 
-An acceptor that has promised a higher number refuses, and says which. Messages get lost, so a
-proposer may ask again under the same number; it gets the same promise again.
+An acceptor that has promised a higher number refuses, and says which.
+Messages get lost, so a proposer may ask again under the same number; it
+gets the same promise again.
 """
 
 from composable_paxos import Acceptor, AcceptorState, Nack, Prepare, Promise
@@ -31,15 +41,18 @@ from composable_paxos import Acceptor, AcceptorState, Nack, Prepare, Promise
 
 def receive_prepare(acceptor: Acceptor, message: Prepare) -> Promise | Nack:
     """
-    Answer *message*, and record in *acceptor.state* what must be remembered.
+    Answer *message*, and record in *acceptor.state* what must be
+    remembered.
 
-    message.proposal_id is the number asked for, such as 2.A. Numbers can be compared: 2.A < 2.B.
+    message.proposal_id is the number asked for, such as 2.A. Numbers can be
+    compared: 2.A < 2.B.
     acceptor.uid is this acceptor's name.
-    acceptor.state is an AcceptorState: promised_id, accepted_id, accepted_value. It cannot be
-    changed; give the acceptor a new one.
+    acceptor.state is an AcceptorState: promised_id, accepted_id,
+    accepted_value. It cannot be changed; give the acceptor a new one.
 
-    Return Promise(acceptor=..., proposal_id=..., accepted_id=..., accepted_value=...)
-    or Nack(acceptor=..., proposal_id=..., promised_id=...).
+    Return one of these, with the arguments by name:
+    Promise(acceptor=, proposal_id=, accepted_id=, accepted_value=)
+    Nack(acceptor=, proposal_id=, promised_id=)
     """
     raise NotImplementedError
 '''
@@ -47,17 +60,30 @@ def receive_prepare(acceptor: Acceptor, message: Prepare) -> Promise | Nack:
 A2, A3, B2, C3 = ProposalID(2, "A"), ProposalID(3, "A"), ProposalID(2, "B"), ProposalID(3, "C")
 
 
-def _case(situation: str, state: AcceptorState, asked: ProposalID, hint: str) -> Case:
+def _case(
+    situation: str, state: AcceptorState, asked: ProposalID, hint: str, *, uid: str = "B"
+) -> Case:
     prepare = Prepare(proposal_id=asked)
 
     def ask(solution: Solution) -> object:
-        acceptor = Acceptor("B", state)
+        acceptor = Acceptor(uid, state)
         reply = solution.ask("receive_prepare", acceptor, prepare, gives=(Promise, Nack))
         return reply, acceptor.state
 
-    right = Acceptor("B", state)
+    right = Acceptor(uid, state)
     answer = right.receive_prepare(prepare), right.state
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+
+
+def _variations() -> Iterator[Case]:
+    for state, asked in product(acceptor_states(), NUMBERS):
+        yield _case(
+            f"{describe_acceptor('D', state)} {asked.uid} asks for a promise to {asked}.",
+            state,
+            asked,
+            "Only the promised number decides. Whatever was accepted is kept and reported.",
+            uid="D",
+        )
 
 
 class Promising(PaxosInstance):
@@ -117,6 +143,7 @@ EXERCISE = Exercise(
             "What was accepted and what was promised are two numbers: report the accepted one.",
         ),
     ),
+    variations=_variations,
     roles=Promising,
     attacks=(
         Orders(hint="An acceptor's answer binds it: compare what it says with what it remembers."),

@@ -1,20 +1,21 @@
 """Counting a quorum."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from typing_extensions import override
 
 from composable_paxos import Accept, PaxosInstance, PeerID, Promise, Quorums
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders, Run
-from multipaxos.instruments.practice.solution import Solution
+from multipaxos.instruments.practice.solution import Solution, SolutionError
 
 SKELETON = '''\
 """
 Counting a quorum.
 
-The rule (Paxos Made Simple, section 2.1): a value is chosen when a majority of the servers has
-accepted it. Any two majorities have a server in common, and this one server is all that keeps two
-values from being chosen. The proposer's promises need a majority for the same reason.
+The rule (Paxos Made Simple, section 2.1): a value is chosen when a majority
+of the servers has accepted it. Any two majorities have a server in common,
+and this one server is all that keeps two values from being chosen. The
+proposer's promises need a majority for the same reason.
 
 Each vote is a message, and the network may deliver a message twice.
 """
@@ -26,22 +27,44 @@ def is_quorum(votes: Sequence[str], servers: Collection[str]) -> bool:
     """
     Return whether *votes* are enough.
 
-    votes has the name of a server for each message that arrived: ["A", "B"].
-    servers are all that have a vote: {"A", "B", "C"}. Others may send something, too.
+    votes has the name of a server for each message that arrived: ["A",
+    "B"].
+    servers are all that have a vote: {"A", "B", "C"}. Others may send
+    something, too.
     """
     raise NotImplementedError
 '''
 
 
+def _is_quorum(solution: Solution, votes: Sequence[str], servers: Collection[str]) -> bool:
+    found = solution.ask("is_quorum", list(votes), set(servers), gives=object)
+    if found is None:
+        raise SolutionError("is_quorum returned None; it returns bool")
+    return bool(found)
+
+
 def _case(votes: Sequence[str], servers: str, hint: str, *, answer: bool) -> Case:
-    members = frozenset(servers)
     return Case(
         situation=f"Of the servers {', '.join(servers)}, votes have come from "
         f"{', '.join(votes) or 'nobody'}.",
-        ask=lambda solution: solution.ask("is_quorum", list(votes), members, gives=bool),
+        ask=lambda solution: _is_quorum(solution, votes, servers),
         answer=answer,
         hint=hint,
     )
+
+
+def _variations() -> Iterator[Case]:
+    for size in (3, 4, 5, 6, 7, 8, 9, 2, 1):
+        servers = "ABCDEFGHI"[:size]
+        for count in range(size + 1):
+            first, last = servers[:count], servers[::-1][:count]
+            for votes, hint in (
+                (first, "More than half of the servers are enough, however many there are."),
+                (last, "Every server's vote counts the same."),
+                (first + first, "A duplicate neither counts nor spoils the vote."),
+                (f"X{first}YZ", "A stranger's vote neither counts nor spoils the others."),
+            ):
+                yield _case(votes, servers, hint, answer=2 * count > size)
 
 
 class Counting(PaxosInstance):
@@ -53,7 +76,7 @@ class Counting(PaxosInstance):
     def receive_promise(self, message: Promise) -> Accept | None:
         if message.acceptor in self.promised_by and message.proposal_id == self.proposal_id:
             votes = [*sorted(self.promised_by), message.acceptor]
-            if self.solution.ask("is_quorum", votes, self.quorums.acceptors, gives=bool):
+            if _is_quorum(self.solution, votes, self.quorums.acceptors):
                 # It no longer matters who is missing.
                 self.promised_by |= self.quorums.acceptors
         return super().receive_promise(message)
@@ -70,11 +93,7 @@ class Counted(Quorums):
 def quorums(solution: Solution, acceptors: Collection[PeerID]) -> Quorums:
     """Return quorums of *acceptors* in the size that *solution* considers enough."""
     names = sorted(acceptors)
-    sizes = [
-        size
-        for size in range(1, len(names) + 1)
-        if solution.ask("is_quorum", names[:size], frozenset(names), gives=bool)
-    ]
+    sizes = [size for size in range(1, len(names) + 1) if _is_quorum(solution, names[:size], names)]
     size = min(sizes, default=len(names))
     return Counted(acceptors=frozenset(names), promise_size=size, accept_size=size)
 
@@ -95,6 +114,7 @@ EXERCISE = Exercise(
         _case("AX", "ABC", "X has no vote: it may have been removed.", answer=False),
         _case("A", "A", "A server that is alone is a majority of one.", answer=True),
     ),
+    variations=_variations,
     roles=Counting,
     quorums=quorums,
     attacks=(

@@ -1,8 +1,11 @@
 """Retransmission and backoff."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import product
 from random import Random
-from typing import Any
+from statistics import mean, median
+from typing import Any, Self
 
 from typing_extensions import override
 
@@ -18,13 +21,14 @@ SKELETON = '''\
 """
 Retransmission and backoff.
 
-The rule (Paxos Made Simple, sections 2.1 and 2.4): messages can be lost, so a proposer repeats what
-is not answered. And two proposers can keep each other from finishing for ever, each with a number
-above the other's. Randomness breaks the tie: a round's loser waits for a random time, drawn from
-a range that doubles with each lost round, up to some seconds.
+The rule (Paxos Made Simple, sections 2.1 and 2.4): messages can be lost, so
+a proposer repeats what is not answered. And two proposers can keep each
+other from finishing for ever, each with a number above the other's.
+Randomness breaks the tie: a round's loser waits for a random time, drawn
+from a range that doubles with each lost round, up to some seconds.
 
-These functions decide only the timing. A mistake in them cannot get two values chosen, but it can
-keep any from being chosen.
+These functions decide only the timing. A mistake in them cannot get two
+values chosen, but it can keep any from being chosen.
 """
 
 from multipaxos.instruments.practice.exercises.retry import Proposer
@@ -34,15 +38,18 @@ def round_began(proposer: Proposer) -> None:
     """
     Called when a round has begun: its request has just been sent to all.
 
-    proposer.wait(seconds) schedules time_is_up. Only the newest wait counts, and none is
-    left when a value is chosen. A server answers within a few milliseconds, if at all.
+    proposer.wait(seconds) schedules time_is_up. Only the newest wait
+    counts, and none is left when a value is chosen. A server answers within
+    a few milliseconds, if at all: wait at least 20 ms, and never more than
+    30 s.
     """
     raise NotImplementedError
 
 
 def round_lost(proposer: Proposer) -> None:
     """
-    Called when too many servers refuse the round, because of a higher number.
+    Called when too many servers refuse the round, because of a higher
+    number.
 
     proposer.lost_rounds is how many were lost so far, this one included.
     proposer.random is a random.Random, a different one for each server.
@@ -62,8 +69,12 @@ def time_is_up(proposer: Proposer) -> None:
 '''
 
 SHORTEST_SECONDS = 0.001
-PATIENT, IMPATIENT = 0.05, 30.0
+PATIENT, IMPATIENT = 0.02, 30.0
 """Retransmitting sooner floods the network; retransmitting later keeps clients waiting."""
+ROUND_SECONDS = 0.004
+MANY_ROUNDS = 100
+GROWTH_MIN = 1.25
+"""The mean wait must grow by this factor, which the luck of the draws does not reach."""
 
 
 class Proposer:
@@ -172,52 +183,128 @@ class Retrying(Resolving):
 # -- cases -----------------------------------------------------------------------------------------
 
 
-def _watched(solution: Solution, function: str, *, lost: int = 0, seed: int = 0) -> str:
-    """Return what *solution* does when *function* is called, in words."""
-    did: list[str] = []
+class _Rehearsal:
+    """
+    One proposer without a network, which remembers whatever a solution stores on it.
 
-    def wait(seconds: float) -> None:
-        is_sensible = lost or PATIENT <= seconds <= IMPATIENT
-        did.append("wait" if is_sensible else f"wait {seconds:g} s")
+    *did* holds what the solution did in the latest call, and *seconds* its newest wait there.
+    """
 
-    proposer = Proposer(
-        on_wait=wait,
-        on_begin=lambda: did.append("begin a round"),
-        on_repeat=lambda: did.append("repeat"),
-        random=Random(seed),
-    )
-    proposer.lost_rounds, proposer.is_lost = lost, lost > 0
-    solution.ask(function, proposer, gives=object)
+    def __init__(self, solution: Solution, seed: int, *, lost: int = 0) -> None:
+        """Begin a round, after *lost* rounds."""
+        self._solution = solution
+        self.did: set[str] = set()
+        self.seconds = 0.0
+        self._proposer = Proposer(
+            on_wait=self._wait,
+            on_begin=lambda: self.did.add("begin a round"),
+            on_repeat=lambda: self.did.add("repeat"),
+            random=Random(seed),
+        )
+        self.call("round_began")
+        for _ in range(lost):
+            self.lose().call("time_is_up")
+            self._proposer.is_lost = False
+            self.call("round_began")
+
+    def call(self, function: str) -> Self:
+        self.did, self.seconds = set(), 0.0
+        self._solution.ask(function, self._proposer, gives=object)
+        return self
+
+    def lose(self) -> Self:
+        self._proposer.is_lost = True
+        self._proposer.lost_rounds += 1
+        return self.call("round_lost")
+
+    def _wait(self, seconds: float) -> None:
+        self.did.add("wait")
+        self.seconds = seconds
+
+
+def _watched(solution: Solution, *, lost: int = 0, timeouts: int = 0) -> str:
+    """Return what proposers do in a round after *lost* ones, after so many *timeouts* in it."""
+    rehearsals = [_Rehearsal(solution, seed, lost=lost) for seed in range(9)]
+    for rehearsal, _ in product(rehearsals, range(timeouts)):
+        rehearsal.call("time_is_up")
+    # A solution may draw its waits, or what it does.
+    did = min((each.did for each in rehearsals), key=len)
+    waits = [each.seconds for each in rehearsals]
+    seconds = max(waits) if max(waits) > IMPATIENT else median(waits)
+    if "wait" in did and not PATIENT <= seconds <= IMPATIENT:
+        did = did - {"wait"} | {f"wait {seconds:.3g} s"}
+    return _in_words(did)
+
+
+def _in_words(did: set[str]) -> str:
     return " and ".join(sorted(did)) or "nothing"
 
 
-def _waits(solution: Solution, *, lost: int) -> list[float]:
-    """Return the waits of twenty proposers after the given number of lost rounds."""
-    waits: list[float] = []
-    for seed in range(20):
-        proposer = Proposer(
-            on_wait=waits.append,
-            on_begin=lambda: None,
-            on_repeat=lambda: None,
-            random=Random(seed),
-        )
-        proposer.lost_rounds, proposer.is_lost = lost, True
-        solution.ask("round_lost", proposer, gives=object)
-    return waits or [0.0]
+def _after_backoff(solution: Solution, *, lost: int = 1) -> str:
+    did = _Rehearsal(solution, 0, lost=lost - 1).lose().call("time_is_up").did
+    # The new round sets a wait of its own.
+    return _in_words(did - {"wait"} or did)
 
 
-def _spread(solution: Solution) -> str:
-    return "for different times" if len(set(_waits(solution, lost=3))) > 1 else "equally long"
+def _waits(solution: Solution, *, lost: int, proposers: int = 10) -> list[float]:
+    """Return how long some *proposers* wait after the given number of lost rounds."""
+    return [_Rehearsal(solution, seed, lost=lost - 1).lose().seconds for seed in range(proposers)]
+
+
+def _spread(solution: Solution, *, lost: int = 3, seconds_min: float = 0.0) -> str:
+    waits = _waits(solution, lost=lost)
+    return "for different times" if max(waits) - min(waits) > seconds_min else "equally long"
 
 
 def _growth(solution: Solution) -> str:
-    early, late = max(_waits(solution, lost=1)), max(_waits(solution, lost=7))
-    return "a wider range" if late > early else "the same range"
+    early, late = (mean(_waits(solution, lost=lost, proposers=200)) for lost in (1, 7))
+    return "a wider range" if late > GROWTH_MIN * early else "the same range"
 
 
 def _bound(solution: Solution) -> str:
-    longest = max(_waits(solution, lost=60))
+    longest = max(_waits(solution, lost=MANY_ROUNDS))
     return "some seconds" if longest <= IMPATIENT else f"up to {longest:.3g} s"
+
+
+def _variations() -> Iterator[Case]:
+    yield Case(
+        situation="A round has just been lost.",
+        ask=lambda solution: _in_words(_Rehearsal(solution, 0).lose().did),
+        answer="wait",
+        hint="The loser of a round must give the other one time to finish.",
+    )
+    yield Case(
+        situation=f"Two proposers have lost {MANY_ROUNDS} rounds at the same time. They wait ...",
+        ask=partial(_spread, lost=MANY_ROUNDS, seconds_min=ROUND_SECONDS),
+        answer="for different times",
+        hint="They must differ by more than a round takes. Limit the range, then draw from it.",
+    )
+    yield Case(
+        situation="A round has been repeated 40 times, and still no majority has answered.",
+        ask=partial(_watched, timeouts=41),
+        answer="repeat and wait",
+        accepts=("repeat and wait", "begin a round", "begin a round and wait").__contains__,
+        hint="The network may recover at any time: never give up, and never wait for long.",
+    )
+    for lost in (2, MANY_ROUNDS):
+        yield Case(
+            situation=f"After {lost} lost rounds, another one has begun.",
+            ask=partial(_watched, lost=lost),
+            answer="wait",
+            hint="Every request may be lost: wait, long enough for an answer, and look again.",
+        )
+        yield Case(
+            situation=f"After {lost} lost rounds, no majority answers the next one in time.",
+            ask=partial(_watched, lost=lost, timeouts=1),
+            answer="repeat and wait",
+            hint="Nobody has refused this round: look at proposer.is_lost.",
+        )
+        yield Case(
+            situation=f"A proposer has lost {lost} rounds, and the wait after the last is over.",
+            ask=partial(_after_backoff, lost=lost),
+            answer="begin a round",
+            hint="Never give up: a client is waiting.",
+        )
 
 
 EXERCISE = Exercise(
@@ -228,19 +315,19 @@ EXERCISE = Exercise(
     cases=(
         Case(
             situation="A round has begun. What does its proposer do?",
-            ask=lambda solution: _watched(solution, "round_began"),
+            ask=_watched,
             answer="wait",
             hint="The request may be lost: wait, long enough for an answer, and look again.",
         ),
         Case(
             situation="No majority has answered in time.",
-            ask=lambda solution: _watched(solution, "time_is_up"),
+            ask=partial(_watched, timeouts=1),
             answer="repeat and wait",
             hint="What is repeated may be lost as well.",
         ),
         Case(
             situation="A round was lost, and the wait after it is over.",
-            ask=lambda solution: _watched(solution, "time_is_up", lost=1),
+            ask=_after_backoff,
             answer="begin a round",
             hint="The old number will never be granted.",
         ),
@@ -257,12 +344,13 @@ EXERCISE = Exercise(
             hint="The more rounds were lost, the more time somebody needs to finish.",
         ),
         Case(
-            situation="A proposer has lost 60 rounds. How long does it wait?",
+            situation=f"A proposer has lost {MANY_ROUNDS} rounds. How long does it wait?",
             ask=_bound,
             answer="some seconds",
             hint="A range that doubles for ever soon lasts for years: give it an upper limit.",
         ),
     ),
+    variations=_variations,
     mixin=Retrying,
     settings=("without resolution",),
     attacks=(
@@ -299,6 +387,9 @@ expect chosen 1
             otherwise="A and C undo each other's rounds, and nothing is ever chosen",
             hint="The loser of a round must give the other one time to finish.",
         ),
-        runs_by_chance(hint="Think of messages that are lost, and of servers that come back."),
+        runs_by_chance(
+            hint="Think of messages that are lost, and of servers that come back.",
+            patience_seconds=120,
+        ),
     ),
 )

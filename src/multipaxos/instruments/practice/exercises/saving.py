@@ -1,11 +1,16 @@
 """Saving before sending."""
 
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import product
+
 from typing_extensions import override
 
 from composable_paxos import (
     LOWEST,
     Accept,
     Accepted,
+    Acceptor,
     AcceptorState,
     Nack,
     PaxosInstance,
@@ -15,18 +20,26 @@ from composable_paxos import (
     ProposalID,
     Quorums,
 )
+from multipaxos.instruments.practice.acceptors import (
+    NUMBERS,
+    VALUES,
+    acceptor_states,
+    describe_acceptor,
+)
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders, Run
 from multipaxos.instruments.practice.solution import Solution, SolutionError
+from multipaxos.instruments.practice.words import in_words
 
 SKELETON = '''\
 """
 Saving before sending.
 
-The rule (Paxos Made Simple, section 2.5): an acceptor records its answer in stable storage before
-it sends the answer. A crash loses the memory and keeps the disk, and a proposer relies on a
-promise, crash or no crash.
+The rule (Paxos Made Simple, section 2.5): an acceptor records its answer in
+stable storage before it sends the answer. A crash loses the memory and
+keeps the disk, and a proposer relies on a promise, crash or no crash.
 
-A save takes ten milliseconds and blocks the server. So save only when there is something to save.
+A save takes ten milliseconds and blocks the server. So save only when there
+is something to save.
 """
 
 from composable_paxos import Accepted, Nack, Promise
@@ -35,10 +48,13 @@ from multipaxos.instruments.practice.exercises.saving import Server
 
 def answer(server: Server, reply: Promise | Accepted | Nack) -> None:
     """
-    Send *reply*, which the acceptor of *server* gives to a message. The power may fail at any line.
+    Send *reply*, which the acceptor of *server* gives to a message. The
+    power may fail at any line.
 
-    server.memory is what the acceptor remembers now, with what this message has changed.
-    server.disk is what it would find after a crash. Both can be compared with == and !=.
+    server.memory is what the acceptor remembers now, with what this message
+    has changed.
+    server.disk is what it would find after a crash. Both can be compared
+    with == and !=.
     server.save() writes the memory to the disk.
     server.send(reply) sends.
     """
@@ -58,6 +74,7 @@ class Server:
         self.memory = memory
         self.disk = disk
         self.did: list[str] = []
+        self.sent: list[object] = []
         self.disk_when_sent: AcceptorState | None = None
 
     def save(self) -> None:
@@ -68,6 +85,7 @@ class Server:
     def send(self, reply: Promise | Accepted | Nack) -> None:
         """Send *reply*."""
         self.did.append(f"send {type(reply).__name__}")
+        self.sent.append(reply)
         if self.disk_when_sent is None:
             self.disk_when_sent = self.disk
 
@@ -93,13 +111,31 @@ def _case(
     hint: str,
 ) -> Case:
     def ask(solution: Solution) -> object:
-        server = Server(memory=memory, disk=disk)
+        # What was read from a disk is never the same object as what is in memory.
+        server = Server(memory=memory, disk=replace(disk))
         solution.ask("answer", server, reply, gives=object)
+        if any(each != reply for each in server.sent):
+            return "send another reply"
         return ", then ".join(server.did) or "nothing"
 
     sent = f"send {type(reply).__name__}"
     answer = sent if memory == disk else f"save, then {sent}"
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
+
+
+def _variations() -> Iterator[Case]:
+    hint = "Save if anything differs between the memory and the disk, and only then."
+    for disk, number in product(acceptor_states(), NUMBERS):
+        before = describe_acceptor("B", disk)
+        acceptor = Acceptor("B", disk)
+        promise = acceptor.receive_prepare(Prepare(proposal_id=number))
+        situation = f"{before} It is asked for a promise to {number}."
+        yield _case(situation, promise, memory=acceptor.state, disk=disk, hint=hint)
+        for value in (disk.accepted_value,) if number == disk.accepted_id else VALUES:
+            acceptor = Acceptor("B", disk)
+            reply = acceptor.receive_accept(Accept(proposal_id=number, value=value))
+            situation = f"{before} It is asked to accept {in_words(value)} under {number}."
+            yield _case(situation, reply, memory=acceptor.state, disk=disk, hint=hint)
 
 
 class Saving(PaxosInstance):
@@ -187,6 +223,7 @@ EXERCISE = Exercise(
             hint="Nothing has changed, so there is nothing to save; the answer may have been lost.",
         ),
     ),
+    variations=_variations,
     roles=Saving,
     attacks=(
         Run(

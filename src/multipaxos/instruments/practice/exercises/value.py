@@ -1,20 +1,23 @@
 """Choosing the value: P2c."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import permutations
 
 from typing_extensions import override
 
 from composable_paxos import LOWEST, Accept, PaxosInstance, Promise, ProposalID, Value
-from multipaxos.instruments.practice.exercise import Case, Exercise, Orders, Run
+from multipaxos.instruments.practice.exercise import FALSY_VALUES, Case, Exercise, Orders, Run
 from multipaxos.instruments.practice.solution import Solution
+from multipaxos.instruments.practice.words import in_words
 
 SKELETON = '''\
 """
 Choosing the value.
 
-The rule (Paxos Made Simple, section 2.2, P2c): a majority has promised, and each promise reports
-what its acceptor has accepted last. The proposer asks for the value of the highest-numbered of
-these acceptances. It is free to ask for its own only if none was reported.
+The rule (Paxos Made Simple, section 2.2, P2c): a majority has promised, and
+each promise reports what its acceptor has accepted last. The proposer asks
+for the value of the highest-numbered of these acceptances. It is free to
+ask for its own only if none was reported.
 """
 
 from collections.abc import Sequence
@@ -24,12 +27,15 @@ from composable_paxos import LOWEST, Promise, Value
 
 def choose_value(promises: Sequence[Promise], own: Value) -> Value:
     """
-    Return the value to propose: one that a promise reports, or the proposer's *own*.
+    Return the value to propose: one that a promise reports, or the
+    proposer's *own*.
 
-    A value can be anything. Pass it on unchanged.
+    A value can be anything but None. Pass it on unchanged.
 
-    promises are those of a majority, one for each server, in the order in which they came.
-    promise.accepted_id is the number of what that server has accepted; LOWEST if that is nothing.
+    promises are those of a majority, one for each server, in the order in
+    which they came.
+    promise.accepted_id is the number of what that server has accepted;
+    LOWEST if that is nothing.
     promise.accepted_value is its value.
     """
     raise NotImplementedError
@@ -39,27 +45,50 @@ A2, B2, C3, D3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "C"), Pro
 NOTHING = (LOWEST, None)
 
 
-def _case(reports: Sequence[tuple[ProposalID, Value]], answer: str, hint: str) -> Case:
+def _case(
+    reports: Sequence[tuple[ProposalID, Value]], answer: Value, hint: str, own: Value = "z"
+) -> Case:
     promises = [
         Promise(
             acceptor=uid,
-            proposal_id=ProposalID(4, "B"),
+            proposal_id=ProposalID(11, "B"),
             accepted_id=accepted_id,
             accepted_value=value,
         )
-        for uid, (accepted_id, value) in zip("ABC", reports, strict=False)
+        for uid, (accepted_id, value) in zip("ABCDE", reports, strict=False)
     ]
     told = "; ".join(
         f"{promise.acceptor} has accepted "
-        + ("nothing" if number == LOWEST else f"{value} under {number}")
+        + ("nothing" if number == LOWEST else f"{in_words(value)} under {number}")
         for promise, (number, value) in zip(promises, reports, strict=True)
     )
     return Case(
-        situation=f"The proposer wants z. {told}.",
-        ask=lambda solution: solution.ask("choose_value", promises, "z", gives=object),
+        situation=f"The proposer wants {in_words(own)}. {told}.",
+        ask=lambda solution: solution.ask("choose_value", list(promises), own, gives=object),
         answer=answer,
         hint=hint,
     )
+
+
+def _variations() -> Iterator[Case]:
+    for falsy in FALSY_VALUES:
+        hint = f"{in_words(falsy)} is a value like any other: look at accepted_id instead."
+        yield _case((NOTHING, (A2, falsy)), falsy, hint)
+        yield _case(((A2, "x"), (B2, falsy)), falsy, hint)
+        yield _case(((A2, falsy), (B2, "x")), "x", hint)
+        yield _case((NOTHING, NOTHING), falsy, hint, own=falsy)
+        yield _case((NOTHING, (A2, "x")), "x", hint, own=falsy)
+    for size in range(1, 6):
+        yield _case([NOTHING] * size, "z", "Nobody reports anything, so the proposer is free.")
+    # The proposer's own value is among the reported ones, and the highest number changes places.
+    reports = ((A2, "w"), (B2, "z"), (C3, "y"), (D3, "x"), NOTHING)
+    for size in (1, 2, 3, 5):
+        for some in permutations(reports, size):
+            number, value = max(some, key=lambda report: report[0])
+            hint = "The highest number counts, wherever it is among the promises."
+            yield _case(some, "z" if number == LOWEST else value, hint)
+    yield _case(((A2, "x"), (B2, "y"), (C3, "x")), "x", "One value can have several numbers.")
+    yield _case(((A2, "x"), (B2, ["y"])), ["y"], "Pass the value on unchanged, whatever it is.")
 
 
 class Choosing(PaxosInstance):
@@ -77,7 +106,7 @@ class Choosing(PaxosInstance):
     def value(self) -> Value:
         if self.wish is None or not self.quorums.have_promised(self.promised_by):
             return self.wish
-        return self.solution.ask("choose_value", self.promises, self.wish, gives=object)
+        return self.solution.ask("choose_value", list(self.promises), self.wish, gives=object)
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
@@ -127,6 +156,7 @@ EXERCISE = Exercise(
             "10.A is higher than 3.C: compare numbers, not strings.",
         ),
     ),
+    variations=_variations,
     roles=Choosing,
     attacks=(
         Run(

@@ -1,0 +1,104 @@
+"""Tells a run that goes wrong in a few sentences, with only the words that the exercises teach."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.instruments.invariants import names
+from multipaxos.instruments.invariants.quorums import in_words
+from multipaxos.trace import TraceEvent
+from multipaxos.trace.text import describe_link
+
+STEPS_MAX = 9
+
+DAMAGE = {
+    names.AGREEMENT: "two different values are chosen",
+    names.ONE_VALUE_PER_NUMBER: "one number is used for two values",
+    names.PROMISE_KEPT: "an acceptor breaks its promise",
+    names.VALUE_IS_SAFE: "a proposer asks for a value although another may have been chosen",
+    names.ACCEPTED_WITHIN_PROMISE: "an acceptor accepts a number without promising it",
+    names.QUORUMS_INTERSECT: "two quorums have no server in common",
+    names.RESOLVED_MEANS_CHOSEN: "a server declares a value chosen that no majority has accepted",
+    names.SAVED_BEFORE_SENT: "a server sends an answer that it would not remember after a crash",
+    names.APPLIED_ONCE: "a server does not apply each request exactly once",
+    names.ONE_READER: "two masters answer reads alone at the same time",
+    names.LINEARIZABLE: "a client gets a result that cannot be right",
+    names.PROGRESS: "nothing more is chosen",
+    names.NOTHING_ENDS_EARLY: "something expires too early",
+}
+"""What it means that an invariant is broken."""
+
+
+@dataclass(slots=True)
+class _Step:
+    """A sentence: the *servers* that act alike, a *verb* in the plural, and the *rest*."""
+
+    servers: list[str]
+    verb: str
+    rest: str
+
+    @override
+    def __str__(self) -> str:
+        verb = self.verb if len(self.servers) > 1 else f"{self.verb}s"
+        return f"{in_words(self.servers)} {verb} {self.rest}."
+
+
+def story_of_votes(events: Sequence[TraceEvent]) -> list[str]:
+    """Return who promised and accepted what in *events*; the same vote of several is one step."""
+    steps: list[_Step] = []
+    chosen: list[str] = []
+    told = 0
+    for event in events:
+        if event.kind == "chosen":  # It comes just before the acceptance that completes it.
+            chosen.append(_value(event.fields["value"]))
+        step = _step_of(event, chosen)
+        if step is None:
+            continue
+        if steps and (steps[-1].verb, steps[-1].rest) == (step.verb, step.rest):
+            step.servers = list(dict.fromkeys(steps.pop().servers + step.servers))
+        if step.verb == "accept" and told < len(chosen):
+            step.rest += f", so {chosen[-1]} is chosen"
+            told = len(chosen)
+        steps.append(step)
+    return _shortened([*map(str, steps), *_unsaved_answer(events)])
+
+
+def story_of_script(commands: Sequence[str]) -> list[str]:
+    """Return the comments of a script, which say what its *commands* do."""
+    return _shortened([line.lstrip("# ") for line in commands if line.startswith("#")])
+
+
+def _step_of(event: TraceEvent, chosen: Sequence[str]) -> _Step | None:
+    fields: Any = event.fields
+    match event.kind:
+        case "promised":
+            verb, rest = "promise", fields["proposal_id"]
+        case "accepted":
+            verb, rest = "accept", f"{_value(fields['value'])} under {fields['proposal_id']}"
+        case "resolved" if _value(fields["link"]) not in chosen:
+            verb, rest = "declare", f"{_value(fields['link'])} chosen"
+        case "crashed":
+            verb, rest = "restart", "after a power cut"
+        case _:
+            return None
+    return _Step([event.server], verb, rest)
+
+
+def _unsaved_answer(events: Sequence[TraceEvent]) -> list[str]:
+    """Return the last step of a run that ends with an answer which is not saved."""
+    broken = [event.fields["name"] for event in events if event.kind == "violated"]
+    voters = [event.server for event in events if event.kind in ("promised", "accepted")]
+    if broken[-1:] != [names.SAVED_BEFORE_SENT] or not voters:
+        return []
+    return [f"{voters[-1]} tells the others, although it has not saved that."]
+
+
+def _value(value: object) -> str:
+    return describe_link(value).strip('"')
+
+
+def _shortened(steps: list[str]) -> list[str]:
+    """Leave out the beginning of a long story: the end matters most."""
+    return steps if len(steps) <= STEPS_MAX else ["...", *steps[1 - STEPS_MAX :]]

@@ -1,0 +1,66 @@
+"""Right solutions pass however they are written, and wrong ones fail whatever they hard-code."""
+
+import re
+import tomllib
+from pathlib import Path
+from string import Template
+
+import pytest
+
+from multipaxos.instruments.practice import checking
+from multipaxos.instruments.practice.verdict import Outcome, Verdict
+
+ATTEMPTS = tomllib.loads(Path(__file__).with_name("attempts.toml").read_text(encoding="utf-8"))
+ATTACKED = {"once/next", "lease/others-wait", "lease/generous", "retry/quick", "retry/slow"}
+"""The right attempts that come closest to failing an attack. The others only answer the cases."""
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def attempts(kind: str) -> list[str]:
+    """Return the names of the right or the wrong attempts, such as ``lease/split``."""
+    return [f"{name}/{title}" for name in ATTEMPTS for title in ATTEMPTS[name][kind]]
+
+
+def source_of(attempt: str, kind: str) -> str:
+    """Return the code of *attempt*."""
+    name, title = attempt.split("/")
+    exercise = ATTEMPTS[name]
+    parts = exercise.get("parts", {}) | exercise[kind][title]
+    return Template(exercise["template"]).substitute(parts)
+
+
+def verdict_on(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Verdict:
+    """Check *attempt*."""
+    name = attempt.partition("/")[0]
+    if attempt not in ATTACKED:
+        monkeypatch.setattr(checking, "_attack", lambda *_: (None, []))
+    Path(f"{name}.py").write_text(source_of(attempt, kind))
+    return checking.check(name)
+
+
+@pytest.mark.parametrize("attempt", attempts("right"))
+def test_a_right_attempt_passes(attempt: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The checks judge the rule, not the numbers or the shape of the model solution."""
+    verdict = verdict_on(attempt, "right", monkeypatch)
+
+    assert verdict.outcome is Outcome.RIGHT, verdict
+
+
+@pytest.mark.parametrize("attempt", attempts("wrong"))
+def test_a_wrong_attempt_fails_a_case_at_its_own_lines(
+    attempt: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The verdict names a situation, two answers that differ, and lines of the attempt."""
+    lines = source_of(attempt, "wrong").splitlines()
+
+    verdict = verdict_on(attempt, "wrong", monkeypatch)
+
+    assert verdict.outcome is Outcome.WRONG, verdict
+    assert verdict.right != verdict.yours
+    shown = re.findall(r"^(\d+): (.*)$", verdict.code, re.MULTILINE)
+    assert shown
+    assert all(lines[int(number) - 1] == text for number, text in shown)
