@@ -141,6 +141,28 @@ def test_without_a_quorum_the_outcome_is_unknown(tmp_path: Path) -> None:
         assert run(cluster, "status").returncode == 1
 
 
+def test_a_client_says_that_it_waits_for_a_missing_founder(tmp_path: Path) -> None:
+    """A new cluster needs all its servers once. When the last one comes, the value is chosen."""
+    cluster = LiveCluster(tmp_path, master=False)
+    command = [sys.executable, "-m", "multipaxos", "client", "A", "early", "--timeout", "600"]
+    command += ["--config", str(cluster.config_path)]
+    try:
+        cluster.start("A", "B")
+        cluster.wait("A", lambda status: status.get("phase") == "no memory: waiting for C")
+        with subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as client:
+            assert client.stdout is not None
+            waiting = client.stdout.readline()
+            cluster.start("C")
+            chosen = client.stdout.read()
+    finally:
+        cluster.end()
+
+    assert waiting.startswith("waiting: server A has no state yet, and has not heard from C.")
+    assert chosen == "chosen: link 1 = early\n"
+
+
 def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
     """``cluster`` starts its servers, tells whose each line is, and ends them all with itself."""
     setup = LiveCluster(tmp_path, master=False)

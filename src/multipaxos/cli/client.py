@@ -10,6 +10,7 @@ from multipaxos.cli.parameters import (
     config_option,
     password_option,
     read_config,
+    server_of,
     timeout_option,
 )
 
@@ -35,33 +36,23 @@ def client(
     Exit code 0: the value is chosen. Exit code 1: the server could not be reached, refused the
     value, or did not answer in time; in the last case the value may or may not be chosen.
     """
-    from multipaxos.cli.asking import endpoints, identities
     from multipaxos.cli.failures import interruption_told
-    from multipaxos.cli.opening import opener
-    from multipaxos.client import (
-        Client,
-        ClientError,
-        NotReachableError,
-        OtherServerError,
-        Refused,
-    )
+    from multipaxos.cli.reaching import Reach, find_servers
+    from multipaxos.cli.waiting import wait_explained
+    from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
     from multipaxos.trace import printable
 
     config = read_config(config_path, password_path)
-    endpoint = endpoints(config, uid)[uid]
+    server_of(config, uid)
+    reach = Reach(config=config, servers=find_servers(config, uid), timeout_seconds=timeout_seconds)
     check_value(value, config)
     try:
-        with Client(
-            [endpoint],
-            identities=identities(config),
-            password=config.client_password,
-            connect=opener(config),
-        ) as connection:
+        with reach.client() as connection:
             if no_wait:
                 connection.propose_without_waiting(value, timeout_seconds=timeout_seconds)
                 _print("sent, without waiting for the outcome", "The value was sent. This")
                 return
-            with interruption_told():
+            with wait_explained(reach), interruption_told():
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)
     except NotReachableError as error:
         raise FailedError(f"Server {uid} cannot be reached: {error}. Nothing was sent.") from error

@@ -18,6 +18,7 @@ from multipaxos.cli.entry import (
 from multipaxos.cli.failures import NoResultError, interruption_told
 from multipaxos.cli.parameters import SHOWN_LENGTH_MAX, check_text
 from multipaxos.cli.reaching import EXPLANATION_SECONDS_MAX, Reach
+from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.calls import result_of
 from multipaxos.trace import printable
@@ -34,7 +35,7 @@ def check_texts(reach: Reach, *texts: str) -> None:
 def ask(reach: Reach, *command: str) -> Chosen:
     """Execute *command*; return its link and its result."""
     check_texts(reach, *command)
-    with reach.value() as value, interruption_told():
+    with wait_explained(reach), reach.value() as value, interruption_told():
         return chosen_of(value.execute(*command))
 
 
@@ -46,7 +47,12 @@ def ask_about(reach: Reach, key: str | None, *command: str, is_read: bool = Fals
     """
     check_texts(reach, *command)
     interruption = nullcontext() if is_read else interruption_told()
-    with reach.value(is_read=is_read) as value, keys_explained(value, key), interruption:
+    with (
+        wait_explained(reach),
+        reach.value(is_read=is_read) as value,
+        keys_explained(value, key),
+        interruption,
+    ):
         return chosen_of(value.execute(*command))
 
 
