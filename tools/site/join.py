@@ -10,12 +10,13 @@ from pathlib import Path
 BUILD = Path(__file__).resolve().parents[2] / "build"
 SITE, MANUAL = BUILD / "site", BUILD / "manual/site"
 
-TO_THE_MANUAL = '<link rel="help" href="manual/index.html">\n'
+TO_THE_MANUAL = '<link rel="help" href="{root}manual/index.html">\n'
 """The lab's pages show a link to what this element names."""
 
 TO_THE_LAB = """\
-<p><a href="../index.html"><strong>The secret life of Paxos</strong></a>: a story that anybody can
-follow, and <a href="../lab.html">the lab</a>, in your browser.</p>
+<nav class="pages" aria-label="Pages"><a href="{root}index.html">Story</a>
+<a href="{root}lab.html">Lab</a> <a href="{root}lab.html#panel=practice">Exercises</a>
+<a href="{root}manual/index.html" aria-current="page">Manual</a></nav>
 """
 
 
@@ -24,9 +25,14 @@ def main() -> None:
     shutil.rmtree(SITE / "manual", ignore_errors=True)
     shutil.copytree(MANUAL, SITE / "manual")
     shutil.copy(MANUAL / "404.html", SITE)  # Most hosts look for it only at the top.
-    insert(SITE / "manual/index.html", TO_THE_LAB, behind="</h1>")
-    for name in ("index.html", "lab.html"):
-        insert(SITE / name, TO_THE_MANUAL, behind='<meta charset="utf-8">\n')
+    for page in SITE.glob("**/*.html"):
+        root = "../" * (len(page.relative_to(SITE).parts) - 1)
+        if page.name == "404.html":
+            continue
+        if SITE / "manual" in page.parents:
+            insert(page, TO_THE_LAB.format(root=root), behind="</header>")
+        else:
+            insert(page, TO_THE_MANUAL.format(root=root), behind='<meta charset="utf-8">\n')
     print(f"open {SITE / 'index.html'}, or hand out {SITE} with any web server")
 
 

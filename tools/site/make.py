@@ -16,6 +16,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 HERE = Path(__file__).parent
 BUILD = ROOT / "build/manual"
+LOOK = ROOT / "src/multipaxos/instruments/lab/static/look.css"
 
 OTHERS = ("CONTRIBUTING.md", "CHANGELOG.md", "benchmarks/README.md")
 """Pages that the menu has below its last heading."""
@@ -32,6 +33,7 @@ def main() -> int:
     shutil.copytree(ROOT / "docs/pictures", source / "docs/pictures")
     for name in ("iframe-worker.js", "site.css"):
         put(source / "assets" / name, (HERE / name).read_text("utf-8"))
+    put(source / "assets/look.css", type_and_colours())
     settings = (HERE / "zensical.toml").read_text(encoding="utf-8")
     put(BUILD / "zensical.toml", settings.replace("[project]\n", f"[project]\nnav = {menu()}\n", 1))
 
@@ -48,6 +50,13 @@ def put(path: Path, text: str) -> None:
     """Write *text* to *path*, and make the directories on the way."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")
+
+
+def type_and_colours() -> str:
+    """Return the lab's variables for type and colour, without its rules for elements."""
+    found = re.search(r"^:root \{.*?^\}\n", LOOK.read_text("utf-8"), flags=re.MULTILINE | re.DOTALL)
+    assert found is not None, "look.css defines its variables in :root"
+    return found[0]
 
 
 def as_site(text: str) -> str:

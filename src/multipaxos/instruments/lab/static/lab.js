@@ -47,13 +47,6 @@ function labNotice(payload, { at, problems }) {
   return [...problems, ...late, ...(payload.remarks ?? [])].join(" ");
 }
 
-/** Open the *panel* that a link names. On a phone it is further down. */
-function labPanel(actions, panel) {
-  if (document.getElementById(`tab-${panel}`)?.hidden !== false) return actions.notice("This lab does not have the panel that the link asks for.");
-  actions.setPanel(panel);
-  return document.getElementById("tabs").scrollIntoView();
-}
-
 const LAB_NOTHING_ASKED = { script: null, scenario: null, at: undefined, problems: [] };
 
 async function labOpen(store, actions, api, asked) {
@@ -80,6 +73,22 @@ async function labTabs(api) {
     document.getElementById("tab-practice").hidden = !practises;
   } catch {
     // The server that does not answer says so when it is asked for the run.
+  }
+}
+
+/** Open the panel that the address names, once the tabs are known. On a phone it is further down. */
+async function labPanel(actions, api, tabs) {
+  const panel = shareLinkRead()?.panel;
+  if (!panel) return;
+  const waiting = api.whyWaiting();
+  if (waiting) actions.notice(waiting);
+  await tabs;
+  if (waiting) actions.notice("");
+  if (document.getElementById(`tab-${panel}`)?.hidden === false) {
+    actions.setPanel(panel);
+    document.getElementById("tabs").scrollIntoView();
+  } else {
+    actions.notice(api.offline ? "That needs Python, which a page from a disk does not have. Start `multipaxos lab`." : "This lab does not have the panel that the link asks for.");
   }
 }
 
@@ -119,14 +128,15 @@ function labStart() {
     const isOfHeld = api.holdsRun && asked?.script == null && asked?.scenario == null;
     return api.offline || isOfHeld ? { ...LAB_NOTHING_ASKED, at: asked?.at } : asked;
   };
-  const openPanel = () => shareLinkRead()?.panel && labPanel(actions, shareLinkRead().panel);
-  labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED).then(() => labTabs(api)).then(openPanel);
+  const opened = labOpen(store, actions, api, read() ?? LAB_NOTHING_ASKED);
+  const tabs = opened.then(() => labTabs(api));
+  opened.then(() => labPanel(actions, api, tabs));
   addEventListener("hashchange", () => {
     const asked = read();
     if (asked === null) return;
     if (asked.script !== null || asked.scenario !== null) labOpen(store, actions, api, asked);
     else actions.notice(asked.problems.join(" "));
-    openPanel();
+    labPanel(actions, api, tabs);
   });
 }
 

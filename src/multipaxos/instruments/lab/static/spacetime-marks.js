@@ -15,7 +15,7 @@ const SPACETIME_WORDS = {
   resolved: (event, values) => ["check", spacetimeLearnt(event, values), "good"],
   learned: (event, values) => [
     "check",
-    `${spacetimeLearnt(event, values)}, told by ${event.told_by}`,
+    [`${spacetimeLearnt(event, values)[0]}, told by ${event.told_by}`, ...spacetimeLearnt(event, values)],
     "good",
   ],
   "caught up": (event) => ["check", `caught up to link ${event.instance}`, "good"],
@@ -69,7 +69,7 @@ function spacetimeRefusal(event) {
 
 function spacetimeLearnt(event, values) {
   const value = values.get(`${event.instance} ${event.proposal_id}`) ?? values.get(`${event.instance}`);
-  return value === undefined ? `link ${event.instance}` : `link ${event.instance} = ${value}`;
+  return value === undefined ? [`link ${event.instance}`] : [`link ${event.instance} = ${value}`, value];
 }
 
 /**

@@ -93,6 +93,8 @@ export function storyEnvelope(message, { places, parking, look }, share = 0.5) {
   const attributes = { "data-message": message.id, class: message.held ? "is-held" : null, transform: `translate(${x} ${y}) scale(${spot.scale})` };
   return domSvg(
     "g", { ...attributes, ...storyButton(`#${message.id}`, storySaid(message, look), look) },
+    // A finger may miss the message by a little.
+    domSvg("rect", { class: "reach", x: -88, y: -22, width: 176, height: 44 }),
     storyMessage(storyAddressed(message, places, look), places.messageSize),
   );
 }
