@@ -1,0 +1,69 @@
+"""Keeps the background traffic of an idle cluster off the console."""
+
+from collections import deque
+from typing import Any
+
+from multipaxos.trace.events import Sink, TraceEvent
+
+RENEWALS_REMEMBERED = 16
+"""Late votes on this many of the newest renewals are recognized."""
+
+
+class WithoutRoutine:
+    """
+    Passes events on to a *sink*, except syncs and the links that only renew a master's lease.
+
+    State: the *master* that the newest election named, the server whose lease was last reported as
+    *respected* or begun, and the numbers of the newest *renewals*.
+    """
+
+    def __init__(self, sink: Sink) -> None:
+        """Write to *sink*."""
+        self._sink = sink
+        self._master: str | None = None
+        self._respected: str | None = None
+        self._renewals: deque[int] = deque(maxlen=RENEWALS_REMEMBERED)
+
+    def write(self, event: TraceEvent) -> None:
+        """Pass *event* on, unless it is routine."""
+        if not self._is_routine(event):
+            self._sink.write(event)
+
+    def close(self) -> None:
+        """Close the sink."""
+        self._sink.close()
+
+    def _is_routine(self, event: TraceEvent) -> bool:
+        fields: Any = event.fields
+        match event.kind:
+            case "sent" | "delivered":
+                return self._is_routine_message(fields["message"], fields["instance"])
+            case "resolved" | "learned" if master := _master_in(fields["link"]):
+                before, self._master = self._master, master
+                return master == before
+            case "lease began" | "foreign lease":
+                before, self._respected = self._respected, fields.get("master", event.server)
+                return bool(self._respected == before)
+            case "lease ended":
+                # A master that has lost its lease and wins it back is news.
+                self._master = self._respected = None
+        return False
+
+    def _is_routine_message(self, message: Any, instance: int) -> bool:
+        if message["type"] == "Sync":
+            return True
+        # Only the master has number 1. A round with any other number is an election.
+        if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":
+            return False
+        if _master_in(message.get("value")) and instance not in self._renewals:
+            self._renewals.append(instance)
+        return instance in self._renewals
+
+
+def _master_in(link: Any) -> str | None:
+    """Return the master that the plain *link* names, if it names one."""
+    match link:
+        case {"type": "NewMaster", "uid": str(uid)}:
+            return uid
+        case _:
+            return None
