@@ -1,0 +1,83 @@
+"""
+What is public is listed on one page, and what a release made public keeps working.
+
+Each release has a folder. Its file ``names`` lists, by module, the public names and their
+arguments. Its other files hold the Python of that release's documents, as it stood there.
+"""
+
+import ast
+import contextlib
+import inspect
+import io
+import re
+import sys
+import types
+from functools import reduce
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.docs.documents import ROOT, read
+
+from multipaxos.moved import new_name
+
+HERE = Path(__file__).parent
+PROGRAMS = sorted(HERE.glob("*/*.txt"))
+RELEASED = [
+    pytest.param(module, names, id=f"{path.parent.name} {module}")
+    for path in sorted(HERE.glob("*/names"))
+    for entry in re.split(r"\n(?=\S)", path.read_text(encoding="utf-8"))
+    for module, *names in [entry.split()]
+]
+PAGE = {
+    module: set(re.findall(r"`(\w+)`", names))
+    for module, names in re.findall(
+        r"^\| `([\w.]+)` \|(.*)$", read("docs/reference/public-api.md"), re.MULTILINE
+    )
+}
+
+
+def modules_with_all() -> list[str]:
+    """Return the modules of the source that define ``__all__``."""
+    return [
+        ".".join(path.relative_to(ROOT / "src").with_suffix("").parts).removesuffix(".__init__")
+        for path in (ROOT / "src").rglob("*.py")
+        for statement in ast.parse(path.read_bytes()).body
+        if isinstance(statement, ast.Assign) and ast.unparse(statement.targets[0]) == "__all__"
+    ]
+
+
+def test_the_page_lists_exactly_what_is_public() -> None:
+    """A name enters an ``__all__`` only together with the page, so none is promised by accident."""
+    declared = {module: set(import_module(module).__all__) for module in modules_with_all()}
+
+    assert {module: PAGE.get(module) for module in declared} == declared
+    for module, names in PAGE.items():
+        assert {name for name in names if not hasattr(import_module(module), name)} == set()
+
+
+@pytest.mark.parametrize("module, entries", RELEASED)
+def test_a_released_name_keeps_its_place_and_arguments(module: str, entries: list[str]) -> None:
+    """Whatever has moved is found under its old name, and is still on the page."""
+    for entry in entries:
+        name, *arguments = re.findall(r"[\w.]+", entry)
+        found: Any = reduce(getattr, name.split("."), import_module(module))
+        if arguments:
+            parameters = inspect.signature(found).parameters
+            assert [each for each in parameters if each in arguments] == arguments, name
+        assert name.partition(".")[0] in PAGE[new_name(module) or module]
+
+
+@pytest.mark.parametrize("path", PROGRAMS, ids=lambda path: f"{path.parent.name} {path.stem}")
+def test_a_documented_program_still_runs(
+    path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It imports by the old names, and calls what it imports."""
+    monkeypatch.chdir(tmp_path)
+    module = types.ModuleType(f"released_{path.stem}")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    source = path.read_text(encoding="utf-8")
+
+    with contextlib.redirect_stdout(io.StringIO()):
+        exec(compile(source, str(path), "exec"), vars(module))  # noqa: S102 - the program under test
