@@ -19,8 +19,10 @@ from typing import Any
 
 import pytest
 from tests.docs.documents import ROOT, read
+from tests.docs.wire import messages
 
 from multipaxos.moved import new_name
+from multipaxos.runtime.codec import decode_envelope
 
 HERE = Path(__file__).parent
 PROGRAMS = sorted(HERE.glob("*/*.txt"))
@@ -81,3 +83,11 @@ def test_a_documented_program_still_runs(
 
     with contextlib.redirect_stdout(io.StringIO()):
         exec(compile(source, str(path), "exec"), vars(module))  # noqa: S102 - the program under test
+
+
+@pytest.mark.parametrize("keyword", ["datagram", "text"])
+def test_an_argument_that_was_renamed_has_both_names(keyword: str) -> None:
+    """The two releases called it differently."""
+    datagram = messages()["prepare"].encode()
+
+    assert decode_envelope(**{keyword: datagram}) == decode_envelope(datagram)

@@ -33,9 +33,10 @@ import re
 import msgspec
 
 from multipaxos.chain.links import DurableState, Snapshot
+from multipaxos.chain.messages import Envelope
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
-from multipaxos.runtime.codec import parts, wire
-from multipaxos.runtime.codec.envelopes import decode_envelope, encode_envelope
+from multipaxos.runtime.codec import envelopes, parts, wire
+from multipaxos.runtime.codec.envelopes import encode_envelope
 from multipaxos.runtime.codec.parts import (
     MalformedDatagramError,
     decode,
@@ -139,3 +140,12 @@ def is_cluster_name(text: str) -> bool:
 def is_client_id(text: str) -> bool:
     """Return whether *text* can name a client: 1 to 40 letters, digits, ``_-.:``."""
     return re.search(wire.CLIENT_PATTERN, text) is not None
+
+
+def decode_envelope(datagram: bytes = b"", *, text: bytes | None = None) -> Envelope:
+    """
+    Return the envelope in *datagram*; MalformedDatagramError for anything else.
+
+    *text* is the argument's name in release 0.2.0.
+    """
+    return envelopes.decode_envelope(datagram if text is None else text)
