@@ -151,6 +151,17 @@ def test_what_peers_infer_from_its_own_messages_is_no_evidence(
     assert hand.value.is_member is has_reported
 
 
+def test_peer_without_the_chain_cannot_vouch_for_a_founder() -> None:
+    """This one has only voted on link 0, and the peer knows what became of it."""
+    hand = Hand(VOUCHING, state=stored(instance=0, founding=None))
+    hand.start()
+
+    tell(hand, "B", None)
+
+    assert isinstance(hand.value, Vouching)
+    assert not hand.value.vouched
+
+
 def test_votes_in_another_chain_are_no_evidence() -> None:
     """They were cast by another life under the same name."""
     hand = restarted()
