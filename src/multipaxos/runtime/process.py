@@ -7,6 +7,7 @@ import sys
 import traceback
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any, cast
 
 from immutables import Map
@@ -149,8 +150,9 @@ class _Process:
             signal.signal(number, signal.SIG_IGN)
 
     def run(self) -> None:
-        if not self._is_ended:
-            self.reactor.callWhenRunning(self.console.print, Text("ready", style="bold"))
+        if self._server is not None and not self._is_ended:
+            say_ready = partial(self.console.print, Text("ready", style="bold"))
+            self.reactor.callWhenRunning(self._server.when_open, say_ready)
             Collector(self.reactor, self._count_keys).start()
             self.reactor.run(installSignalHandlers=False)
 

@@ -61,6 +61,9 @@ BACKLOG = 4096
 SILENT_SECONDS = 5.0
 """A monitored server probes at this interval once a member has been silent for this long."""
 
+OPENING_POLL_SECONDS = 0.01
+"""How often a lone server looks whether it has founded its chain."""
+
 FINISHING_SECONDS_MAX = 1.0
 """The grace period in which a stopping server finishes its clients' pending requests."""
 FINISHING_LOOKS = 100
@@ -236,6 +239,20 @@ class Server:
         self._plan_look()
         if self.certificate is not None:
             self.certificate.start(self.reactor)
+        if self._is_about_to_found():
+            self._tcp.stopReading()  # Clients wait in the backlog.
+            self.when_open(lambda: self._tcp and self._tcp.startReading())
+
+    def when_open(self, then: Callable[[], object]) -> None:
+        """
+        Call *then* once the server takes clients.
+
+        That is at once, except at the first start of a lone server: its users count on a chain.
+        """
+        if self._is_about_to_found():
+            self.reactor.callLater(OPENING_POLL_SECONDS, self.when_open, then)
+        else:
+            then()
 
     def finish(self, then: Callable[[], None]) -> None:
         """Stop accepting clients; call *then* when all are answered or the grace period ends."""
@@ -243,6 +260,7 @@ class Server:
             self._tcp.stopListening()
             self._tcp = None
         self.port.finish()
+        self.driver.wait_for_save()
         self.driver.run(self.replica.prepare_to_stop)
         self._await_clients(FINISHING_LOOKS, then)
 
@@ -455,6 +473,11 @@ class Server:
             rng=self.replica.rng,
             on_lost=self.observer.dropped,
         )
+
+    def _is_about_to_found(self) -> bool:
+        replica = self.replica
+        is_alone = not (replica.peers or replica.whereabouts)
+        return replica.memoryless and is_alone and not self.driver.halted
 
     def _await_clients(self, looks: int, then: Callable[[], None]) -> None:
         if (self.port.connections or self.replica.queue) and looks and not self.driver.halted:
