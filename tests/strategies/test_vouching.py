@@ -151,8 +151,8 @@ def test_what_peers_infer_from_its_own_messages_is_no_evidence(
     assert hand.value.is_member is has_reported
 
 
-def test_peer_without_the_chain_cannot_vouch_for_a_founder() -> None:
-    """This one has only voted on link 0, and the peer knows what became of it."""
+def test_peer_that_knows_the_chain_cannot_vouch_for_a_founder_that_does_not() -> None:
+    """The server has only voted on link 0, and the peer knows what became of it."""
     hand = Hand(VOUCHING, state=stored(instance=0, founding=None))
     hand.start()
 
