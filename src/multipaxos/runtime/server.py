@@ -42,7 +42,7 @@ from multipaxos.runtime.messenger.peer_messenger import (
 from multipaxos.runtime.messenger.peers import look_up_own
 from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.options import NotStartedError, ServerOptions
-from multipaxos.runtime.ports import Storage
+from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.runtime.readiness import Position, why_not_ready
 from multipaxos.runtime.requests import Requests
 from multipaxos.runtime.save_thread import SaveThread
@@ -495,8 +495,19 @@ class Server:
         seconds = self.config.settings.retransmit_seconds
         self._look = self.reactor.callLater(seconds, self._look_for_majority)
 
+    def _check_files(self) -> None:
+        """Halt if the state's files are gone: an idle server has no save that would notice."""
+        if self.driver.is_saving or self.driver.halted:
+            return
+        try:
+            self.storage.check()
+        except StorageError as error:
+            self.driver.stop(str(error))
+            self.driver.on_halt(str(error))
+
     def _look_for_majority(self) -> None:
         self._plan_look()
+        self._check_files()
         self.vitals.look()
         if self._majority.look():
             self.port.majority_lost()
