@@ -1,11 +1,15 @@
 """How much memory a server may use, and how it divides that."""
 
 import os
-import resource
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+with suppress(ImportError):  # Windows runs no servers, but its commands read backups.
+    import resource
+
+ASSUMED_BYTES = 4 * 2**30
+"""The memory of a system that does not tell."""
 STATE_SHARE = 1 / 4
 """The part that the state may take. Saving it and sending it to a peer need room too."""
 RESTORED_SHARE = 3 / 4
@@ -28,6 +32,8 @@ OUT_OF_MEMORY = (
 
 def memory_bytes(root: Path = Path("/")) -> int:
     """Return the lowest of the machine's memory, this process's limits, and its control group's."""
+    if not hasattr(os, "sysconf"):
+        return ASSUMED_BYTES
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     own = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
     return min(limit for limit in (machine, *own, *_group_limits(root)) if limit > 0)

@@ -119,7 +119,8 @@ class Solution:
         except NotImplementedError as error:
             raise UnwrittenError(*self._say(error, f"{what} is not written yet")) from error
         except SyntaxError as error:
-            said = f"{self.filename} is not valid Python: {error.msg}, in line {error.lineno}"
+            where = f", in line {error.lineno}" if error.lineno else ""
+            said = f"{self.filename} is not valid Python: {error.msg}{where}"
             raise SolutionError(said, error.lineno) from error
         except (Exception, SystemExit, OutOfTimeError) as error:
             raise SolutionError(*self._say(error, f"{what} {_deed(error)}")) from error
