@@ -6,12 +6,15 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from tests.runtime.test_storage import KINDS, STATE, Disk, decided
 
 from multipaxos.chain.effects import Save
+from multipaxos.chain.links import RequestID, Update, Updates
+from multipaxos.machines.charter import Charter, Member, Rules, first_quota_command
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, file_system
 from multipaxos.runtime.storage.base import FileStorage
@@ -290,3 +293,31 @@ def test_a_file_system_without_full_sync_gets_an_ordinary_one(
         file_system.sync_file(7)
 
     assert synced == ([] if number == errno.EIO else [7])
+
+
+@pytest.mark.parametrize("is_decided", [False, True])
+def test_a_quota_takes_a_format_that_older_versions_refuse(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch, is_decided: bool
+) -> None:
+    """They would call it damaged, and advise moving it away. Until then, they can read it."""
+    charter = Charter(
+        members=(Member(uid="A", birth="4f1c"),), rules=Rules(sessions_max=9), since=1
+    )
+    without = replace(STATE, snapshot=replace(STATE.snapshot, charter=charter))
+    update = Update(request_id=RequestID("A", 1), command=first_quota_command(charter), since=5)
+    accepted = replace(STATE.acceptor, accepted_value=Updates(updates=(update,)))
+    limited = replace(charter, rules=replace(charter.rules, quota_mib=1))
+    storage = disk.open()
+
+    storage.save(Save(state=without))
+    assert storage.identity.format == 4
+    storage.save(
+        Save(state=replace(without, snapshot=replace(STATE.snapshot, charter=limited)))
+        if is_decided
+        else Save(state=replace(without, acceptor=accepted))
+    )
+
+    assert disk.reload() is not None
+    monkeypatch.setattr("multipaxos.runtime.storage.base.FORMAT", 4)
+    with pytest.raises(StorageError, match="has format 5, from a newer version"):
+        disk.reload()

@@ -622,11 +622,12 @@ def test_the_state_of_another_server_is_refused(disk: Disk) -> None:
 def test_another_format_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     """What another version wrote is not guessed at; nor is what no version wrote."""
     for version, sentence in (
-        (5, "has format 5, from a newer version"),
+        (6, "has format 6, from a newer version"),
         (2, "has format 2, from an older version"),
         (0, "is damaged: there is no format 0"),
     ):
-        monkeypatch.setattr("multipaxos.runtime.storage.base.FORMAT", version)
+        for name in ("FORMAT", "FORMAT_WITHOUT_QUOTA"):
+            monkeypatch.setattr(f"multipaxos.runtime.storage.base.{name}", version)
         disk.fill()
         monkeypatch.undo()
 

@@ -15,22 +15,24 @@ import msgspec
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot, Updates
-from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem
 from multipaxos.runtime.storage.place import Place, rescue_directory
 
-FORMAT = 4
-"""The version of all file formats. A newer one is refused, never guessed at."""
-FORMAT_WITHOUT_CHARTER = 3
+FORMAT = 5
 """
-The previous version, which is still read. It does not record the members.
+The newest version of all file formats. A newer one is refused, never guessed at.
 
-Such a file keeps its format until the chain has a charter. Until then the server can be downgraded;
-afterwards, the older program would vote by outdated rules.
+A file keeps an older format until its state needs a newer one. Until then the server can be
+downgraded; afterwards, the older program would vote by outdated rules.
 """
+FORMAT_WITHOUT_QUOTA = 4
+"""The format that a new file begins with."""
+FORMAT_WITHOUT_CHARTER = 3
+"""The oldest format that is still read. It does not record the members."""
 SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
 """The kinds of storage; a new server takes the first."""
 
@@ -140,7 +142,7 @@ class FileStorage(ABC):
         self.sessions_max = sessions_max
         self.history_max = history_max
         self.identity = Identity(
-            format=FORMAT,
+            format=FORMAT_WITHOUT_QUOTA,
             cluster=cluster,
             uid=uid,
             machine_kind=machine.kind,
@@ -163,8 +165,8 @@ class FileStorage(ABC):
             raise StorageError(f"an earlier save to {self.path} failed, so nothing more is saved")
         place = self._place or self._open()
         self.check()
-        if self.identity.format < FORMAT and _knows_charter(save.state):
-            self.identity = replace(self.identity, format=FORMAT)
+        if self.identity.format < FORMAT:
+            self._need_format(_format_for(save.state))
         self._has_failed = True
         try:
             self._write(save, self._state, self._saves + 1)
@@ -251,6 +253,10 @@ class FileStorage(ABC):
     ) -> None:
         """Continue from a *state* that has passed all checks; a converted one has a *history*."""
 
+    def _need_format(self, version: int) -> None:
+        if version > self.identity.format:
+            self.identity = replace(self.identity, format=version)
+
     def _open(self) -> Place:
         self._place = place = Place(self.directory, self.identity.uid, self.files)
         try:
@@ -317,7 +323,8 @@ class FileStorage(ABC):
             history = old.history(self.history_max)
         finally:
             old._close_file()
-        self.identity = replace(old.identity, format=FORMAT)
+        self.identity = old.identity
+        self._need_format(FORMAT_WITHOUT_QUOTA)
         assert old._state is not None
         self._go_on_from(old._state, old._saves, history)
         try:
@@ -442,12 +449,14 @@ class FileStorage(ABC):
             )
 
 
-def _knows_charter(state: DurableState) -> bool:
-    accepted = state.acceptor.accepted_value
-    is_told = isinstance(accepted, Updates) and any(
-        update.command[0] == MULTIPAXOS for update in accepted.updates
-    )
-    return state.snapshot.charter is not None or is_told
+def _format_for(state: DurableState) -> int:
+    """Return the oldest format whose readers understand *state*, and the link that it accepted."""
+    accepted, charter = state.acceptor.accepted_value, state.snapshot.charter
+    updates = accepted.updates if isinstance(accepted, Updates) else ()
+    amendments = [update.command for update in updates if update.command[0] == MULTIPAXOS]
+    if quota_mib_of(charter) or any(command[1:2] == ("QUOTA",) for command in amendments):
+        return FORMAT
+    return FORMAT_WITHOUT_CHARTER if charter is None and not amendments else FORMAT_WITHOUT_QUOTA
 
 
 def _move_away(uid: str) -> str:

@@ -92,6 +92,7 @@ class LogStorage(FileStorage):
         self._checkpoint_size = 0
         self._words = 0
         self._torn_bytes = 0
+        self._format = 0
 
     @property
     def _new_path(self) -> Path:
@@ -152,7 +153,8 @@ class LogStorage(FileStorage):
                 for update in each.link.updates:
                     self._words += len(update.command)
         writer = self._writer
-        if writer is None or before is None or not _is_replayable(save, before):
+        is_outdated = self._format != self.identity.format  # Only the header records it.
+        if writer is None or before is None or is_outdated or not _is_replayable(save, before):
             self._write_whole(save.state, saves)
             return
         text = save_text(save.state, before, decided)
@@ -186,6 +188,7 @@ class LogStorage(FileStorage):
 
     def _write_whole(self, state: DurableState, saves: int) -> None:
         self._write_step(self._begin_next(state, saves), float("inf"))
+        self._format = self.identity.format
 
     def _begin_next(self, state: DurableState, saves: int) -> _NextFile:
         self._drop_next()
