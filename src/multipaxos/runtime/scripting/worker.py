@@ -52,19 +52,15 @@ class Worker:
         for index, task in enumerate(batch.tasks):
             self._server.begin(index)
             replies.append(self._run_task(task, batch.sources))
+            workspace.end_task(sum(map(len, replies[-1] or ())))
             if workspace.bytes > BATCH_BYTES or time.monotonic() > until:
                 break
-        return Done(replies, workspace.conditions(), workspace.writes, workspace.keys)
+        return Done(replies, workspace.conditions(), workspace.writes(), workspace.keys)
 
     def _run_task(self, task: Task, sources: Mapping[str, bytes]) -> list[bytes] | None:
-        self._workspace.begin_task()
         if task.conditions and not self._workspace.holds(task.conditions):
             return None
-        replies = []
-        for step in task.steps:
-            replies.append(self._run_step(step, sources, task.resp))
-            self._workspace.count(len(replies[-1]))
-        return replies
+        return [self._run_step(step, sources, task.resp) for step in task.steps]
 
     def _run_step(self, step: Step, sources: Mapping[str, bytes], version: int) -> bytes:
         if isinstance(step, Apply):

@@ -7,15 +7,16 @@ from immutables import Map
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import Entries, Entry, text_at
-from multipaxos.machines.sizes import bytes_in_message, characters_of
+from multipaxos.machines.expiry import KEEPING, MILLISECOND, Entries, Entry, end_of, text_at
+from multipaxos.machines.moments import NOW
+from multipaxos.machines.sizes import bytes_in_message
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.strings import CLEARING
 from multipaxos.machines.walks import WALKING
 from multipaxos.runtime.scripting.messages import DATA_BYTES_MAX, LISTED_KEYS_MAX, Batch, Stop
 
-OVERHEAD_BYTES = 1024
-"""What each key that is read, and each write, counts towards the limit beside its own size."""
+OVERHEAD_BYTES = 512
+"""What each key that is read or written counts towards the limit beside its own size."""
 
 LISTING = WALKING | {"DBSIZE"}
 """The commands whose results depend on which keys exist."""
@@ -46,15 +47,15 @@ class Workspace:
     """
     Applies commands to the entries that they touch, which it fetches when they are first needed.
 
-    State: the entries *found* in the server's state; the *entries* as they are now; the *writes*
-    that changed them; the keys *listed* by the server, and the *patterns* that they were searched
-    for; whether all keys were deleted; and how many *bytes* count towards the limit.
+    State: the entries *found* in the server's state, and the *entries* as they are now; the keys
+    *changed* by the current task; those whose expiry was set (*retimed*), and those whose expiry was
+    read (*timed*); the keys *listed* by the server, and the *patterns* that they were searched for;
+    whether all keys were deleted; and how many *bytes* count towards the limit.
     """
 
     def __init__(self, batch: Batch, server: Server) -> None:
         """Begin with the state of *batch*, and get what it lacks from the *server*."""
         self.machine = Dictionary().of_version(batch.version).at(batch.time)
-        self.writes: list[Command] = []
         self.bytes = 0
         self._bytes_max = DATA_BYTES_MAX
         self._server = server
@@ -62,6 +63,9 @@ class Workspace:
         self._at_hand = batch.entries
         self._found: dict[str, Entry] = {}
         self._entries: Entries = Map()
+        self._changed: set[str] = set()
+        self._retimed: set[str] = set()
+        self._timed: set[str] = set()
         self._listed: Entries | None = None
         self._patterns: set[str] = set()
         self._is_cleared = False
@@ -71,32 +75,40 @@ class Workspace:
         """The keys that were touched; None if any key may matter."""
         return None if self._patterns or self._is_cleared else list(self._found)
 
-    def begin_task(self) -> None:
-        """Give the next task its own allowance."""
+    def end_task(self, reply_bytes: int) -> None:
+        """Count what the task has written and returned, and give the next its own allowance."""
+        written = [_size_in_message(key, self._entries.get(key)) for key in self._changed]
+        self._count(reply_bytes + sum(written))
+        self._changed.clear()
         self._bytes_max = self.bytes + DATA_BYTES_MAX
-
-    def count(self, size: int) -> None:
-        """Count *size* bytes towards the task's limit, and stop the task if it is exceeded."""
-        self.bytes += size
-        if self.bytes > self._bytes_max:
-            self._server.stop(Stop.DATA)
 
     def apply(self, command: Command) -> Result:
         """Apply the valid *command*, and return its result."""
-        if command[0] in LISTING:
+        name = command[0]
+        if name in LISTING:
             return self._apply_to_all(command)
         keys = self.machine.keys(command)
         self._load(keys)
         before = self._entries
         self._entries, result = self.machine.apply(before, command)
-        is_clearing = command[0] in CLEARING and result is True
-        self._is_cleared |= is_clearing
-        if self._entries is not before or is_clearing:
-            self.writes.append(command)
-            # A short command may copy a long value.
-            copied = sum([_size(self._entries.get(key)) for key in keys])
-            self.count(OVERHEAD_BYTES + max(copied, _size_in_message(command)))
+        if self._entries is not before:
+            self._changed.update(keys)
+            if not _keeps_expiry(command):
+                self._retimed.update(keys)
+        elif name == "PTTL":
+            self._timed.update(keys)
+        self._is_cleared |= name in CLEARING and result is True
         return result
+
+    def writes(self) -> list[Command]:
+        """Return the commands that turn what was found into what there is now: one for each key."""
+        found = {} if self._is_cleared else self._found
+        writes: list[Command] = [("FLUSHALL",)] if self._is_cleared else []
+        for key in dict.fromkeys((*found, *self._entries)):
+            before, after = found.get(key), self._entries.get(key)
+            if after is not before:
+                writes += self._writes_to(key, before, after)
+        return writes
 
     def holds(self, conditions: Sequence[Command]) -> bool:
         """Tell whether the *conditions* of a client's WATCH hold."""
@@ -122,16 +134,42 @@ class Workspace:
             reads.append((("KEYS", pattern), self._listed))
         return [pipelines.expect(read, self.machine.apply(state, read)[1]) for read, state in reads]
 
+    def _writes_to(self, key: str, before: Entry, after: Entry) -> list[Command]:
+        old, new = text_at(self._time, before), text_at(self._time, after)
+        if new is None:
+            return [] if old is None else [("DEL", key)]
+        if not isinstance(after, tuple):
+            return [] if after == before else [("SET", key, new)]
+        # A duration counts from its link, which is a little later than the batch's time. A script
+        # that writes back the time to live that it read would prolong a hot key without end.
+        drift = abs(after[1] - (end_of(before) or 0))
+        is_written_back = key in self._timed and new != old and drift < MILLISECOND
+        if key not in self._retimed or is_written_back:
+            return [] if new == old else [("SET", key, new, "KEEPTTL")]
+        span = -((self._time - after[1]) // MILLISECOND)
+        match after:
+            case (_, _, moment):
+                return [("SET", key, new, "PXAT", str(moment), NOW, str(moment - span))]
+            case _ if new == old:
+                return [("PEXPIRE", key, str(span))]
+            case _:
+                return [("SET", key, new, "PX", str(span))]
+
+    def _count(self, size: int) -> None:
+        self.bytes += size
+        if self.bytes > self._bytes_max:
+            self._server.stop(Stop.DATA)
+
     def _load(self, keys: Iterable[str]) -> None:
-        missing = [key for key in keys if key not in self._found]
         if self._is_cleared:
             return
+        missing = [key for key in keys if key not in self._found]
         for place, key in enumerate(missing):
             if key not in self._at_hand:
                 self._at_hand.update(self._server.fetch(missing[place:]))
             entry = self._at_hand[key]
             self._found[key] = entry = tuple(entry) if isinstance(entry, list) else entry
-            self.count(OVERHEAD_BYTES + len(key) + _size(entry))
+            self._count(_size_in_message(key, entry))
             if entry is not None:
                 self._entries = self._entries.set(key, entry)
 
@@ -154,10 +192,11 @@ class Workspace:
         return self.machine.apply(entries.finish(), command)[1]
 
 
-def _size(entry: Entry) -> int:
-    return len(entry[0] if isinstance(entry, tuple) else entry or "")
+def _keeps_expiry(command: Command) -> bool:
+    return command[0] in KEEPING or (
+        command[0] == "SET" and "KEEPTTL" in map(str.upper, command[3:])
+    )
 
 
-def _size_in_message(command: Command) -> int:
-    characters = characters_of(command)
-    return characters if characters < OVERHEAD_BYTES // 8 else sum(map(bytes_in_message, command))
+def _size_in_message(key: str, entry: Entry) -> int:
+    return OVERHEAD_BYTES + bytes_in_message(key + (text_at(0, entry) or ""))
