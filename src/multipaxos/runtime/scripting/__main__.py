@@ -11,6 +11,7 @@ import os
 import resource
 import signal
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from multiprocessing.connection import Connection
@@ -42,6 +43,8 @@ REASONS = {
 }
 """The exit codes of a child that a script has ended."""
 
+BATCH_SECONDS = 0.02
+"""Once a batch has taken this long, its other tasks wait for the next."""
 GROWTH_BYTES_MAX = 3 * MEMORY_BYTES_MAX
 """How much a child may grow: by Lua's memory, and by Python's copies of what passes in and out."""
 
@@ -50,13 +53,15 @@ class Child:
     """
     Runs batches until a script ends it.
 
-    State: the *index* of the current task, in memory that the parent shares.
+    State: the *index* of the current task, in memory that the parent shares; and when the
+    batch should end.
     """
 
     def __init__(self, stream: Connection, index: mmap.mmap, processor_seconds: float) -> None:
         """Serve the server at *stream*; a task may take *processor_seconds*, unless that is 0."""
         self._stream = stream
         self._index = index
+        self._batch_end = 0.0
         self._processor_seconds = processor_seconds
 
     def serve(self, value_bytes_max: int) -> NoReturn:
@@ -73,10 +78,15 @@ class Child:
         except (EOFError, ConnectionError):
             os._exit(0)
 
-    def begin(self, index: int) -> None:
-        """Start the timers for the task at *index*."""
+    def begin(self, index: int) -> bool:
+        """Start the timers for the task at *index*, unless the batch has taken long enough."""
+        if not index:
+            self._batch_end = time.monotonic() + BATCH_SECONDS
+        elif time.monotonic() > self._batch_end:
+            return False
         self._index[0] = index
         _set_timers(processor_seconds=self._processor_seconds, seconds=SECONDS_MAX)
+        return True
 
     def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
         """Return the entries of the first *keys*."""

@@ -20,7 +20,7 @@ from multipaxos.runtime.scripting.lane import (
     StartWorker,
     Worker,
 )
-from multipaxos.runtime.scripting.messages import DATA_BYTES_MAX, Report, Stop
+from multipaxos.runtime.scripting.messages import DATA_BYTES_MAX, Stop
 from multipaxos.runtime.scripting.process import WorkerProcess
 from multipaxos.runtime.scripting.sources import SourceCache, digest_of
 from multipaxos.runtime.scripting.submitter import note, text_of_note
@@ -93,13 +93,12 @@ class QuickLane(Lane):
 class Scripts:
     """Runs the scripts of *server*. No process is started before the first."""
 
-    def __init__(self, server: "Server") -> None:
-        """Begin with an empty *cache*."""
+    def __init__(self, server: "Server", worker: Callable[..., Worker] = WorkerProcess) -> None:
+        """Begin with an empty *cache*; *worker* takes the arguments of :class:`WorkerProcess`."""
         self.cache = SourceCache()
-        self._server = server
-        self._slow = Lane(server, self.cache, partial(self._start_worker, 0))
-        start_quick = partial(self._start_worker, QUICK_SECONDS)
-        self._quick = QuickLane(server, self.cache, start_quick, self._slow)
+        start = partial(worker, server.reactor, server.value_bytes_max)
+        self._slow = Lane(server, self.cache, partial(start, 0))
+        self._quick = QuickLane(server, self.cache, partial(start, QUICK_SECONDS), self._slow)
 
     def run(self, job: Job, on_outcome: Callable[[Outcome], None]) -> None:
         """Run *job*, and call *on_outcome* with its outcome."""
@@ -125,7 +124,3 @@ class Scripts:
         self._quick.turns.close()
         self._quick.close()
         self._slow.close()
-
-    def _start_worker(self, seconds: float, on_report: Callable[[Report | None], None]) -> Worker:
-        server = self._server
-        return WorkerProcess(server.reactor, server.value_bytes_max, seconds, on_report)

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Mapping
+from functools import lru_cache, partial
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Failure, Result
@@ -16,9 +17,10 @@ from multipaxos.runtime.scripting.sandbox import Sandbox, Status
 from multipaxos.runtime.scripting.sources import NO_WRITES, flags_of
 from multipaxos.runtime.scripting.workspace import Server, Workspace
 
-BATCH_SECONDS = 0.02
 BATCH_BYTES = 2**20
-"""Once a batch has taken that long, or counts this much, its other tasks wait for the next."""
+"""Once a batch counts this much, its other tasks wait for the next."""
+REMEMBERED_BYTES_MAX = 1024
+"""A longer command is parsed again each time."""
 
 NO_SCRIPT = resp.error("NOSCRIPT No matching script. Please use EVAL.")
 UNKNOWN = Failure("ERR Unknown Redis command called from script")
@@ -39,6 +41,8 @@ class Worker:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
         self._server = server
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
+        # Scripts on a hot key call the same commands again and again.
+        self._parse = lru_cache(partial(plain_command, rules=self._rules))
         self._sandbox = Sandbox(self._perform)
         self._workspace: Workspace
         self._is_read_only = False
@@ -47,14 +51,12 @@ class Worker:
     def run(self, batch: Batch) -> Done:
         """Run the first tasks of *batch*, and at least one."""
         workspace = self._workspace = Workspace(batch, self._server)
-        until = time.monotonic() + BATCH_SECONDS
         replies = []
         for index, task in enumerate(batch.tasks):
-            self._server.begin(index)
+            if workspace.bytes > BATCH_BYTES or not self._server.begin(index):
+                break
             replies.append(self._run_task(task, batch.sources))
             workspace.end_task(sum(map(len, replies[-1] or ())))
-            if workspace.bytes > BATCH_BYTES or time.monotonic() > until:
-                break
         return Done(replies, workspace.conditions(), workspace.writes(), workspace.keys)
 
     def _run_task(self, task: Task, sources: Mapping[str, bytes]) -> list[bytes] | None:
@@ -91,7 +93,8 @@ class Worker:
             raise
 
     def _result_of(self, words: list[bytes]) -> Result:
-        command = plain_command(words, self._rules)
+        is_short = sum(map(len, words)) <= REMEMBERED_BYTES_MAX
+        command = self._parse(tuple(words)) if is_short else None
         if command is None:
             name = shown(words[0]).upper()
             form = self._workspace.machine.forms.get(name)

@@ -9,7 +9,7 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import KEEPING, MILLISECOND, Entries, Entry, end_of, text_at
 from multipaxos.machines.moments import NOW
-from multipaxos.machines.sizes import bytes_in_message
+from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.strings import CLEARING
 from multipaxos.machines.walks import WALKING
@@ -36,8 +36,8 @@ class Server(Protocol):
     def list_keys(self) -> Sequence[str] | None:
         """Return all keys, or None if there are too many."""
 
-    def begin(self, index: int) -> None:
-        """Start the clocks for the task at *index*."""
+    def begin(self, index: int) -> bool:
+        """Start the timers for the task at *index*; return False if it should wait instead."""
 
     def stop(self, reason: Stop) -> None:
         """End the process, in a way that no script can catch."""
@@ -48,9 +48,9 @@ class Workspace:
     Applies commands to the entries that they touch, which it fetches when they are first needed.
 
     State: the entries *found* in the server's state, and the *entries* as they are now; the keys
-    *changed* by the current task; those whose expiry was set (*retimed*), and those whose expiry was
-    read (*timed*); the keys *listed* by the server, and the *patterns* that they were searched for;
-    whether all keys were deleted; and how many *bytes* count towards the limit.
+    *changed* by the current task; those whose expiry was set (*retimed*) or read (*timed*); the
+    keys *listed* by the server, and the *patterns* that they were searched for; whether all keys
+    were deleted; and how many *bytes* count towards the limit.
     """
 
     def __init__(self, batch: Batch, server: Server) -> None:
@@ -199,4 +199,7 @@ def _keeps_expiry(command: Command) -> bool:
 
 
 def _size_in_message(key: str, entry: Entry) -> int:
-    return OVERHEAD_BYTES + bytes_in_message(key + (text_at(0, entry) or ""))
+    both = key + (text_at(0, entry) or "")
+    # The overhead covers the escapes of a short text.
+    is_short = ESCAPE_BYTES_MAX * len(both) < OVERHEAD_BYTES
+    return OVERHEAD_BYTES + (len(both) if is_short else bytes_in_message(both))

@@ -1,0 +1,259 @@
+"""Three servers with client ports and script workers, in one process and in virtual time."""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from random import Random
+from typing import Any, NoReturn
+
+import hiredis
+import pytest
+from msgspec import msgpack
+from tests.runtime.clients import Transport, request
+from twisted.internet.task import Clock
+
+from multipaxos.chain.links import DurableState
+from multipaxos.chain.messages import Envelope
+from multipaxos.composition import compose, strategy_names
+from multipaxos.instruments.simulation.disk import SimulatedDisk
+from multipaxos.machines import find_machine
+from multipaxos.runtime.change_log import ChangeLog
+from multipaxos.runtime.client_port.port import ClientPort
+from multipaxos.runtime.clock import BootTimeClock
+from multipaxos.runtime.config import built_in_config
+from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.requests import Requests
+from multipaxos.runtime.scripting.messages import Batch, Fetch, ListKeys, Report, Stop, Stopped
+from multipaxos.runtime.scripting.scripts import Scripts
+from multipaxos.runtime.scripting.worker import Worker
+
+UIDS = "ABC"
+HOP_SECONDS = 0.001
+"""How long a message takes between two servers, and a batch in a worker."""
+SLOW = b"-- slow"
+"""A script that contains this counts as too slow for the quick lane."""
+
+
+class LocalWorker:
+    """A script worker in this process. It has no timers, and runs each batch a moment later."""
+
+    def __init__(
+        self,
+        reactor: Clock,
+        value_bytes_max: int,
+        processor_seconds: float,
+        on_report: Callable[[Report | None], None],
+    ) -> None:
+        """Take the arguments of a worker process."""
+        self._reactor = reactor
+        self._is_quick = processor_seconds > 0
+        self._on_report = on_report
+        self._worker = Worker(self, value_bytes_max)
+        self._answer: Any = None
+        self._index = 0
+        self._stop = Stop.MEMORY
+
+    def send(self, message: object) -> None:
+        """Take a batch or an answer, as it would arrive."""
+        encoded = msgpack.encode(message)
+        if isinstance(message, Batch):
+            self._reactor.callLater(HOP_SECONDS, self._run, msgpack.decode(encoded, type=Batch))
+        else:
+            self._answer = msgpack.decode(encoded)
+
+    def close(self) -> None:
+        """Do nothing."""
+
+    def begin(self, index: int) -> bool:
+        """Have time for every task."""
+        self._index, self._stop = index, Stop.MEMORY
+        return True
+
+    def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
+        """Ask the lane for entries."""
+        self._on_report(Fetch(list(keys)))
+        return dict(self._answer)
+
+    def list_keys(self) -> Sequence[str] | None:
+        """Ask the lane for all keys."""
+        self._on_report(ListKeys())
+        return None if self._answer is None else list(self._answer)
+
+    def stop(self, reason: Stop) -> NoReturn:
+        """Stop the task."""
+        self._stop = reason
+        raise MemoryError
+
+    def _run(self, batch: Batch) -> None:
+        slow = {digest for digest, source in batch.sources.items() if SLOW in source}
+        for index, task in enumerate(batch.tasks if self._is_quick else ()):
+            if any(getattr(step, "digest", None) in slow for step in task.steps):
+                self._on_report(Stopped(index, Stop.SLOW))
+                return
+        try:
+            done = self._worker.run(batch)
+        except MemoryError:
+            self._on_report(Stopped(self._index, self._stop))
+        else:
+            self._on_report(done)
+
+
+class Server:
+    """What the client port and the scripts use of a server."""
+
+    password = None
+    value_bytes_max = 2**21
+
+    def __init__(self, cluster: "Cluster", uid: str, state: DurableState | None = None) -> None:
+        """Start the server *uid* of *cluster*, with *state* on its disk."""
+        config, itself = built_in_config(len(UIDS)), self._untyped()
+        self.reactor = reactor = cluster.clock
+        self.replica = compose(strategy_names(master=cluster.has_master))(
+            membership=config.membership(uid),
+            settings=config.settings,
+            machine=find_machine("register"),
+            state=state,
+            rng=Random(uid),
+        )
+        self.machine = self.replica.newest_machine
+        self.port = ClientPort(itself, clock=reactor, observer=None)
+        self.requests = Requests(
+            self.replica, reactor, self.port.slices, ChangeLog(0), is_plain=False
+        )
+        self.submit, self.forget = self.requests.submit, self.requests.forget
+        self.withdraw = self.requests.withdraw
+        self.scripts = Scripts(itself, LocalWorker)
+        self.driver = self.requests.driver = Driver(
+            self.replica,
+            storage=SimulatedDisk().open(),
+            messenger=cluster,
+            clock=BootTimeClock(reactor, seconds=reactor.seconds),
+            observer=None,
+            on_answer=self.requests.answer,
+            on_halt=pytest.fail,
+            on_learned=self.scripts.learn,
+        )
+        self.driver.start()
+
+    @property
+    def instance(self) -> int:
+        """The link in progress."""
+        return self.replica.instance
+
+    def _untyped(self) -> Any:
+        return self
+
+
+class Client:
+    """One connection. It keeps the *replies* that it has read, and sends a command *again*."""
+
+    def __init__(self, cluster: "Cluster", uid: str) -> None:
+        """Connect to the server *uid*."""
+        self.replies: list[Any] = []
+        self.again: Sequence[object] | None = None
+        self._cluster = cluster
+        self._reader = hiredis.Reader(encoding="utf-8", replyError=lambda text: f"-{text}")
+        self._transport = Transport()
+        self.connection: Any = cluster.servers[uid].port.buildProtocol(None)
+        self.connection.makeConnection(self._transport)
+
+    def send(self, *commands: Sequence[object]) -> None:
+        """Send *commands* as a pipeline."""
+        self.connection.dataReceived(b"".join(request(*map(str, each)) for each in commands))
+
+    def repeat(self, *command: object) -> None:
+        """Send *command* now, and after each reply."""
+        self.again = command
+        self.send(command)
+
+    def read(self) -> None:
+        """Read the replies that have arrived."""
+        self._reader.feed(self._transport.take())
+        while (reply := self._reader.gets()) is not False:
+            self.replies.append(reply)
+            if self.again is not None:
+                self.send(self.again)
+
+    def ask_all(self, *commands: Sequence[object]) -> list[Any]:
+        """Send *commands* as a pipeline, and return their replies."""
+        self.replies = []
+        self.send(*commands)
+        self._cluster.run_until(lambda: len(self.replies) == len(commands))
+        return self.replies
+
+    def ask(self, *command: object) -> Any:
+        """Return the reply to *command*; an error is its text after a dash."""
+        return self.ask_all(command)[0]
+
+    def eval(self, script: str, *keys: str) -> Any:
+        """Return the reply of *script*."""
+        return self.ask("EVAL", script, len(keys), *keys)
+
+
+class Cluster:
+    """The *servers*, and the network between them. It loses all messages of those *cut off*."""
+
+    def __init__(self, *, has_master: bool = True) -> None:
+        """Start three servers, and wait until they have a chain."""
+        self.has_master = has_master
+        self.clock = Clock()
+        self.cut_off: set[str] = set()
+        self.servers: dict[str, Server] = {}
+        self._clients: list[Client] = []
+        for uid in UIDS:
+            self.servers[uid] = Server(self, uid)
+        self.run_until(lambda: all(each.replica.chain_id for each in self.servers.values()))
+        if has_master:
+            self.run_until(lambda: any(each.replica.lease for each in self.servers.values()))
+
+    @property
+    def follower(self) -> str:
+        """A server that is not the master."""
+        return next(uid for uid, server in self.servers.items() if server.replica.lease is None)
+
+    @property
+    def master(self) -> str:
+        """The server that holds the lease."""
+        return next(uid for uid, server in self.servers.items() if server.replica.lease is not None)
+
+    def set_rules(self, **rules: int) -> None:
+        """Restart all servers as if their chain had always had these *rules*."""
+        self.run(1)
+        for uid, server in tuple(self.servers.items()):
+            server.driver.stop()
+            state = server.replica.durable
+            charter = state.snapshot.charter
+            assert charter is not None
+            charter = replace(charter, rules=replace(charter.rules, **rules))
+            state = replace(state, snapshot=replace(state.snapshot, charter=charter))
+            self.servers[uid] = Server(self, uid, state)
+
+    def connect(self, uid: str = "A") -> Client:
+        """Return a new client of the server *uid*."""
+        self._clients.append(Client(self, uid))
+        return self._clients[-1]
+
+    def send(self, envelope: Envelope) -> None:
+        """Deliver *envelope* a moment later."""
+        if self.cut_off.isdisjoint((envelope.sender, envelope.receiver)):
+            self.clock.callLater(HOP_SECONDS, partial(self._deliver, envelope))
+
+    def run(self, seconds: float) -> None:
+        """Let *seconds* pass."""
+        end = self.clock.callLater(seconds, lambda: None)
+        self.run_until(lambda: not end.active(), seconds_max=seconds + 1)
+
+    def run_until(self, condition: Callable[[], bool], seconds_max: float = 60) -> None:
+        """Let time pass until *condition* holds."""
+        end = self.clock.seconds() + seconds_max
+        while True:
+            for client in self._clients:
+                client.read()
+            if condition():
+                return
+            due = min(call.getTime() for call in self.clock.getDelayedCalls())
+            assert due < end, "the condition never held"
+            self.clock.advance(max(0.0, due - self.clock.seconds()))
+
+    def _deliver(self, envelope: Envelope) -> None:
+        self.servers[envelope.receiver].driver.receive(envelope)
