@@ -41,8 +41,14 @@ def running_cluster(*arguments: str) -> Iterator[str]:
     return _running("cluster", "--lab", "--quiet", *arguments)
 
 
-def _running(*words: str) -> Iterator[str]:
-    command = [sys.executable, "-m", "multipaxos", *words, "--port", "0", "--no-browser"]
+@contextmanager
+def running_attack(*arguments: str) -> Iterator[str]:
+    """Attack a program, and show the run in the lab, in the same manner."""
+    return _running("attack", "--lab", *arguments)
+
+
+def _running(name: str, *words: str) -> Iterator[str]:
+    command = [sys.executable, "-m", "multipaxos", name, "--port", "0", "--no-browser", *words]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, bufsize=1) as process:
         assert process.stdout is not None
         try:

@@ -145,9 +145,11 @@ def _option_names(options: Iterable[str]) -> str:
 
 
 _TOOLS = (
+    "attack",
     "bench",
     "bugs",
     "conform",
+    "course",
     "demo",
     "diagram",
     "explore",

@@ -30,6 +30,8 @@ NAMES = {
         "simulate",
         "explore",
         "practice",
+        "attack",
+        "course",
         "lab",
         "diagram",
         "conform",

@@ -47,7 +47,7 @@ class Service:
     """
     The lab behind the page. State: the run that was *opened* with it, if there is one.
 
-    Without one, and without a cluster, the page *tells the story* first.
+    Without one, and without a cluster, the *first page* is the story.
     Its methods may take seconds, and may be called from one thread at a time.
     """
 
@@ -64,7 +64,7 @@ class Service:
         *check* enables the exercises: it checks the code that the page sends.
         """
         self._opened = opened
-        self.tells_story = opened is None and live is None
+        self.first_page = "story.html" if opened is None and live is None else "index.html"
         has = {"live": live is not None, "practises": check is not None}
         viewer = cache(frame)  # Python in a browser cannot read the page's files again.
         self._calls: dict[str, Callable[[Body], object]] = {

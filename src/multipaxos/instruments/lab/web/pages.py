@@ -96,8 +96,7 @@ class Pages(Resource):
         )
 
     def _page(self, path: str) -> str | None:
-        first = files.STORY if self._service.tells_story else files.LAB
-        return {"/": first, "/lab": files.LAB, "/story": files.STORY}.get(path)
+        return {"/": self._service.first_page, "/lab": files.LAB, "/story": files.STORY}.get(path)
 
     def _why_not_asked(self, request: Request) -> Reply | None:
         if not self._guard.is_known(_header(request, b"X-Lab-Token")):

@@ -1,0 +1,179 @@
+"""Checks the calls of lin-kv with the simulator's checker, and says what was impossible."""
+
+import math
+from bisect import bisect_left
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from multipaxos.instruments.attack.protocol import (
+    DEFINITE_ERRORS,
+    KEY_DOES_NOT_EXIST,
+    PRECONDITION_FAILED,
+    Body,
+    canonical,
+    shown,
+)
+from multipaxos.instruments.invariants.linearizability import (
+    Operation,
+    Status,
+    find_violation,
+)
+from multipaxos.machines.dictionary import Dictionary
+
+ALTERNATIVES_MAX = 4
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """A *client*'s *request* and its *reply*; *called* and *returned* give their order."""
+
+    client: str
+    request: Body
+    called: int
+    reply: Body | None = None
+    returned: float = math.inf
+
+    def with_reply(self, reply: Body, *, returned: float) -> "Call":
+        """Return this call as *reply* would end it. Raises ValueError if that does not fit."""
+        kind, expected = reply.get("type"), f"{self.request['type']}_ok"
+        if kind not in (expected, "error"):
+            raise ValueError(f"the reply to a {self.request['type']} is {expected} or error")
+        if kind == "error" and not isinstance(reply.get("code"), int):
+            raise ValueError("an error needs a code, which is an integer")
+        if kind == "read_ok" and "value" not in reply:
+            raise ValueError("read_ok needs a value")
+        return replace(self, reply=reply, returned=returned)
+
+    @property
+    def status(self) -> Status:
+        """Whether it was served. A missing key and a failed comparison are results too."""
+        if self.reply is None:
+            return Status.UNKNOWN
+        results = {"read": [KEY_DOES_NOT_EXIST], "cas": [KEY_DOES_NOT_EXIST, PRECONDITION_FAILED]}
+        if self.succeeded or self.reply["code"] in results.get(self.request["type"], ()):
+            return Status.OK
+        return Status.REFUSED if self.reply["code"] in DEFINITE_ERRORS else Status.UNKNOWN
+
+    @property
+    def succeeded(self) -> bool:
+        """Whether it has a reply that is not an error."""
+        return self.reply is not None and self.reply["type"] != "error"
+
+    @property
+    def leaves(self) -> object:
+        """The value that it read or wrote; None if it did not succeed."""
+        if self.reply is None or not self.succeeded:
+            return None
+        return self.reply["value"] if self.request["type"] == "read" else self.writes
+
+    @property
+    def writes(self) -> object:
+        """The value that it tries to write; None for a read."""
+        return self.request.get("value", self.request.get("to"))
+
+    @property
+    def words(self) -> str:
+        """What it asks for: ``write of 3 to key 0``."""
+        forms = {
+            "read": "read of key {key}",
+            "write": "write of {value} to key {key}",
+            "cas": "cas of key {key} from {from} to {to}",
+        }
+        return forms[self.request["type"]].format_map(self.request)
+
+    def operation(self) -> Operation:
+        """Return it as an operation on our own dictionary."""
+        request, result = self.request, self.succeeded or self.status is not Status.OK
+        name, *fields = {
+            "read": ("GET", "key"),
+            "write": ("SET", "key", "value"),
+            "cas": ("CAS", "key", "from", "to"),
+        }[request["type"]]
+        read = None if self.leaves is None else canonical(self.leaves)
+        operation = Operation(
+            name=f"{self.client}/{request['msg_id']}",
+            command=(name, *(canonical(request[field]) for field in fields)),
+            status=self.status,
+            called_at=self.called,
+        )
+        if self.status is not Status.OK:
+            return operation
+        return replace(
+            operation, result=read if name == "GET" else result, returned_at=self.returned
+        )
+
+
+def anomaly_in(calls: Sequence[Call]) -> str | None:
+    """Explain the first impossible reply, if there is one. Raises UndecidedError."""
+    if _is_linearizable(calls):
+        return None
+    replies = sorted((call for call in calls if call.reply), key=lambda call: call.returned)
+    first = bisect_left(replies, 1, key=lambda call: not _is_linearizable(_until(calls, call)))
+    culprit = replies[first]
+    others = [call for call in _until(calls, culprit) if call is not culprit]
+    same_key = [call for call in others if call.request["key"] == culprit.request["key"]]
+    return _explain(culprit, same_key)
+
+
+def _is_linearizable(calls: Sequence[Call]) -> bool:
+    return not find_violation([call.operation() for call in calls], Dictionary())
+
+
+def _until(calls: Sequence[Call], last: Call) -> list[Call]:
+    """Return *calls* as they stood when *last* returned."""
+    return [
+        call if call.returned <= last.returned else Call(call.client, call.request, call.called)
+        for call in calls
+        if call.called < last.returned
+    ]
+
+
+def _explain(culprit: Call, others: Sequence[Call]) -> str:
+    claim = _told(culprit)
+    written = [None, *(call.writes for call in others if call.writes is not None)]
+    possible = [value for value in written if _could_hold(value, culprit, others)]
+    if not possible or culprit.status is Status.REFUSED:
+        return f"{claim}, but clients had already seen its effect."
+    seen = culprit.leaves if culprit.request["type"] == "read" else culprit.request.get("from")
+    if culprit.succeeded and seen is not None:
+        source = next((call for call in others if canonical(call.writes) == canonical(seen)), None)
+        if source is None:
+            return f"{claim}, but no client had written {shown(seen)}."
+        if source.status is not Status.UNKNOWN and not source.succeeded:
+            return f"{claim}, but {_told(source)}, which promises that it has no effect."
+        if seen in possible:  # Two calls have replaced the same value.
+            rival = max((call for call in others if call.succeeded), key=_returned, default=source)
+            return f"{claim}, but that leaves no place for this: {_told(rival)}."
+    held = " or ".join(map(_value, possible[-ALTERNATIVES_MAX:]))
+    if len(possible) > ALTERNATIVES_MAX:
+        held = f"{held}, or one of {len(possible) - ALTERNATIVES_MAX} more"
+    sentence = f"{claim}, but during that call a single copy could only have held {held}"
+    earlier = [call for call in others if call.returned < culprit.called and call.succeeded]
+    witness = max(
+        (call for call in earlier if call.leaves in possible), key=_returned, default=None
+    )
+    return f"{sentence}." if witness is None else f"{sentence}: before it began, {_told(witness)}."
+
+
+def _could_hold(value: object, during: Call, others: Sequence[Call]) -> bool:
+    """Tell whether a read in place of the call *during* could have returned *value*."""
+    request = {**during.request, "type": "read"}
+    read = replace(during, request=request, reply={"type": "read_ok", "value": value})
+    return _is_linearizable([*others, read])
+
+
+def _returned(call: Call) -> float:
+    return call.returned
+
+
+def _told(call: Call) -> str:
+    assert call.reply is not None
+    if call.request["type"] == "read":
+        outcome = f"returned {_value(call.leaves)}"
+    else:
+        outcome = "succeeded" if call.succeeded else f"failed with error {call.reply['code']}"
+    return f"{call.client}'s {call.words} {outcome}"
+
+
+def _value(value: object) -> str:
+    return "nothing" if value is None else shown(value)

@@ -1,0 +1,255 @@
+"""The nodes of one run, their disks and timers, and the messages between them."""
+
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from multipaxos.instruments.attack.process import Process, Program
+from multipaxos.instruments.attack.protocol import (
+    ATTACK,
+    PROTOCOL,
+    Body,
+    CancelTimer,
+    Decided,
+    Message,
+    Save,
+    SetTimer,
+    notice_in,
+    shown,
+)
+from multipaxos.instruments.attack.services import SERVICES, Services
+from multipaxos.instruments.attack.steps import Action, Address, Event, Setup, Step
+from multipaxos.instruments.simulation.clock import VirtualTime
+
+CLIENT = re.compile(r"c\d+")
+INIT_SENDER = "c0"
+FEEDING = (Action.DELIVER, Action.REPEAT, Action.REQUEST)
+TIMER_MARGIN_SECONDS = 1e-6
+"""Keeps rounding from making a timer early by its node's clock."""
+
+
+class Checker(Protocol):
+    """Sees what clients see and what nodes report. Its methods may raise Violation."""
+
+    def admit(self, request: Message) -> bool:
+        """Note *request*; return False if its client could not send it now."""
+
+    def answered(self, reply: Message) -> None:
+        """Note a *reply* to a client."""
+
+    def decided(self, node: str, decided: Decided, *, too_late: bool = False) -> None:
+        """Note a report of *node*. One that is *too_late* was cut off by a crash."""
+
+    def crashed(self, node: str) -> None:
+        """Note that *node* has lost its memory."""
+
+
+@dataclass(slots=True, eq=False)
+class Node:
+    """One server: its *process* while it is up, its *disk*, and when its *timers* are due."""
+
+    name: str
+    process: Process | None = None
+    starts: int = 0
+    disk: Body = field(default_factory=dict)
+    timers: dict[str, float] = field(default_factory=dict)
+
+
+@dataclass(slots=True, eq=False)
+class Packet:
+    """A *message* on its way to a node, and the *step* that delivers it."""
+
+    sender: str
+    receiver: str
+    message: Message
+    step: Step
+    arrived: bool = False
+    lost: bool = False
+
+
+class Cluster(ABC):
+    """
+    Takes steps on the nodes, and carries out what they print. It never decides on a step itself.
+
+    State: the *nodes*; every *packet* sent; the *steps* taken and the *events* so far. A *watched*
+    cluster also collects the nodes' logs. *on_send* and *on_timer* tell a scheduler what to plan.
+    """
+
+    is_lockstep: bool
+
+    def __init__(self, program: Program, setup: Setup, checker: Checker, *, watched: bool) -> None:
+        self.program = program
+        self.setup = setup
+        self.checker = checker
+        self.watched = watched
+        self.time = VirtualTime()
+        self.nodes = {name: Node(name) for name in setup.names}
+        self.packets: dict[Address, Packet] = {}
+        self.steps: list[Step] = []
+        self.events: list[Event] = []
+        self.on_send: Callable[[Packet], None] = lambda _: None
+        self.on_timer: Callable[[str, str, float], None] = lambda *_: None
+        self.after_event: Callable[[str, Sequence[Message]], None] = lambda *_: None
+        self.choose_cut: Callable[[str, Sequence[Message]], int | None] = lambda *_: None
+        self._services = Services()
+        self._number_max = 0
+
+    @abstractmethod
+    def start(self) -> None:
+        """Start all nodes."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Give up all processes."""
+
+    @abstractmethod
+    def advance(self, limit: float) -> bool:
+        """Let a little time pass, and run what is planned; return False at the time *limit*."""
+
+    @abstractmethod
+    def _feed(self, node: Node, message: Message) -> None:
+        """Hand *message* to the process of *node*."""
+
+    def freeze(self, name: str, *, frozen: bool) -> None:  # noqa: B027 - optional
+        """Stop or continue the node *name*. In lockstep it does nothing unless it is fed."""
+
+    @property
+    def up(self) -> list[str]:
+        """The names of the nodes that run."""
+        return [node.name for node in self.nodes.values() if node.process is not None]
+
+    def take(self, step: Step) -> bool:
+        """Take *step*, or the one most like it; return False if there is none. Raises Violation."""
+        node = self.nodes.get(step.node)
+        if node is None:
+            return False
+        if step.action is Action.LOSE:
+            return self._lose(step)
+        if node.process is None or step.action not in FEEDING:
+            return False
+        return self._deliver(node, step)
+
+    def _deliver(self, node: Node, step: Step) -> bool:
+        if step.action is Action.REQUEST:
+            message = Message(step.sender, node.name, step.body or {})
+            if not self.checker.admit(message):
+                return False
+        elif (packet := self._find(step)) is not None:
+            action = Action.REPEAT if packet.arrived else Action.DELIVER
+            step = replace(packet.step, action=action, cut=step.cut, number=step.number, at=step.at)
+            packet.arrived, message = True, packet.message
+        else:
+            return False
+        self._record(step, message)
+        self._feed(node, message)
+        return True
+
+    def _find(self, step: Step) -> Packet | None:
+        """
+        Return the message that *step* delivers.
+
+        If the step that sent it was left out, the newest one of the same kind takes its place.
+        """
+        exact = self.packets.get(step.address)
+        if exact is not None and exact.lost:
+            return None
+        may_repeat = step.action is Action.REPEAT
+        if exact is not None and (may_repeat or not exact.arrived):
+            return exact
+        route = step.address[:3]
+        for address, packet in reversed(self.packets.items()):
+            if address[:3] == route and not packet.lost and (may_repeat or not packet.arrived):
+                return packet
+        return None
+
+    def _lose(self, step: Step) -> bool:
+        packet = self.packets.get(step.address)
+        if packet is None or packet.arrived or packet.lost:
+            return False
+        packet.lost = True
+        self._record(step, packet.message)
+        return True
+
+    def _record(self, step: Step, message: Message | None = None) -> None:
+        self.time.now = max(self.time.now, step.at)
+        step = replace(step, number=step.number or self._number_max + 1, at=self.time.now)
+        self._number_max = max(self._number_max, step.number)
+        self.steps.append(step)
+        self.events.append(Event("step", step.at, step.node, step, message))
+
+    # -- what nodes print --------------------------------------------------------------------------
+
+    def _init(self, node: Node, process: Process) -> None:
+        node.process, process.name = process, node.name
+        node.starts += 1
+        send_init(process, self.setup.names)
+
+    def _collect_log(self, node: Node) -> None:
+        if self.watched and node.process is not None:
+            lines = node.process.new_log()
+            self.events += [Event("log", self.time.now, node.name, text=line) for line in lines]
+
+    def _carry_out(self, node: Node, message: Message) -> None:
+        if message.dest in self.nodes:
+            self._post(node.name, message)
+            return
+        assert node.process is not None
+        self.events.append(Event("output", self.time.now, node.name, message=message))
+        try:
+            self._route(node, message)
+        except ValueError as error:
+            deed = f"sent {shown(message.body)} to {shown(message.dest)}: {error}"
+            raise node.process.fault(PROTOCOL, deed) from error
+
+    def _route(self, node: Node, message: Message) -> None:
+        if message.dest == ATTACK:
+            self._notice(node, message)
+        elif CLIENT.fullmatch(message.dest):
+            self.checker.answered(message)
+        elif message.dest in SERVICES and self.setup.services:
+            self._post(message.dest, Message(message.dest, node.name, self._services.call(message)))
+        else:
+            raise ValueError("there is no such node or client")
+
+    def _notice(self, node: Node, message: Message) -> None:
+        match notice_in(message):
+            case Decided() as decided:
+                self.checker.decided(node.name, decided)
+            case Save() | SetTimer() | CancelTimer() if not self.is_lockstep:
+                raise ValueError('this needs "lockstep": true in init_ok')
+            case Save(key, value):
+                node.disk[key] = value
+            case SetTimer(name, seconds):
+                due = node.timers[name] = self.time.now + seconds + TIMER_MARGIN_SECONDS
+                self.on_timer(node.name, name, due)
+            case CancelTimer(name):
+                node.timers.pop(name, None)
+
+    def _post(self, sender: str, message: Message) -> None:
+        sent_in = self.steps[-1].number if self.steps else 0
+        step = Step(Action.DELIVER, message.dest, message.kind, sender, sent_in)
+        while step.address in self.packets:
+            step = replace(step, nth=step.nth + 1)
+        packet = self.packets[step.address] = Packet(sender, message.dest, message, step)
+        self.events.append(Event("output", self.time.now, sender, step, message))
+        self.on_send(packet)
+
+
+def send_init(process: Process, names: Sequence[str]) -> None:
+    """Tell *process* its name, and the *names* of all nodes."""
+    body = {"type": "init", "msg_id": 1, "node_id": process.name, "node_ids": names}
+    process.write(Message(INIT_SENDER, process.name, body), awaited="answer init")
+
+
+def await_init(process: Process, early: list[Message]) -> Body:
+    """Return the answer to ``init``; what the node prints before goes to *early*."""
+    while (message := process.read()).dest != INIT_SENDER:
+        early.append(message)
+    if message.kind != "init_ok":
+        raise process.fault(PROTOCOL, f"answered init with {shown(message.body)}, not with init_ok")
+    process.awaited = None
+    return message.body

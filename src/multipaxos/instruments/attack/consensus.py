@@ -1,0 +1,183 @@
+"""The workloads for consensus itself: clients propose, and nodes report what each slot decided."""
+
+from collections import defaultdict
+from dataclasses import replace
+from itertools import count
+
+from typing_extensions import override
+
+from multipaxos.instruments.attack.protocol import (
+    PROGRESS,
+    SPEED,
+    VALIDITY,
+    Decided,
+    Message,
+    Violation,
+    canonical,
+    shown,
+)
+from multipaxos.instruments.attack.scheduler import Scheduler
+from multipaxos.instruments.attack.steps import Action, Setup, Step
+from multipaxos.instruments.attack.workload import Workload
+from multipaxos.instruments.simulation.weather import NONE
+from multipaxos.instruments.words.values import phrase
+
+VALUES = ("x", "y", "z", "u", "v", "w")
+EMPTY_VALUE_CHANCE = 0.2
+"""The empty string is a value like any other, but a careless ``if value`` takes it for none."""
+
+
+class Consensus(Workload):
+    """
+    One decision: a node that is asked must learn the first slot that holds a proposed value.
+
+    State: the values *proposed*; those that each node was *asked* for since it started; what each
+    has *reported*, and which values it *knows* from an unbroken row of slots.
+    """
+
+    durations: tuple[float, ...] = (0.3, 0.6, 1.2)
+    request_counts: tuple[int, ...] = (3, 4, 6)
+    burst_share = 0.8
+
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(setup)
+        self.proposed: set[str] = set()
+        self.asked: dict[str, list[object]] = defaultdict(list)
+        self.reported: dict[str, dict[int, object]] = defaultdict(dict)
+        self.knows: dict[str, set[str]] = defaultdict(set)
+        self._first_unknown: dict[str, int] = defaultdict(lambda: 1)
+        self._values = list(VALUES)
+        if self.random.random() < EMPTY_VALUE_CHANCE:
+            self._values.insert(self.random.randrange(2), "")
+
+    @override
+    def next_request(self, node: str, now: float) -> Step:
+        names = (self._values[i] if i < len(self._values) else f"x{i}" for i in count())
+        value = next(name for name in names if canonical(name) not in self.proposed)
+        body = {"type": "propose", "msg_id": len(self.proposed) + 1, "value": value}
+        return Step(Action.REQUEST, node, "propose", "c1", body=body)
+
+    @override
+    def admit(self, request: Message) -> bool:
+        value = request.body.get("value")
+        self.proposed.add(canonical(value))
+        self.asked[request.dest].append(value)
+        return True
+
+    @override
+    def crashed(self, node: str) -> None:
+        self.asked.pop(node, None)
+
+    @override
+    def decided(self, node: str, decided: Decided, *, too_late: bool = False) -> None:
+        value = decided.value
+        if not too_late and value is not None and canonical(value) not in self.proposed:
+            sentence = f"{node} decided {shown(value)} in slot {decided.slot}"
+            raise Violation(VALIDITY, f"{sentence}, but no client has proposed that.")
+        super().decided(node, decided, too_late=too_late)
+        # A report that a crash cut off still counts here, or a node would have to repeat them all.
+        reported = self.reported[node]
+        reported[decided.slot] = value
+        if value is not None and decided.slot < self._first_unknown[node]:
+            self.knows[node].add(canonical(value))
+        while (slot := self._first_unknown[node]) in reported:
+            self._first_unknown[node] += 1
+            if reported[slot] is not None:
+                self.knows[node].add(canonical(reported[slot]))
+
+    @override
+    def settle(self, scheduler: Scheduler) -> None:
+        self._wait(scheduler)
+        for node in scheduler.cluster.up:
+            self.ask(scheduler, node)
+            self._wait(scheduler)
+
+    @override
+    def summary(self) -> dict[str, int]:
+        return {"proposals": len(self.proposed), "slots decided": len(self.slots)}
+
+    def _owed(self, node: str) -> list[object]:
+        """Return the proposals that *node* has yet to deal with."""
+        return [] if self.knows[node] else self.asked[node]
+
+    def _wait(self, scheduler: Scheduler) -> None:
+        if scheduler.run(
+            self.setup.patience_seconds, until=lambda: not any(map(self._owed, self.asked))
+        ):
+            return
+        node = next(filter(self._owed, self.asked))
+        down = [name for name in self.setup.names if name not in scheduler.cluster.up]
+        without = f", with only {phrase(down)} down" if down else ""
+        waited = f"{self.setup.patience_seconds:g} s without faults{without}"
+        raise Violation(
+            PROGRESS,
+            f"{node} was asked to propose {shown(self._owed(node)[0])}. After "
+            f"{waited}, {self._lack(node)}.",
+        )
+
+    def _lack(self, node: str) -> str:
+        slot, reported = self._first_unknown[node], self.reported[node]
+        if not reported:
+            return "it has reported no decision"
+        if max(reported) > slot:
+            return f"it has reported slot {max(reported)}, but not slot {slot}"
+        if not self.knows[node]:
+            return "it has reported only null, which is a no-op"
+        return "none of the slots that it has reported holds that value"
+
+
+class Log(Consensus):
+    """Many decisions: a node that is asked must learn all slots up to one that holds its value."""
+
+    durations = (0.3, 1.0, 3.0)
+    request_counts = (2, 4, 6, 10)
+
+    @override
+    def _owed(self, node: str) -> list[object]:
+        return [value for value in self.asked[node] if canonical(value) not in self.knows[node]]
+
+
+class Leader(Log):
+    """A log that is fast when nothing fails: no phase 1, and no waiting for the previous slot."""
+
+    DELAY_SECONDS = 0.01
+    DELAYS_MAX = 4
+    """Forwarding and phase 2 take three message delays; both phases take four."""
+
+    ELECTION_SECONDS = 5.0
+    BURST = 10
+
+    @override
+    def settle(self, scheduler: Scheduler) -> None:
+        delay = self.DELAY_SECONDS
+        super().settle(scheduler)
+        scheduler.network.weather = replace(NONE, delay_seconds_min=delay, delay_seconds_max=delay)
+        scheduler.run(self.ELECTION_SECONDS)
+        for node in scheduler.cluster.up:
+            self.ask(scheduler, node)  # A design may move the lead to the node that is asked.
+            self._wait(scheduler)
+            self._time(scheduler, node, 1, "A leader needs no phase 1")
+            self._time(scheduler, node, self.BURST, "A slot need not wait for the one before")
+
+    def _time(self, scheduler: Scheduler, node: str, proposals: int, advice: str) -> None:
+        scheduler.run(self.DELAYS_MAX * self.DELAY_SECONDS)
+        began = scheduler.time.now
+        for _ in range(proposals):
+            self.ask(scheduler, node)
+        values = self.asked[node][-proposals:]
+
+        def are_decided() -> bool:
+            decided = [value for _, value in self.slots.values()]
+            return all(value in decided for value in values)
+
+        scheduler.run(self.setup.patience_seconds, until=are_decided)
+        delays = round((scheduler.time.now - began) / self.DELAY_SECONDS, 1)
+        if delays >= self.DELAYS_MAX:
+            what = "a proposal" if proposals == 1 else f"{proposals} proposals at once"
+            raise Violation(
+                SPEED,
+                f"{node} got {what}, and deciding took {delays:g} message delays; it must take "
+                f"fewer than {self.DELAYS_MAX}. {advice}.",
+                since=began,
+            )
+        self._wait(scheduler)

@@ -1,0 +1,197 @@
+"""Injects the faults of one run."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Literal
+
+from multipaxos.instruments.attack.cluster import Cluster, Packet
+from multipaxos.instruments.attack.protocol import ATTACK, Message
+from multipaxos.instruments.attack.scheduler import Scheduler
+from multipaxos.instruments.attack.steps import Action, Event, Step
+from multipaxos.instruments.attack.tactics import draw_tactic, real_time_tactic
+from multipaxos.instruments.simulation.dice import Dice
+from multipaxos.instruments.simulation.fault_plan import FaultKind
+from multipaxos.instruments.simulation.faults import Fault, Pair, between, draw_fault
+from multipaxos.instruments.simulation.weather import often_short
+from multipaxos.instruments.words.wires import wires_in_words
+
+WIRE_FAULTS = (FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
+OUTAGE_SECONDS_MAX = 8.0
+CRASHES_MAX = 12
+STRAGGLERS_MAX = 10
+"""A straggler is one of so many latest messages to a node."""
+
+LEFTOVERS_MAX = 100
+GONE_CHANCE = 0.25
+
+
+class Nemesis:
+    """
+    Disturbs *cluster* for about *seconds*, by a tactic. *on_restart* may ask a restarted node.
+
+    State: the *scheduler*; the wires that each partition cuts; which nodes may crash, and how
+    often; what was sent in the event in progress; and all messages so far, by receiver.
+    """
+
+    def __init__(self, cluster: Cluster, seconds: float, on_restart: Callable[[str], None]) -> None:
+        dice = Dice(cluster.setup.seed).of("faults")
+        tactic = draw_tactic(dice, seconds) if cluster.is_lockstep else real_time_tactic(seconds)
+        self._tactic = tactic = tactic.within(cluster.setup.faults)
+        self._cluster = cluster
+        self._names = self._victims = cluster.setup.names
+        self._seconds = seconds
+        self._on_restart = on_restart
+        self._random = dice.stream("moments")
+        self._cuts: dict[object, tuple[Pair, ...]] = {}
+        self._crashes_left = CRASHES_MAX
+        self._unsent: list[Packet] = []
+        self._sent: dict[str, list[Packet]] = {name: [] for name in self._names}
+        self.scheduler = Scheduler(cluster, weather=tactic.weather, seed=dice.seed, now=0.0)
+        if cluster.is_lockstep:
+            cluster.on_send = self._unsent.append
+            cluster.after_event, cluster.choose_cut = self._after_event, self._choose_cut
+        self._plan(tactic.partitions, WIRE_FAULTS, self._partition)
+        self._plan(tactic.pauses, (FaultKind.PAUSE,), self._pause)
+        if tactic.bridge:
+            middle, *others = self._random.sample(self._names, len(self._names))
+            self._victims = (middle,)
+            self._set_cut("bridge", between(others[::2], others[1::2]))
+
+    def stop(self) -> None:
+        """End all faults. In some runs, a minority of the nodes is down from now on."""
+        cluster, faults = self._cluster, self._cluster.setup.faults
+        cluster.on_send, cluster.after_event = lambda _: None, lambda *_: None
+        cluster.choose_cut = lambda *_: None
+        for name, gate in self.scheduler.gates.items():
+            if gate.closed:
+                self._resume(name)
+        if not cluster.is_lockstep:
+            return
+        for name in self._names:
+            cluster.take(Step(Action.RESTART, name))
+        if "delay" in faults and self._happens(0.5):
+            self._deliver_leftovers()
+        if "crashes" in faults and self._happens(GONE_CHANCE):
+            for name in self._random.sample(self._names, (len(self._names) - 1) // 2):
+                cluster.take(Step(Action.CRASH, name))
+
+    def _happens(self, chance: float) -> bool:
+        return chance > 0 and self._random.random() < chance
+
+    def _later(self, seconds: float, action: Callable[[], None]) -> None:
+        self.scheduler.time.call_at(self.scheduler.time.now + seconds, action)
+
+    def _after_event(self, name: str, outputs: Sequence[Message]) -> None:
+        """Send what the node *name* has just printed, and perhaps strike while that matters."""
+        tactic = self._tactic
+        if self._happens(tactic.isolated) and any(map(self._is_result, outputs)):
+            self._set_cut("isolated", between([name], [n for n in self._names if n != name]))
+        self._send_all()
+        if outputs and self._sent[name] and self._happens(tactic.straggler):
+            straggler = self._random.choice(self._sent[name][-STRAGGLERS_MAX:])
+            self.scheduler.network.carry(straggler, delay_seconds=0.0)
+        if outputs and name in self._cluster.up and self._strikes(name, tactic.crash):
+            self._cluster.take(Step(Action.CRASH, name))
+        if self._cluster.nodes[name].process is None:
+            down_seconds = often_short(self._random.random(), tactic.down_seconds)
+            self._later(down_seconds, partial(self._restart, name))
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def _is_result(self, output: Message) -> bool:
+        return output.kind == "decided" if output.dest == ATTACK else output.dest not in self._names
+
+    def _send_all(self) -> None:
+        by_kind: dict[str, list[Packet]] = {}
+        for packet in self._unsent:
+            by_kind.setdefault(packet.step.name, []).append(packet)
+            if packet.message.src in self._names:
+                self._sent[packet.receiver].append(packet)
+        self._unsent.clear()
+        for packets in by_kind.values():
+            if len(packets) > 1 and self._happens(self._tactic.split):
+                self._split(packets)
+            else:
+                for packet in packets:
+                    self.scheduler.send(packet)
+
+    def _split(self, broadcast: list[Packet]) -> None:
+        """Let *broadcast* reach a bare majority or fewer. The rest are leftovers."""
+        majority = len(self._names) // 2 + 1
+        count = self._random.choice((1, majority, majority, majority))
+        chosen = self._random.sample(self._names, count)
+        held_seconds = often_short(self._random.random(), self._tactic.hold_seconds)
+        for packet in broadcast:
+            if packet.receiver in chosen:
+                self._later(held_seconds, partial(self.scheduler.send, packet))
+
+    def _deliver_leftovers(self) -> None:
+        """Deliver messages that seemed lost. They may reveal that a second value was chosen."""
+        leftovers = [packet for packet in self._cluster.packets.values() if not packet.arrived]
+        for packet in self._random.sample(leftovers, min(len(leftovers), LEFTOVERS_MAX)):
+            self._cluster.take(packet.step)
+
+    # -- partitions and pauses ---------------------------------------------------------------------
+
+    def _plan(
+        self, count: int, kinds: Sequence[FaultKind], strike: Callable[[Fault], None]
+    ) -> None:
+        rng, longest = self._random, min(self._seconds, OUTAGE_SECONDS_MAX)
+        for number in range(count):
+            at, kind = rng.uniform(0, self._seconds), rng.choice(kinds)
+            fault = draw_fault(rng, at=at, kind=kind, outage_seconds_max=longest, number=number)
+            self._later(at, partial(strike, fault))
+
+    def _partition(self, fault: Fault) -> None:
+        self._set_cut(fault.number, fault.cuts(self._names))
+        self._later(fault.seconds, partial(self._set_cut, fault.number, ()))
+
+    def _set_cut(self, cause: object, pairs: tuple[Pair, ...]) -> None:
+        self._cuts[cause] = pairs
+        blocked = {pair: None for pairs in self._cuts.values() for pair in pairs}
+        self.scheduler.network.wires.blocked = blocked
+        self._note("wires", text=wires_in_words(list(blocked), self._names))
+
+    def _pause(self, fault: Fault) -> None:
+        name = fault.server(self._names)
+        gate = self.scheduler.gates[name]
+        if not gate.closed:
+            gate.closed = True
+            self._cluster.freeze(name, frozen=True)
+            self._note("pause", name)
+            self._later(fault.seconds, partial(self._resume, name))
+
+    def _resume(self, name: str) -> None:
+        self._cluster.freeze(name, frozen=False)
+        self._note("resume", name)
+        self.scheduler.gates[name].open()
+
+    def _note(
+        self, kind: Literal["wires", "pause", "resume"], node: str = "", text: str = ""
+    ) -> None:
+        # In lockstep only the steps count: a replay has neither partitions nor pauses.
+        if not self._cluster.is_lockstep:
+            self._cluster.events.append(Event(kind, self.scheduler.time.now, node, text=text))
+
+    # -- crashes -----------------------------------------------------------------------------------
+
+    def _strikes(self, name: str, chance: float) -> bool:
+        strikes = self._crashes_left > 0 and name in self._victims and self._happens(chance)
+        self._crashes_left -= strikes
+        return strikes
+
+    def _choose_cut(self, name: str, outputs: Sequence[Message]) -> int | None:
+        """Sometimes let a node crash just before or just after one of its saves."""
+        saves = [i for i, each in enumerate(outputs) if (each.dest, each.kind) == (ATTACK, "save")]
+        # A crash does the most harm where something has left before the save.
+        late = [i for i in saves if any(each.dest != ATTACK for each in outputs[:i])]
+        if late and self._strikes(name, self._tactic.cut):
+            return self._random.choice(late)
+        if saves and self._strikes(name, self._tactic.cut / 4):
+            return self._random.choice(saves) + self._random.choice((0, 1))
+        return None
+
+    def _restart(self, name: str) -> None:
+        self._cluster.take(Step(Action.RESTART, name))
+        if self._happens(0.3):
+            self._on_restart(name)

@@ -1,0 +1,268 @@
+"""The processes of the program under attack, and what to say when one misbehaves."""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+import msgspec
+
+from multipaxos.errors import MultipaxosError
+from multipaxos.instruments.attack import reaper
+from multipaxos.instruments.attack.protocol import (
+    DIED,
+    PROTOCOL,
+    SHOWN_LENGTH_MAX,
+    STUCK,
+    Message,
+    Violation,
+    decode,
+)
+from multipaxos.trace import printable
+
+TIMEOUT_SECONDS = 10.0
+TICK_SECONDS = 0.1
+MIB = 2**20
+LINE_BYTES_MAX = 4 * MIB
+OUTPUT_LINES_MAX, OUTPUT_BYTES_MAX = 20_000, 32 * MIB
+"""A process floods if it prints more than this without being sent anything."""
+LOG_BYTES_MAX = 256 * MIB
+LOG_BYTES_READ = 64 * 1024
+LAST_LINES = 12
+
+
+class CannotStartError(MultipaxosError):
+    """The command cannot be run; the message says why."""
+
+
+class Process:
+    """
+    One running copy of the program, as the node *name*.
+
+    Its standard error goes to a file, so that writing there never blocks it. While the attack
+    waits for it, *awaited* says for what, and :meth:`watch` counts the time.
+    """
+
+    def __init__(self, command: Sequence[str], *, folder: Path | None, log_path: Path) -> None:
+        """Start *command* in *folder*. Raises OSError."""
+        self.name = ""
+        self.awaited: str | None = None
+        self._waited_seconds = 0.0
+        self._lines = self._bytes = 0
+        self._complaint = ""
+        self._log_path = log_path
+        self._log_read = 0
+        with log_path.open("ab") as log:
+            self._child = subprocess.Popen(  # noqa: S603 - the user's own command
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                cwd=folder,
+                # Otherwise Python would iterate over a set of strings in another order each time.
+                env={**os.environ, "PYTHONHASHSEED": "0"},
+                start_new_session=True,
+            )
+        assert self._child.stdin is not None
+        assert self._child.stdout is not None
+        self._input, self.output = self._child.stdin, self._child.stdout
+        self.pid = self._child.pid
+
+    @property
+    def log_bytes(self) -> int:
+        """How much it has written to standard error."""
+        return self._log_path.stat().st_size
+
+    def write(self, message: object, *, awaited: str) -> None:
+        """Send *message*, and begin to wait for what is *awaited*."""
+        self._waited_seconds, self.awaited = 0.0, awaited
+        self._lines = self._bytes = 0
+        # If it has died, reading finds out why.
+        with suppress(OSError):
+            self._input.write(msgspec.json.encode(message) + b"\n")
+            self._input.flush()
+
+    def read(self) -> Message:
+        """Wait for its next message. Raises Violation."""
+        while line := self.output.readline(LINE_BYTES_MAX):
+            self._lines += 1
+            self._bytes += len(line)
+            if len(line) == LINE_BYTES_MAX:
+                raise self.fault(PROTOCOL, f"printed a line of over {LINE_BYTES_MAX // MIB} MiB")
+            if self._lines > OUTPUT_LINES_MAX or self._bytes > OUTPUT_BYTES_MAX:
+                raise self.fault(
+                    STUCK, f"floods its output: {self._lines:,} lines in answer to one message"
+                )
+            if not line.isspace():
+                return self._parse(line)
+        raise self._ended()
+
+    def new_log(self) -> list[str]:
+        """Return the lines of standard error since the last call; of very many, the last."""
+        start, self._log_read = self._log_read, self.log_bytes
+        return self._log_between(start, self._log_read)
+
+    def skip_log(self) -> None:
+        """Leave what it has logged so far out of :meth:`new_log`."""
+        self._log_read = self.log_bytes
+
+    def fault(self, rule: str, deed: str) -> Violation:
+        """Return the violation of *rule* by this node's *deed*, with its last lines of log."""
+        log = self._log_between(0, self.log_bytes)[-LAST_LINES:]
+        return Violation(rule, f"{self.name} {deed}.", log=log)
+
+    def watch(self, timeout_seconds: float) -> None:
+        """Kill it if it takes or logs too much. Another thread calls this at every tick."""
+        # Counting ticks leaves out the time in which the whole machine stood still.
+        self._waited_seconds += TICK_SECONDS
+        awaited = self.awaited
+        if self._complaint:
+            return
+        if self.log_bytes > LOG_BYTES_MAX:
+            self._complaint = f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
+        elif awaited is not None and self._waited_seconds > timeout_seconds:
+            self._complaint = (
+                f"did not {awaited} within {timeout_seconds:g} s. It must read its input line by "
+                "line, and flush its output"
+            )
+        if self._complaint:
+            reaper.kill_tree(self.pid)
+
+    def freeze(self, *, frozen: bool) -> None:
+        """Stop or continue the process. Windows cannot, so there it only gets no input."""
+        if sys.platform != "win32":
+            with suppress(OSError):
+                os.killpg(self.pid, signal.SIGSTOP if frozen else signal.SIGCONT)
+
+    def kill(self) -> None:
+        """End it, and all that it has started."""
+        reaper.kill_tree(self.pid)
+        self._child.wait()
+
+    def release(self) -> None:
+        """Close the pipes and remove the log, once it has ended and no thread reads them."""
+        for cleanup in (self._input.close, self.output.close, self._log_path.unlink):
+            with suppress(OSError):
+                cleanup()
+
+    def _parse(self, line: bytes) -> Message:
+        try:
+            return decode(line)
+        except msgspec.ValidationError as error:
+            why = f"A message needs src, dest and body: {error}"
+        except (ValueError, RecursionError):
+            why = "Standard output is for JSON, one object per line; log to standard error"
+        text = printable(line.decode(errors="replace").strip(), length_max=SHOWN_LENGTH_MAX)
+        raise self.fault(PROTOCOL, f"printed something that is not a message: {text}\n{why}")
+
+    def _ended(self) -> Violation:
+        try:
+            code = self._child.wait(timeout=1)
+        except subprocess.TimeoutExpired:
+            how = "closed its standard output"
+        else:
+            how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
+        if self._complaint:
+            return self.fault(STUCK, self._complaint)
+        return self.fault(DIED, f"{how} before it could {self.awaited}" if self.awaited else how)
+
+    def _log_between(self, start: int, end: int) -> list[str]:
+        if start == end:
+            return []
+        with self._log_path.open("rb") as log:
+            start = log.seek(max(start, end - LOG_BYTES_READ))
+            lines = log.read(end - start).decode(errors="replace").expandtabs(4).splitlines()
+        return [printable(line, length_max=SHOWN_LENGTH_MAX) for line in lines if line.strip()]
+
+
+class Program:
+    """
+    The *command* under attack, as a context manager. None of its processes outlives the context.
+
+    State: the processes that run; those of them that are *idle*, waiting to be reused; and how many
+    *starts* there were.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        *,
+        folder: Path | None = None,
+        timeout_seconds: float = TIMEOUT_SECONDS,
+    ) -> None:
+        """Run *command* in *folder*, and wait up to *timeout_seconds* for each answer."""
+        self.command = tuple(command)
+        self.idle: list[Process] = []
+        self.starts = 0
+        self._folder = folder
+        self._timeout_seconds = timeout_seconds
+        self._running: list[Process] = []
+        self._closing = threading.Event()
+        self._watchdog = threading.Thread(target=self._watch, daemon=True)
+
+    def __enter__(self) -> Self:
+        self._logs = Path(tempfile.mkdtemp(prefix="multipaxos-attack-"))
+        self._reaper = subprocess.Popen(  # noqa: S603 - our own script
+            [sys.executable, "-I", "-S", reaper.__file__, self._logs],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            bufsize=0,
+            start_new_session=True,
+        )
+        self._watchdog.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closing.set()
+        self._watchdog.join()
+        for process in self._running.copy():
+            self.end(process)
+        self._reaper.communicate()
+
+    def start(self) -> Process:
+        """Start another process. Raises CannotStartError."""
+        name, *arguments = self.command
+        self.starts += 1
+        log_path = self._logs / f"{self.starts}.log"
+        # Windows finds scripts such as npx.cmd only this way.
+        found = shutil.which(name) if sys.platform == "win32" else None
+        try:
+            process = Process([found or name, *arguments], folder=self._folder, log_path=log_path)
+        except OSError as error:
+            is_file = ((self._folder or Path()) / name).is_file()
+            advice = " Name its interpreter too, as in: python server.py" if is_file else ""
+            raise CannotStartError(
+                f"{printable(name)} cannot be started: {error.strerror}.{advice}"
+            ) from error
+        self._tell_reaper(process.pid)
+        self._running.append(process)
+        return process
+
+    def end(self, process: Process) -> None:
+        """Kill *process*, and release what it held."""
+        self._running.remove(process)
+        process.kill()
+        self._tell_reaper(-process.pid)
+        process.release()
+
+    def end_idle(self) -> None:
+        """End the idle processes, so that the next run begins with new ones."""
+        while self.idle:
+            self.end(self.idle.pop())
+
+    def _tell_reaper(self, number: int) -> None:
+        assert self._reaper.stdin is not None
+        self._reaper.stdin.write(b"%d\n" % number)
+
+    def _watch(self) -> None:
+        while not self._closing.wait(TICK_SECONDS):
+            for process in self._running.copy():
+                with suppress(FileNotFoundError):  # It has just been ended.
+                    process.watch(self._timeout_seconds)

@@ -1,0 +1,114 @@
+"""
+What a node and the attack say to each other: one JSON object per line.
+
+The envelope, ``init`` and the error codes are Maelstrom's. Notices, which a node addresses to
+``attack``, are our extension.
+"""
+
+from collections.abc import Sequence
+from typing import Annotated, Any, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct
+
+from multipaxos.trace import printable
+
+ATTACK = "attack"
+"""The sender of timers, and the receiver of notices."""
+
+NOT_SUPPORTED, MALFORMED_REQUEST, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 10, 12, 20, 22
+DEFINITE_ERRORS = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
+"""The codes which promise that the request never takes effect."""
+
+AGREEMENT, VALIDITY, PROGRESS, SPEED = "Agreement", "Validity", "Progress", "Speed"
+LINEARIZABILITY, DETERMINISM, PROTOCOL = "Linearizability", "Determinism", "Protocol"
+DIED, STUCK = "The program died", "The program is stuck"
+
+SHOWN_LENGTH_MAX = 200
+
+Body: TypeAlias = dict[str, Any]
+
+
+class Violation(Exception):  # noqa: N818 - it is one, and the name says so
+    """
+    A program broke a *rule*; the *sentence* says how.
+
+    *log* holds its last lines of standard error, if they may help. What happened before the time
+    *since* does not matter.
+    """
+
+    def __init__(
+        self, rule: str, sentence: str, *, log: Sequence[str] = (), since: float = 0.0
+    ) -> None:
+        super().__init__(f"{rule}: {sentence}")
+        self.rule = rule
+        self.sentence = sentence
+        self.log = tuple(log)
+        self.since = since
+
+
+class Message(Struct, frozen=True):
+    """One line of a node's input or output."""
+
+    src: str
+    dest: str
+    body: Body
+
+    @property
+    def kind(self) -> str:
+        """The body's type. Messages between nodes need not have one."""
+        return str(self.body.get("type", "message"))
+
+
+class Save(Struct, tag="save"):
+    """Put *value* on the disk under *key*, before anything that the node prints later."""
+
+    key: str
+    value: Any
+
+
+class SetTimer(Struct, tag="set_timer"):
+    """Send the timer *name* in *seconds* or later. This replaces a timer of the same name."""
+
+    name: str
+    seconds: Annotated[float, Meta(ge=0, le=1e9)]
+
+
+class CancelTimer(Struct, tag="cancel_timer"):
+    """Forget the timer *name*, if it is set."""
+
+    name: str
+
+
+class Decided(Struct, tag="decided"):
+    """The node has learned that *slot* holds *value*; None is a no-op."""
+
+    slot: Annotated[int, Meta(ge=1)]
+    value: Any
+
+
+class Show(Struct, tag="show"):
+    """Show the fields of *state* in the picture, until the node shows them again."""
+
+    state: Body
+
+
+Notice: TypeAlias = Save | SetTimer | CancelTimer | Decided | Show
+
+decode = msgspec.json.Decoder(Message).decode
+
+
+def notice_in(message: Message) -> Notice:
+    """Return the notice that *message* holds. Raises ValueError."""
+    notice: Notice = msgspec.convert(message.body, Notice)
+    return notice
+
+
+def canonical(value: object) -> str:
+    """Return *value* as JSON that is the same for equal values."""
+    return msgspec.json.encode(value, order="sorted").decode()
+
+
+def shown(value: object) -> str:
+    """Return *value* as JSON for a sentence: short, and safe for a terminal."""
+    return printable(msgspec.json.encode(value).decode(), length_max=SHOWN_LENGTH_MAX)

@@ -1,0 +1,88 @@
+"""Nodes as Maelstrom runs them: all at once, by their own clocks, and without a disk."""
+
+import threading
+import time
+from queue import Empty, SimpleQueue
+
+from typing_extensions import override
+
+from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, await_init
+from multipaxos.instruments.attack.process import Process, Program
+from multipaxos.instruments.attack.protocol import STUCK, Message, Violation
+from multipaxos.instruments.attack.steps import Setup
+
+POLL_SECONDS = 0.002
+BACKLOG_MAX = 50_000
+"""A node floods if this many lines wait to be carried out."""
+
+
+class RealTimeCluster(Cluster):
+    """Lets the simulator's time follow the wall clock. A thread per node reads what it prints."""
+
+    is_lockstep = False
+
+    def __init__(self, program: Program, setup: Setup, checker: Checker) -> None:
+        super().__init__(program, setup, checker, watched=True)
+        self._printed: SimpleQueue[tuple[Node, Message | Violation]] = SimpleQueue()
+        self._readers: list[threading.Thread] = []
+        self._origin = 0.0
+
+    @override
+    def start(self) -> None:
+        processes = {node: self.program.start() for node in self.nodes.values()}
+        for node, process in processes.items():
+            self._init(node, process)
+            early: list[Message] = []
+            await_init(process, early)
+            for message in early:
+                self._printed.put((node, message))
+            reader = threading.Thread(target=self._read, args=(node, process), daemon=True)
+            self._readers.append(reader)
+            reader.start()
+        self._origin = time.monotonic()
+
+    @override
+    def close(self) -> None:
+        processes = [node.process for node in self.nodes.values() if node.process is not None]
+        for process in processes:
+            process.kill()
+        for reader in self._readers:
+            reader.join()
+        for process in processes:
+            self.program.end(process)
+
+    @override
+    def advance(self, limit: float) -> bool:
+        try:
+            printed = self._printed.get(timeout=POLL_SECONDS)
+        except Empty:
+            printed = None
+        self.time.run_until(min(limit, time.monotonic() - self._origin))
+        if printed is not None:
+            node, output = printed
+            if isinstance(output, Violation):
+                raise output
+            self._collect_log(node)
+            self._carry_out(node, output)
+        return self.time.now < limit
+
+    @override
+    def freeze(self, name: str, *, frozen: bool) -> None:
+        process = self.nodes[name].process
+        assert process is not None
+        process.freeze(frozen=frozen)
+
+    @override
+    def _feed(self, node: Node, message: Message) -> None:
+        assert node.process is not None
+        node.process.write(message, awaited="read its input")
+        node.process.awaited = None
+
+    def _read(self, node: Node, process: Process) -> None:
+        try:
+            while self._printed.qsize() < BACKLOG_MAX:
+                self._printed.put((node, process.read()))
+            violation = process.fault(STUCK, "floods its output")
+        except Violation as error:
+            violation = error
+        self._printed.put((node, violation))

@@ -1,0 +1,41 @@
+"""
+Ends the nodes that are left when the attack ends, even if it was killed.
+
+This runs as a script in a process of its own. The attack writes it a line for each node: its
+process id when it starts, and the negated id when it has ended.
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+
+
+def kill_tree(pid: int) -> None:
+    """Kill the process *pid*, which leads a process group, and what it has started."""
+    with suppress(OSError):
+        if sys.platform == "win32":
+            command = ["taskkill", "/F", "/T", "/PID", str(pid)]
+            subprocess.run(command, capture_output=True, check=False)  # noqa: S603
+        else:
+            os.killpg(pid, signal.SIGKILL)
+
+
+def main(folder: str) -> None:
+    """Wait for the end of the input, then kill the nodes and remove the *folder* of their logs."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    living: set[int] = set()
+    for pid in map(int, sys.stdin):
+        if pid > 0:
+            living.add(pid)
+        else:
+            living.discard(-pid)
+    for pid in living:
+        kill_tree(pid)
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,89 @@
+"""Decides which step comes next, by the simulator's clock and network."""
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+
+from multipaxos.instruments.attack.cluster import Cluster, Packet
+from multipaxos.instruments.attack.protocol import PROGRESS, Violation
+from multipaxos.instruments.attack.steps import Action, Step
+from multipaxos.instruments.simulation.clock import Gate, VirtualTime
+from multipaxos.instruments.simulation.network import SimulatedNetwork
+from multipaxos.instruments.simulation.weather import Weather
+
+STEPS_MAX = 30_000
+"""How many steps the nodes may take in lockstep, once the faults have stopped."""
+
+IN_FLIGHT_MAX = 20_000
+
+
+class Scheduler:
+    """
+    Takes over *cluster* from the time *now*, with the timers that are set and nothing in flight.
+
+    State: the *network*, and a gate for each node, which is closed while the node is paused.
+    """
+
+    def __init__(self, cluster: Cluster, *, weather: Weather, seed: str, now: float) -> None:
+        self.cluster = cluster
+        self.time = cluster.time = VirtualTime()
+        self.time.now = now
+        self.gates = {name: Gate() for name in cluster.nodes}
+        self.network = SimulatedNetwork[Packet](
+            self.time,
+            seed=seed,
+            weather=weather,
+            deliver=self._arrive,
+            postal=self,
+        )
+        self._steps_max = len(cluster.steps) + STEPS_MAX
+        cluster.on_send, cluster.on_timer = self.send, self._plan_timer
+        for node in cluster.nodes.values():
+            for name, due in node.timers.items():
+                self._plan_timer(node.name, name, due)
+
+    def run(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
+        """Run for *seconds*, or *until* the condition holds; return whether it does."""
+        limit, cluster = self.time.now + seconds, self.cluster
+        while not until():
+            if cluster.is_lockstep and len(cluster.steps) > self._steps_max:
+                sentence = f"the nodes have taken {STEPS_MAX:,} steps, and still do not finish."
+                raise Violation(PROGRESS, sentence)
+            if not cluster.advance(limit):
+                return bool(until())
+        return True
+
+    def send(self, packet: Packet) -> None:
+        """Put *packet* on the network."""
+        if self.network.in_flight > IN_FLIGHT_MAX:
+            sentence = f"the nodes flood the network: {IN_FLIGHT_MAX:,} messages are in flight."
+            raise Violation(PROGRESS, sentence)
+        if packet.message.src in self.cluster.nodes:
+            self.network.send(packet)
+        else:
+            # A service's reply, or a client's request that a node passes on. As in Maelstrom,
+            # neither may arrive twice.
+            self.network.carry(packet)
+
+    def dropped(self, envelope: Packet, reason: str) -> None:  # noqa: ARG002 - the network's call
+        """Record a loss in real time. In lockstep, a lost message is one that no step delivers."""
+        if not self.cluster.is_lockstep:
+            self.cluster.take(replace(envelope.step, action=Action.LOSE))
+
+    def duplicated(self, envelope: Packet) -> None:
+        """Do nothing: a duplicate shows when it arrives."""
+
+    def _arrive(self, packet: Packet) -> bool:
+        self.gates[packet.receiver].run(partial(self._deliver, packet))
+        return True
+
+    def _deliver(self, packet: Packet) -> None:
+        self.cluster.take(replace(packet.step, action=Action.REPEAT))
+
+    def _plan_timer(self, node: str, name: str, due: float) -> None:
+        def fire() -> None:
+            if self.cluster.nodes[node].timers.get(name) == due:
+                self.cluster.take(Step(Action.TIMER, node, name))
+
+        self.time.call_at(due, partial(self.gates[node].run_timer, fire))

@@ -1,0 +1,62 @@
+"""
+The services that Maelstrom offers to nodes.
+
+All three key-value stores are linearizable here, which the two weaker ones are allowed to be.
+"""
+
+from typing import Any
+
+from multipaxos.instruments.attack.protocol import (
+    KEY_DOES_NOT_EXIST,
+    MALFORMED_REQUEST,
+    NOT_SUPPORTED,
+    PRECONDITION_FAILED,
+    Body,
+    Message,
+    canonical,
+)
+
+SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
+
+
+class Services:
+    """State: the values by service and key, and the last timestamp."""
+
+    def __init__(self) -> None:
+        self._values: dict[tuple[str, str], Any] = {}
+        self._timestamp = 0
+
+    def call(self, request: Message) -> Body:
+        """Return the reply to *request*."""
+        try:
+            reply = self._tick(request) if request.dest == "lin-tso" else self._access(request)
+        except KeyError as error:
+            reply = _error(MALFORMED_REQUEST, f"the request has no {error}")
+        return {"type": f"{request.kind}_ok", **reply, "in_reply_to": request.body.get("msg_id")}
+
+    def _tick(self, request: Message) -> Body:
+        if request.kind != "ts":
+            return _error(NOT_SUPPORTED, "this service only knows ts")
+        self._timestamp += 1
+        return {"ts": self._timestamp}
+
+    def _access(self, request: Message) -> Body:
+        if request.kind not in ("read", "write", "cas"):
+            return _error(NOT_SUPPORTED, "this service only knows read, write and cas")
+        body, values = request.body, self._values
+        key = (request.dest, canonical(body["key"]))
+        if request.kind == "write":
+            values[key] = body["value"]
+            return {}
+        if key not in values and not (request.kind == "cas" and body.get("create_if_not_exists")):
+            return _error(KEY_DOES_NOT_EXIST, "the key does not exist")
+        if request.kind == "read":
+            return {"value": values[key]}
+        if key in values and canonical(values[key]) != canonical(body["from"]):
+            return _error(PRECONDITION_FAILED, "the key has another value")
+        values[key] = body["to"]
+        return {}
+
+
+def _error(code: int, text: str) -> Body:
+    return {"type": "error", "code": code, "text": text}

@@ -1,0 +1,109 @@
+"""
+The tactics of a run in lockstep: which faults it uses, and how often.
+
+A mistake in Paxos shows when rounds overlap and each reaches only some of the servers. Faults that
+are all drawn independently mostly get in each other's way, so each run follows one tactic.
+"""
+
+from dataclasses import dataclass, replace
+
+from multipaxos.instruments.simulation.dice import Dice
+from multipaxos.instruments.simulation.weather import DelayLaw, Weather
+
+USUAL = Weather(delay_seconds_min=0.001, delay_seconds_max=0.01)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Tactic:
+    """
+    How a run is disturbed. All chances are per event of a node.
+
+    The network has its *weather*, and so many *partitions* and *pauses* at random times. With a
+    *bridge*, two sides can only reach one node in the middle, and only that one crashes.
+
+    A broadcast may be *split*: it is held for up to *hold_seconds*, and then reaches at most a bare
+    majority. A node may be *isolated* when it reports a result, or get a *straggler*, a copy of an
+    old message. It may *crash* after an event, or be *cut* off at a save, for up to *down_seconds*.
+    """
+
+    weather: Weather = USUAL
+    partitions: int = 0
+    pauses: int = 0
+    bridge: bool = False
+    split: float = 0.0
+    hold_seconds: float = 0.0
+    isolated: float = 0.0
+    straggler: float = 0.0
+    crash: float = 0.0
+    cut: float = 0.0
+    down_seconds: float = 0.0
+
+    def within(self, faults: tuple[str, ...]) -> "Tactic":
+        """Return this tactic without the kinds of fault that are not among *faults*."""
+        tactic, weather = self, self.weather
+        if "delay" not in faults:
+            weather = replace(USUAL, loss=weather.loss, duplication=weather.duplication)
+            tactic = replace(tactic, split=0.0)
+        if "loss" not in faults:
+            weather = replace(weather, loss=0.0)
+        if "duplicates" not in faults:
+            weather, tactic = replace(weather, duplication=0.0), replace(tactic, straggler=0.0)
+        if "partitions" not in faults:
+            tactic = replace(tactic, partitions=0, bridge=False, isolated=0.0)
+        if "pauses" not in faults:
+            tactic = replace(tactic, pauses=0)
+        if "crashes" not in faults:
+            tactic = replace(tactic, crash=0.0, cut=0.0)
+        return replace(tactic, weather=weather)
+
+
+def real_time_tactic(seconds: float) -> Tactic:
+    """Return the tactic for one long run, which must let the nodes get work done in between."""
+    weather = replace(USUAL, loss=0.03, duplication=0.03, detour=0.05, detour_seconds_max=0.3)
+    return Tactic(weather=weather, partitions=round(seconds / 4), pauses=round(seconds / 8))
+
+
+def draw_tactic(dice: Dice, seconds: float) -> Tactic:
+    """Draw the tactic for a run whose clients ask for *seconds*."""
+    draw = dice.choice("tactic", (_storm, _bare_quorums, _bare_quorums, _bridge))
+    crash, cut = dice.choice("crashes", ((0, 0), (0.05, 0.2), (0.3, 0), (0, 0.7)))
+    return replace(draw(dice, seconds), crash=crash, cut=cut)
+
+
+def _storm(dice: Dice, seconds: float) -> Tactic:
+    """Anything may happen to any message and any node."""
+    law = dice.choice("law", (DelayLaw.UNIFORM, DelayLaw.HEAVY_TAIL))
+    weather = replace(
+        USUAL,
+        law=law,
+        delay_seconds_max=0.5 if law is DelayLaw.HEAVY_TAIL else USUAL.delay_seconds_max,
+        loss=dice.choice("loss", (0.0, 0.1, 0.3)),
+        duplication=dice.choice("duplication", (0.0, 0.3)),
+        detour=dice.choice("detour", (0.0, 0.1, 0.4)),
+        detour_seconds_max=dice.choice("detour seconds", (0.05, seconds / 2)),
+    )
+    return Tactic(
+        weather=weather,
+        partitions=dice.choice("partitions", (0, 2, 5)),
+        pauses=dice.choice("pauses", (0, 2, 5)),
+        isolated=dice.choice("isolated", (0.0, 0.5)),
+        down_seconds=dice.choice("down", (0.02, seconds)),
+    )
+
+
+def _bare_quorums(dice: Dice, _seconds: float) -> Tactic:
+    """Each phase of each round gets just the votes that it needs, or too few."""
+    return Tactic(
+        split=dice.choice("split", (0.7, 1.0)),
+        hold_seconds=dice.choice("hold", (0.03, 0.1, 0.4)),
+        straggler=dice.choice("straggler", (0.0, 0.3)),
+    )
+
+
+def _bridge(dice: Dice, _seconds: float) -> Tactic:
+    """Two quorums meet in a single node, so everything depends on what that one remembers."""
+    return Tactic(
+        weather=replace(USUAL, detour=1.0, detour_seconds_max=dice.choice("hold", (0.03, 0.1))),
+        bridge=True,
+        straggler=dice.choice("straggler", (0.0, 0.3)),
+    )

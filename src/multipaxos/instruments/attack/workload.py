@@ -1,0 +1,96 @@
+"""What every workload does: it plays the clients, and checks that the nodes agree."""
+
+from abc import ABC, abstractmethod
+from functools import partial
+
+from multipaxos.instruments.attack.protocol import (
+    AGREEMENT,
+    Decided,
+    Message,
+    Violation,
+    canonical,
+    shown,
+)
+from multipaxos.instruments.attack.scheduler import Scheduler
+from multipaxos.instruments.attack.steps import Setup, Step
+from multipaxos.instruments.simulation.dice import Dice
+
+
+class Workload(ABC):
+    """
+    The clients of one run, and the checker of what they see.
+
+    State: who first reported each slot, and with what value. A check that was too hard to finish
+    sets *undecided*.
+    """
+
+    durations: tuple[float, ...]
+    """How long the faults of a run in lockstep may last, in seconds."""
+
+    request_counts: tuple[int, ...]
+    """How many requests the clients may make in that time."""
+
+    burst_share = 0.5
+    """The share of requests that closely follow another."""
+
+    def __init__(self, setup: Setup) -> None:
+        self.setup = setup
+        self.undecided = False
+        self.random = Dice(setup.seed).stream("clients")
+        self.slots: dict[int, tuple[str, object]] = {}
+
+    @abstractmethod
+    def next_request(self, node: str, now: float) -> Step | None:
+        """Return a step in which a client asks *node* for something, if a client is ready."""
+
+    @abstractmethod
+    def admit(self, request: Message) -> bool:
+        """Note *request*; return False if its client could not send it now."""
+
+    @abstractmethod
+    def settle(self, scheduler: Scheduler) -> None:
+        """Check that the nodes serve requests, now that the faults have stopped."""
+
+    @abstractmethod
+    def summary(self) -> dict[str, int]:
+        """Return how much the clients got done, by what it is."""
+
+    def answered(self, reply: Message) -> None:  # noqa: B027 - optional
+        """Note a *reply* to a client. Does nothing by default."""
+
+    def crashed(self, node: str) -> None:  # noqa: B027 - optional
+        """Note that *node* has lost its memory. Does nothing by default."""
+
+    def check(self) -> None:  # noqa: B027 - optional
+        """Check the run so far as a whole. Does nothing by default."""
+
+    def decided(self, node: str, decided: Decided, *, too_late: bool = False) -> None:
+        """Check a report of *node* against the first one of that slot."""
+        if too_late:
+            return
+        first, value = self.slots.setdefault(decided.slot, (node, decided.value))
+        if canonical(value) != canonical(decided.value):
+            raise Violation(
+                AGREEMENT,
+                f"{node} decided {shown(decided.value)} in slot {decided.slot}, but "
+                f"{'it' if first == node else first} had decided {shown(value)} there.",
+            )
+
+    def request_times(self, seconds: float) -> list[float]:
+        """Draw when clients act in a run in lockstep. They come in bursts, so that they collide."""
+        times = [0.0]
+        for _ in range(self.random.choice(self.request_counts) - 1):
+            is_in_burst = self.random.random() < self.burst_share
+            soon, sometime = self.random.uniform(0, 0.03), self.random.uniform(0, seconds)
+            times.append(times[-1] + soon if is_in_burst else sometime)
+        return sorted(times)
+
+    def ask(self, scheduler: Scheduler, node: str | None = None) -> None:
+        """Let a client ask *node*, or any node, as soon as that is not paused."""
+        node = node or self.random.choice(self.setup.names)
+        scheduler.gates[node].run(partial(self._ask_now, scheduler, node))
+
+    def _ask_now(self, scheduler: Scheduler, node: str) -> None:
+        step = self.next_request(node, scheduler.time.now)
+        if step is not None:
+            scheduler.cluster.take(step)

@@ -1,0 +1,77 @@
+"""
+The example's server as a node: ``python -m multipaxos.instruments.course.example_node [DIR]``.
+
+DIR is a copy of the example. It decides one value, because a catch-up would skip slots of a log.
+"""
+
+import random
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from importlib import import_module
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+from typing_extensions import override
+
+from multipaxos.instruments.course.starters.python.node import Body, Node, run
+from multipaxos.instruments.example import example_folder
+
+
+class Messenger(Node):
+    """Takes the place of the example's messenger: the attack is the clock, disk and network."""
+
+    @override
+    def on_start(self, disk: Body) -> None:
+        self.actions: dict[str, Callable[[], None]] = {}
+        host = SimpleNamespace(
+            random=random,
+            now=lambda: self.now,
+            send=self._send,
+            save=self._save,
+            set_timer=self._set_timer,
+            cancel_timer=self.cancel_timer,
+            log=lambda text, **_: print(text),  # noqa: T201 - it goes to the log
+        )
+        state = msgspec.convert(disk.get("state", {}), core.State)
+        state = replace(state, acceptor=wire.with_link(state.acceptor))
+        self.server = servers.Server(self.name, self.nodes, host, state)
+        self.server.start()
+
+    @override
+    def on_timer(self, name: str) -> None:
+        self.actions[name]()
+
+    def on_propose(self, client: str, body: Body) -> None:
+        """Propose a client's value, unless the first link is decided."""
+        if self.server.state.instance == 1:
+            self.server.receive(client, 1, core.Propose(body["value"]))
+
+    def __getattr__(self, name: str) -> Callable[[str, Body], None]:
+        """Take every message whose type has no method for one from another server."""
+        return self._receive
+
+    def _receive(self, sender: str, body: Body) -> None:
+        datagram = msgspec.json.encode([body["link"], body["type"], body["fields"]])
+        self.server.receive(sender, *wire.decode(datagram, self.server))
+
+    def _send(self, receiver: str, instance: int, message: object) -> None:
+        link, kind, fields = msgspec.json.decode(wire.encode(instance, message))
+        self.send(receiver, {"type": kind, "link": link, "fields": fields})
+
+    def _save(self, state: Any) -> None:
+        self.save("state", msgspec.to_builtins(state))
+        if state.instance > 1:
+            self.server.waiting.clear()
+            self.decided(1, state.last_link.value)
+
+    def _set_timer(self, name: str, seconds: float, action: Callable[[], None]) -> None:
+        self.actions[name] = action
+        self.set_timer(name, seconds)
+
+
+if __name__ == "__main__":
+    sys.path.insert(0, sys.argv[1] if sys.argv[1:] else str(example_folder()))
+    core, wire, servers = map(import_module, ("replicated_value", "messenger", "server"))
+    run(Messenger)

@@ -1,0 +1,172 @@
+"""Grades one hand-in, and writes grades as CSV or for Gradescope."""
+
+import csv
+import io
+import shutil
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from multipaxos.instruments.attack.campaign import campaign
+from multipaxos.instruments.attack.process import CannotStartError, Program
+from multipaxos.instruments.course.hand_ins import HandIn
+from multipaxos.instruments.course.milestones import Milestone
+from multipaxos.instruments.course.starter import LANGUAGES
+
+FORMULA = ("=", "+", "-", "@", "\t", "\r")
+"""A spreadsheet would evaluate a cell that begins with one of these."""
+
+
+class NoProgramError(Exception):
+    """It is not clear what to run in a hand-in; the message says why."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scheme:
+    """
+    How a class is graded: the *points* for each milestone, and the teacher's *seed*.
+
+    A *command* replaces the search for a server, and *runs* the milestones' numbers of runs.
+    """
+
+    points: Mapping[Milestone, float]
+    seed: str
+    command: Sequence[str] = ()
+    runs: int | None = None
+    timeout_seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """What a *milestone* earned, of *points_max*; *failure* is empty if it was passed."""
+
+    milestone: Milestone
+    points_max: float
+    failure: str
+
+    @property
+    def points(self) -> float:
+        """All points, or none."""
+        return 0 if self.failure else self.points_max
+
+
+@dataclass(frozen=True, slots=True)
+class Grade:
+    """A *student*'s *marks*, and *remarks* about their files."""
+
+    student: str
+    marks: Sequence[Mark]
+    remarks: Sequence[str]
+
+    @property
+    def points(self) -> float:
+        """The sum over all milestones."""
+        return sum(mark.points for mark in self.marks)
+
+    @property
+    def notes(self) -> list[str]:
+        """The remarks, and the first sentence about each failure; equal ones are joined."""
+        numbers: dict[str, list[str]] = {}
+        for mark in self.marks:
+            if mark.failure:
+                numbers.setdefault(mark.failure.split("\n")[0], []).append(
+                    str(mark.milestone.number)
+                )
+        return [*self.remarks, *(f"Milestone {', '.join(n)}: {why}" for why, n in numbers.items())]
+
+
+def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
+    """Attack a copy of *hand_in* for each milestone of *scheme*."""
+    with tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True) as name:
+        hand_in.unpack(Path(name))
+        try:
+            folder, command = _program_in(Path(name), scheme.command)
+            with Program(command, folder=folder, timeout_seconds=scheme.timeout_seconds) as program:
+                failures = [_failure(program, milestone, scheme) for milestone in scheme.points]
+        except (NoProgramError, CannotStartError) as error:
+            failures = [f"Not run: {error}"] * len(scheme.points)
+    marks = [Mark(*item, why) for item, why in zip(scheme.points.items(), failures, strict=True)]
+    return Grade(hand_in.student, marks, hand_in.remarks)
+
+
+def _failure(program: Program, milestone: Milestone, scheme: Scheme) -> str:
+    outcome = campaign(
+        program,
+        lambda is_lockstep: milestone.setups(scheme.seed, scheme.runs, is_lockstep=is_lockstep),
+        shrinks=False,
+    )
+    violation = outcome.last.violation
+    return "" if violation is None else "\n".join([str(violation), *violation.log])
+
+
+def _program_in(folder: Path, command: Sequence[str]) -> tuple[Path, Sequence[str]]:
+    """Return where to run what. Add the starter's plumbing if the student left it out."""
+    files = [path for path in sorted(folder.rglob("*")) if path.is_file()]
+    if not files:
+        raise NoProgramError("nothing was handed in that can be used.")
+    if command:
+        while len(inside := list(folder.iterdir())) == 1 and inside[0].is_dir():
+            folder = inside[0]
+        return folder, command
+    server = _server_among([path.relative_to(folder) for path in files])
+    language = next(each for each in LANGUAGES.values() if each.server.endswith(server.suffix))
+    folder /= server.parent
+    if not (folder / language.plumbing).exists():
+        shutil.copy(language.files[1], folder)
+    return folder, language.command(f"./{server.name}")
+
+
+def _server_among(paths: Sequence[Path]) -> Path:
+    """Return the file named like a starter's server, or else the only source file."""
+    servers = [language.server for language in LANGUAGES.values()]
+    plumbing = [language.plumbing for language in LANGUAGES.values()]
+    sources = [
+        path
+        for path in paths
+        if path.suffix in {Path(server).suffix for server in servers}
+        and path.name not in plumbing
+        and "node_modules" not in path.parts
+    ]
+    candidates = [path for path in sources if path.name.lower() in servers] or sources
+    if len(candidates) == 1:
+        return candidates[0]
+    listed = ", ".join(path.as_posix() for path in (candidates or paths)[:10])
+    if candidates:
+        raise NoProgramError(f"it is not clear which of these is the server: {listed}.")
+    raise NoProgramError(f"there is no {' or '.join(servers)}, only {listed}.")
+
+
+def as_csv(grades: Sequence[Grade], scheme: Scheme) -> str:
+    """Return a row for each of *grades*, escaped so that a spreadsheet sees no formulas."""
+    text = io.StringIO()
+    writer = csv.writer(text)
+    milestones = [f"milestone {milestone.number}" for milestone in scheme.points]
+    writer.writerow(["student", *milestones, "total", "notes"])
+    for each in grades:
+        points = [f"{points:g}" for points in (*(mark.points for mark in each.marks), each.points)]
+        cells = [each.student, *points, " ".join(each.notes)]
+        writer.writerow(f"'{cell}" if cell.startswith(FORMULA) else cell for cell in cells)
+    return text.getvalue()
+
+
+def for_gradescope(graded: Grade) -> dict[str, object]:
+    """Return *graded* as the ``results.json`` of a Gradescope autograder."""
+    tests = [
+        {
+            "number": str(mark.milestone.number),
+            "name": mark.milestone.title,
+            "score": mark.points,
+            "max_score": mark.points_max,
+            "status": "failed" if mark.failure else "passed",
+            "output": mark.failure,
+        }
+        for mark in graded.marks
+    ]
+    return {
+        "score": graded.points,
+        "output": "\n".join(graded.remarks),
+        "output_format": "text",
+        "test_output_format": "text",
+        "tests": tests,
+    }

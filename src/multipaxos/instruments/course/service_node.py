@@ -1,0 +1,127 @@
+"""The service as a node for lin-kv: ``python -m multipaxos.instruments.course.service_node``."""
+
+import random
+import sys
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+from typing_extensions import override
+
+from multipaxos.chain.effects import Answer, Save
+from multipaxos.chain.links import Chosen, DurableState, RequestID
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.settings import Membership, Settings
+from multipaxos.composition import compose, strategy_names
+from multipaxos.instruments.attack.protocol import (
+    KEY_DOES_NOT_EXIST,
+    PRECONDITION_FAILED,
+    canonical,
+)
+from multipaxos.instruments.course.starters.python.node import Body, Node, run
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.staging import CLUSTER
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.state_machine import Result
+from multipaxos.runtime import codec
+from multipaxos.runtime.driver import Driver
+
+REPLICA_CLASS = compose(strategy_names(master=True))
+COMMANDS = {
+    "read": ("GET", "key"),
+    "write": ("SET", "key", "value"),
+    "cas": ("CAS", "key", "from", "to"),
+}
+INDEFINITE_ERROR = 13
+
+
+class ServiceNode(Node):
+    """Runs the real protocol through the real driver; the attack is its clock, disk and network."""
+
+    @override
+    def on_start(self, disk: Body) -> None:
+        self._actions: dict[str, Callable[[], None]] = {}
+        self._timer_names = map(str, count(1))
+        self._requests: dict[RequestID, Body] = {}
+        replica = REPLICA_CLASS(
+            membership=Membership(cluster=CLUSTER, uid=self.name, servers=tuple(self.nodes)),
+            settings=Settings(),
+            machine=Dictionary(),
+            state=codec.decode_state(disk["state"].encode()) if disk else self._founded(),
+            rng=random.Random(random.random()),
+        )
+        ports: Any = SimpleNamespace(
+            send=self._send, save=self._save, seconds=lambda: self.now, call_later=self._call_later
+        )
+        self._driver = Driver(
+            replica,
+            storage=ports,
+            messenger=ports,
+            clock=ports,
+            observer=None,
+            on_answer=self._answer,
+            on_halt=sys.exit,
+        )
+        self._driver.start()
+
+    @override
+    def on_timer(self, name: str) -> None:
+        self._actions.pop(name)()
+
+    def __getattr__(self, name: str) -> Callable[[str, Body], None]:
+        """Take every message whose type has no method for one from another server."""
+        return lambda _, body: self._driver.receive(
+            codec.decode_envelope(msgspec.json.encode(body))
+        )
+
+    def on_request(self, client: str, body: Body) -> None:
+        """Submit a client's request under its id, so that a retry is applied once."""
+        request_id = RequestID(client, body["msg_id"])
+        name, *fields = COMMANDS[body["type"]]
+        self._requests[request_id] = body
+        self._driver.submit(request_id, (name, *(canonical(body[field]) for field in fields)))
+
+    on_read = on_write = on_cas = on_request
+
+    def _founded(self) -> DurableState | None:
+        """Return the state after the founding, which would need every server to be up."""
+        cluster = SimulatedCluster(
+            self.nodes, replica_class=REPLICA_CLASS, machine=Dictionary(), founded=True
+        )
+        return cluster.servers[self.name].disk.state
+
+    def _send(self, envelope: Envelope) -> None:
+        self.send(envelope.receiver, msgspec.json.decode(codec.encode_envelope(envelope)))
+
+    def _save(self, save: Save) -> None:
+        self.save("state", codec.encode_state(save.state).decode())
+
+    def _call_later(self, seconds: float, action: Callable[[], None]) -> Callable[[], None]:
+        name = next(self._timer_names)
+        self._actions[name] = action
+        self.set_timer(name, seconds)
+        return partial(self.cancel_timer, name)
+
+    def _answer(self, answer: Answer) -> None:
+        request, outcome = self._requests[answer.request_id], answer.outcome
+        body = {"type": "error", "code": INDEFINITE_ERROR}
+        if isinstance(outcome, Chosen):
+            body = _reply(request["type"], outcome.result)
+        self.reply(answer.request_id.client, request, body)
+
+
+def _reply(kind: str, result: Result) -> Body:
+    if result is None or result is False:
+        return {
+            "type": "error",
+            "code": KEY_DOES_NOT_EXIST if result is None else PRECONDITION_FAILED,
+        }
+    read = {"value": msgspec.json.decode(str(result))} if kind == "read" else {}
+    return {"type": f"{kind}_ok", **read}
+
+
+if __name__ == "__main__":
+    run(ServiceNode)

@@ -1,0 +1,79 @@
+"""Classic mistakes, each as an edit of a right solution, with the milestone that must find it."""
+
+from typing import NamedTuple
+
+
+class Mistake(NamedTuple):
+    """In the *solution*, each key of *edits* becomes its value. That fails in the *run*."""
+
+    milestone: int
+    run: int
+    edits: dict[str, str]
+    solution: str = "one_value.py"
+
+
+SAVE_VOTE = '        self.save("accepted", self.accepted)\n'
+TELL_VOTE = '        self.broadcast({**body, "type": "accepted"})\n'
+
+MISTAKES = {
+    "own value although one was reported": Mistake(
+        1, 3, {"max(reported)[1] if reported else self.value": "self.value"}
+    ),
+    "any reported value, not the highest": Mistake(2, 16, {"max(reported)[1]": "reported[0][1]"}),
+    "accept not compared with the promise": Mistake(
+        1, 9, {'if body["ballot"] < self.promised:': "if False:"}
+    ),
+    "promise not recorded": Mistake(1, 9, {'    self.promised = body["ballot"]\n': "    pass\n"}),
+    "half counts as a majority": Mistake(
+        1, 283, {"len(self.nodes) // 2 + 1": "(len(self.nodes) + 1) // 2"}
+    ),
+    "duplicated promise counted twice": Mistake(
+        2, 79, {"self.promises[sender] =": "self.promises[len(self.promises)] ="}
+    ),
+    "no retransmission": Mistake(
+        2, 2, {'self.set_timer("retry", random.uniform(0.1, 0.3))': "pass"}
+    ),
+    "restart forgets the promise": Mistake(3, 464, {'disk.get("promised", [0, ""])': '[0, ""]'}),
+    "saved after the message left": Mistake(3, 5, {SAVE_VOTE + TELL_VOTE: TELL_VOTE + SAVE_VOTE}),
+    "retry applied twice": Mistake(
+        5, 13, {"if request not in self.replies:": "if True:"}, "store.py"
+    ),
+    "number reused after a restart": Mistake(
+        3, 41, {'disk.get("round", 0)': "0", "max(self.round, self.promised[0])": "self.round"}
+    ),
+    "restart forgets the accepted value": Mistake(3, 9, {'disk.get("accepted")': "None"}),
+    "promise of an older round counted": Mistake(2, 63, {'body["ballot"] != self.ballot or ': ""}),
+    "votes of different rounds added up": Mistake(2, 14, {'tuple(body["ballot"])': "0"}),
+    "empty value taken for none": Mistake(1, 64, {"if last is not None": "if last and last[1]"}),
+    "accepting does not raise the promise": Mistake(
+        2,
+        149,
+        {
+            'self.promised, self.accepted = body["ballot"], [': "self.accepted = [",
+            'self.save("promised", body["ballot"])': "pass",
+        },
+    ),
+    "read answered from the local copy": Mistake(
+        5,
+        1,
+        {
+            "on_propose = on_read = on_write = on_cas = on_request": (
+                "on_propose = on_write = on_cas = on_request\n"
+                "    on_read = lambda self, client, body: "
+                "self.reply(client, body, self.execute(body))"
+            )
+        },
+        "store.py",
+    ),
+    "leader leaves gaps": Mistake(
+        6,
+        16,
+        {
+            "self.propose(highest.get(slot, NOOP))": (
+                "self.propose(highest[slot]) if slot in highest else "
+                'setattr(self, "next_slot", slot + 1)'
+            )
+        },
+        "leader.py",
+    ),
+}

@@ -1,0 +1,100 @@
+"""What the clients of lin-kv saw, and the sentence about what no single copy could have shown."""
+
+import math
+
+import pytest
+
+from multipaxos.instruments.attack.anomaly import Call, anomaly_in
+from multipaxos.instruments.attack.protocol import Body, Message
+from multipaxos.instruments.attack.services import Services
+
+
+def call(client: str, words: str, reply: int | Body | None, start: int, end: float) -> Call:
+    """Return a call such as ``cas 1 2`` on key 0. A *reply* that is a number is an error's code."""
+    kind, *values = words.split()
+    names = ("from", "to") if kind == "cas" else ("value",)
+    fields = dict(zip(names, map(int, values), strict=False))
+    body = {"type": "error", "code": reply} if isinstance(reply, int) else reply
+    request = {"type": kind, "key": 0, "msg_id": start, **fields}
+    return Call(
+        client, request, start, None if body is None else {"type": f"{kind}_ok"} | body, end
+    )
+
+
+WRITTEN = call("c1", "write 0", {}, 1, 2)
+
+
+@pytest.mark.parametrize(
+    "calls, sentence",
+    [
+        (
+            [WRITTEN, call("c1", "write 1", {}, 3, 4), call("c2", "read", {"value": 0}, 5, 6)],
+            (
+                "c2's read of key 0 returned 0, but during that call a single copy could only have "
+                "held 1: before it began, c1's write of 1 to key 0 succeeded."
+            ),
+        ),
+        (
+            [WRITTEN, call("c2", "read", 20, 3, 4)],
+            (
+                "c2's read of key 0 returned nothing, but during that call a single copy could "
+                "only have held 0: before it began, c1's write of 0 to key 0 succeeded."
+            ),
+        ),
+        (
+            [call("c2", "read", {"value": "0"}, 3, 4), WRITTEN],
+            'c2\'s read of key 0 returned "0", but no client had written "0".',
+        ),
+        (
+            [WRITTEN, call("c1", "cas 0 1", {}, 3, 5), call("c2", "cas 0 2", {}, 4, 6)],
+            (
+                "c2's cas of key 0 from 0 to 2 succeeded, but that leaves no place for this: "
+                "c1's cas of key 0 from 0 to 1 succeeded."
+            ),
+        ),
+        (
+            [WRITTEN, call("c1", "cas 0 1", 22, 3, 6), call("c2", "read", {"value": 1}, 4, 5)],
+            (
+                "c1's cas of key 0 from 0 to 1 failed with error 22, but clients had already "
+                "seen its effect."
+            ),
+        ),
+        (
+            [call("c1", "write 1", 11, 1, 2), call("c2", "read", {"value": 1}, 3, 4)],
+            (
+                "c2's read of key 0 returned 1, but c1's write of 1 to key 0 failed with error 11, "
+                "which promises that it has no effect."
+            ),
+        ),
+    ],
+)
+def test_an_anomaly_is_said_in_a_sentence(calls: list[Call], sentence: str) -> None:
+    """It names the first reply that was impossible."""
+    assert anomaly_in(calls) == sentence
+
+
+@pytest.mark.parametrize("reply, end", [(None, math.inf), (0, 2), (13, 2), (1000, 2)])
+def test_a_write_of_unknown_outcome_may_take_effect_later(reply: int | None, end: float) -> None:
+    """A timeout, a crash and a custom error code are all indefinite."""
+    reads = [call("c2", "read", 20, 3, 4), call("c2", "read", {"value": 1}, 5, 6)]
+
+    assert anomaly_in([call("c1", "write 1", reply, 1, end), *reads]) is None
+
+
+def test_the_services_answer_as_maelstrom_specifies() -> None:
+    """Each store has its own keys."""
+    services = Services()
+    swap = {"type": "cas", "key": "k", "from": 1, "to": 2}
+    requests: list[tuple[str, Body]] = [
+        ("lin-kv", swap),
+        ("lin-kv", swap | {"create_if_not_exists": True}),
+        ("lin-kv", swap),
+        ("seq-kv", {"type": "read", "key": "k"}),
+        ("lin-kv", {"type": "write", "key": "k"}),
+        ("lin-kv", {"type": "ts"}),
+        ("lin-tso", {"type": "ts"}),
+    ]
+
+    replies = [services.call(Message("n1", name, body)) for name, body in requests]
+
+    assert [r.get("code", r["type"]) for r in replies] == [20, "cas_ok", 22, 20, 12, 10, "ts_ok"]

@@ -1,0 +1,108 @@
+"""``multipaxos attack`` as its user meets it."""
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+from tests.attack.support import HASTY, script, server, solution
+
+from multipaxos.cli import main
+
+MAELSTROM_NODE = """
+import json, sys
+values, asked = {}, {}
+def send(dest, body): print(json.dumps(dict(src=name, dest=dest, body=body)), flush=True)
+for number, line in enumerate(sys.stdin):
+    message = json.loads(line)
+    src, name, body = message["src"], message["dest"], message["body"]
+    reply = dict(type=body["type"] + "_ok", in_reply_to=body.get("msg_id"))
+    if body["type"] == "init":
+        assert body.keys() == {"type", "msg_id", "node_id", "node_ids"} and len(message) == 3
+        send(src, reply)
+    elif src == "lin-kv":
+        client, msg_id = asked.pop(body["in_reply_to"])
+        send(client, body | dict(in_reply_to=msg_id))
+    elif IS_PROXY:
+        asked[number] = src, body["msg_id"]
+        send("lin-kv", body | dict(msg_id=number))
+    else:
+        send(src, reply | dict(value=None))
+"""
+"""Knows nothing of lockstep. It leaves the work to Maelstrom's store, or else forgets all."""
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def attack(options: str, command: tuple[str, ...]) -> Result:
+    """Run the command line."""
+    words = ["attack", "--timeout", "100", *options.split(), "--", *command]
+    return CliRunner().invoke(main, words, catch_exceptions=False)
+
+
+def test_a_failure_is_drawn_saved_and_gone_once_the_program_is_right(tmp_path: Path) -> None:
+    """The picture has the node's own message names, log lines and state."""
+    failed = attack("--milestone 1", server(tmp_path, HASTY))
+    again = attack("--replay attack.json", server(tmp_path, HASTY))
+    mended = attack("--replay attack.json", solution(tmp_path, "one_value.py"))
+
+    assert (failed.exit_code, again.exit_code, mended.exit_code) == (1, 1, 0)
+    for words in ("unconfined", "take value=x", "logs: got x", "shows last=x", "Agreement: n"):
+        assert words in failed.output
+    assert again.output in failed.output
+    assert "breaks no rule now" in mended.output
+
+
+def test_a_node_for_maelstrom_runs_in_real_time() -> None:
+    """Its init has nothing but Maelstrom's fields."""
+    result = attack("--seconds 0.2", script(MAELSTROM_NODE.replace("IS_PROXY", "True")))
+
+    assert result.exit_code == 0
+    assert "1 run in real time" in result.output
+
+
+def test_a_failure_in_real_time_is_explained_and_can_be_shown_again() -> None:
+    """It cannot be replayed, so the file holds what happened."""
+    command = script(MAELSTROM_NODE.replace("IS_PROXY", "False"))
+
+    results = [attack("--seconds 0.2", command), attack("--replay attack.json", command)]
+
+    for result in results:
+        assert result.exit_code == 1
+        assert "Linearizability: c" in result.output
+        assert "cas_ok" in result.output or "write_ok" in result.output
+
+
+def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:
+    """It may have the name that failures are saved under."""
+    Path("attack.json").write_text("mine", encoding="utf-8")
+
+    result = attack("--milestone 1", server(tmp_path, HASTY))
+
+    assert "was not overwritten" in result.output
+    assert Path("attack.json").read_text(encoding="utf-8") == "mine"
+
+
+@pytest.mark.parametrize(
+    "options, command, said",
+    [
+        ("", "", "Name the program"),
+        ("", "./missing", "./missing cannot be started"),
+        ("--faults fire", "x", 'There is no fault "fire"'),
+        ("--milestone 1 --nodes 3", "x", "--nodes does not go with --milestone"),
+        ("--replay bad.json --seed 2", "x", "--seed does not go with --replay"),
+        ("--replay bad.json", "x", "bad.json is not a run that an attack saved"),
+        ("--replay missing.json", "x", "missing.json cannot be read"),
+        ("--port 1", "x", "add --lab"),
+    ],
+)
+def test_bad_input_is_refused(options: str, command: str, said: str) -> None:
+    """The exit code tells it from a broken rule."""
+    Path("bad.json").write_text("{}", encoding="utf-8")
+
+    result = attack(options, tuple(command.split()))
+
+    assert result.exit_code == 2
+    assert said in result.output

@@ -1,0 +1,188 @@
+"""Runs in lockstep: right solutions pass, classic mistakes are found, and failures repeat."""
+
+import shutil
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+from tests.attack.mistakes import MISTAKES, Mistake
+from tests.attack.support import HASTY, TIMEOUT_SECONDS, attacked, script, server, solution
+
+from multipaxos.instruments.attack.campaign import Saved, from_file, to_file
+from multipaxos.instruments.attack.process import Program
+from multipaxos.instruments.attack.protocol import Violation
+from multipaxos.instruments.attack.run import play, replay
+from multipaxos.instruments.attack.steps import Action, Setup, Step
+
+needs_node = pytest.mark.skipif(not shutil.which("node"), reason="needs: apt-get install nodejs")
+
+PROPOSE = Step(Action.REQUEST, "n1", "propose", "c1", body={"type": "propose", "value": "x"})
+
+
+def violation_of(command: tuple[str, ...], milestone: int = 1) -> Violation:
+    """Return the rule that *command* breaks."""
+    violation = attacked(command, milestone, runs=20).last.violation
+    assert violation is not None
+    return violation
+
+
+@pytest.mark.parametrize(
+    "name, milestone, runs",
+    [
+        ("one_value.py", 3, 30),
+        ("store.py", 4, 5),
+        ("store.py", 5, 5),
+        ("leader.py", 1, 4),
+        ("leader.py", 6, 2),
+        pytest.param("store.js", 5, 4, marks=needs_node),
+    ],
+)
+def test_a_right_solution_passes(tmp_path: Path, name: str, milestone: int, runs: int) -> None:
+    """A solution to a later milestone also passes the earlier ones."""
+    outcome = attacked(solution(tmp_path, name), milestone, runs=runs)
+
+    assert outcome.last.violation is None
+    assert outcome.runs >= runs
+
+
+@pytest.mark.parametrize("name, milestone", [("example_node", 3), ("service_node", 5)])
+def test_our_own_servers_pass(name: str, milestone: int) -> None:
+    """The example decides one value, and the service is a linearizable store."""
+    command = (sys.executable, "-m", f"multipaxos.instruments.course.{name}")
+    setup = Setup(workload="consensus" if milestone == 3 else "lin-kv")
+
+    with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
+        runs = [play(program, msgspec.structs.replace(setup, seed=seed)) for seed in "abcd"]
+
+    assert [run.violation for run in runs] == [None] * 4
+    assert any(step.action is Action.RESTART for run in runs for step in run.steps)
+
+
+@pytest.mark.parametrize("name", MISTAKES)
+def test_a_classic_mistake_is_found(tmp_path: Path, name: str) -> None:
+    """The milestone finds it with the default seed. The runs before that one are skipped here."""
+    mistake = MISTAKES[name]
+    command = solution(tmp_path, mistake.solution, mistake)
+
+    outcome = attacked(command, mistake.milestone, only=mistake.run, shrinks=False)
+
+    assert outcome.last.violation is not None
+    assert outcome.last.violation.rule in ("Agreement", "Progress", "Linearizability")
+
+
+def test_a_store_without_a_leader_is_too_slow(tmp_path: Path) -> None:
+    """Both phases take four message delays or more."""
+    violation = violation_of(solution(tmp_path, "store.py"), 6)
+
+    assert "deciding took 5 message delays" in violation.sentence
+
+
+def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Path) -> None:
+    """Two proposals and two deliveries are enough, and the saved file shows the same again."""
+    command = server(tmp_path, HASTY)
+
+    run = attacked(command, 3).last
+    with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
+        again = from_file(program, msgspec.json.decode(to_file(run), type=Saved))
+
+    assert sorted(step.action for step in run.steps) == ["deliver"] * 2 + ["request"] * 2
+    assert str(again.violation) == str(run.violation)
+    assert again.events == run.events
+
+
+def test_a_seed_repeats_its_run(tmp_path: Path) -> None:
+    """Another seed gives another run."""
+    with Program(solution(tmp_path, "store.py"), timeout_seconds=TIMEOUT_SECONDS) as program:
+        first, other, again = (play(program, Setup(workload="log", seed=seed)) for seed in "aba")
+
+    assert first.events == again.events != other.events
+
+
+def test_a_value_that_nobody_proposed_breaks_validity(tmp_path: Path) -> None:
+    """Agreeing on a constant is no consensus."""
+    command = server(tmp_path, "    def on_propose(self, client, body): self.decided(1, 42)")
+
+    assert "decided 42 in slot 1, but no client has proposed" in violation_of(command).sentence
+
+
+@pytest.mark.parametrize(
+    "report, lack",
+    [
+        ("1, None", "only null, which is a no-op"),
+        ('1 + body["msg_id"], body["value"]', "but not slot 1"),
+    ],
+)
+def test_dodging_the_decision_is_no_progress(tmp_path: Path, report: str, lack: str) -> None:
+    """Neither a no-op nor a slot of one's own counts."""
+    command = server(tmp_path, f"    def on_propose(self, client, body): self.decided({report})")
+
+    assert lack in violation_of(command).sentence
+
+
+@pytest.mark.parametrize("source", ['__import__("os").urandom(8).hex()', "next(self.counter)"])
+def test_a_node_that_is_not_deterministic_is_told_the_first_line_that_differs(
+    tmp_path: Path, source: str
+) -> None:
+    """State that a reused process keeps counts too."""
+    edits = {
+        "(Node):": '(Node):\n    counter = __import__("itertools").count()',
+        "self.is_decided = False": f"self.is_decided = False; self.show(luck={source})",
+    }
+
+    violation = violation_of(solution(tmp_path, "one_value.py", Mistake(1, 1, edits)))
+
+    assert violation.rule == "Determinism"
+    assert violation.sentence.count('"luck"') == 2
+
+
+def test_a_crash_loses_memory_and_keeps_what_was_saved_before_it() -> None:
+    """The node is not reusable, so its process is killed; the cut falls between two saves."""
+    command = script("""
+        import json, sys
+        events = 0
+        def say(dest, **body): print(json.dumps(dict(src="n1", dest=dest, body=body)), flush=True)
+        for line in sys.stdin:
+            body, events = json.loads(line)["body"], events + 1
+            if body["type"] == "init":
+                say("c0", type="init_ok", lockstep=True)
+                continue
+            if body["type"] == "start":
+                print(events, body["disk"], file=sys.stderr)
+            else:
+                say("attack", type="save", key="first", value=1)
+                say("attack", type="save", key="second", value=2)
+            say("attack", type="done")
+    """)
+    steps = [msgspec.structs.replace(PROPOSE, cut=1), Step(Action.RESTART, "n1")]
+
+    with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(program, Setup(workload="log", nodes=1), steps, settles=False, watched=True)
+
+    assert [event.text for event in run.events if event.text] == ["2 {}", "2 {'first': 1}"]
+
+
+def test_a_timer_never_fires_early_and_a_cancelled_one_not_at_all(tmp_path: Path) -> None:
+    """That also holds in a replay whose steps come sooner than they did."""
+    methods = """
+    def on_start(self, disk):
+        self.due = self.now + 0.1
+        self.set_timer("kept", 0.1), self.set_timer("gone", 0.1), self.cancel_timer("gone")
+    def on_timer(self, name): print(name, self.now >= self.due)
+    """
+    steps = [Step(Action.TIMER, "n1", name) for name in ("gone", "kept", "kept")]
+
+    with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(program, Setup(workload="log", nodes=1), steps, settles=False, watched=True)
+
+    assert [event.text for event in run.events if event.text] == ["kept True"]
+
+
+def test_the_first_milestone_neither_loses_nor_repeats_a_message(tmp_path: Path) -> None:
+    """A solution without timers that counts messages instead of servers is right there."""
+    edits = MISTAKES["no retransmission"].edits | MISTAKES["duplicated promise counted twice"].edits
+    mistake = MISTAKES["no retransmission"]._replace(edits=edits)
+
+    outcome = attacked(solution(tmp_path, "one_value.py", mistake), 1, runs=40)
+
+    assert outcome.last.violation is None

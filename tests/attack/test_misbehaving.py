@@ -1,0 +1,112 @@
+"""A program that misbehaves gets a sentence, and none outlives the attack."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.attack.support import attacked, script, server
+
+from multipaxos.instruments.attack import process, scheduler
+from multipaxos.instruments.attack.process import CannotStartError
+
+
+@pytest.mark.parametrize(
+    "source, said",
+    [
+        ("raise SystemExit(3)", "n1 exited with code 3 before it could answer init."),
+        ('print("Hello!")', "n1 printed something that is not a message: Hello!"),
+        ('print("\\x1b[2J")', "not a message: \\x1b[2J"),
+        ('print("[" * 100_000)', "not a message"),
+        ("print('{\"src\": 1}')", "A message needs src, dest and body"),
+        ("while True: print()", "n1 floods its output"),
+        ('while True: print("x" * 9999, end="")', "n1 printed a line of over 4 MiB."),
+        ('print(\'{"src":"n1","dest":"c0","body":{"type":"hi"}}\')', "not with init_ok"),
+        ('print(\'{"src":"n1","dest":"c0","body":{"type":"init_ok"}}\')', 'need "lockstep": true'),
+    ],
+)
+def test_a_bad_start_is_explained(source: str, said: str) -> None:
+    """Text from the program cannot reach the terminal as control characters."""
+    assert said in str(attacked(script(source), 1).last.violation)
+
+
+@pytest.mark.parametrize(
+    "deed, said",
+    [
+        ('self.send("n9", {"type": "hi"})', 'to "n9": there is no such node or client'),
+        ('self.send("lin-kv", {"type": "read"})', "there is no such node or client"),
+        ("self.decided(0, 1)", "Expected `int` >= 1 - at `$.slot`"),
+        ('self.set_timer("t", "soon")', "at `$.seconds`"),
+        ("self.broadcast(body)", "the nodes flood the network"),
+        ("self.send(self.name, body)", "and still do not finish"),
+    ],
+)
+def test_a_bad_message_is_explained(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deed: str, said: str
+) -> None:
+    """The milestones have no services, or a student could leave the work to them."""
+    monkeypatch.setattr(scheduler, "IN_FLIGHT_MAX", 50)
+    monkeypatch.setattr(scheduler, "STEPS_MAX", 500)
+    command = server(tmp_path, f"    def on_propose(self, client, body): {deed}")
+
+    assert said in str(attacked(command, 1, shrinks=False).last.violation)
+
+
+def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(
+    tmp_path: Path,
+) -> None:
+    """A death is shrunk like any other failure."""
+    run = attacked(server(tmp_path, "    def on_propose(self, client, body): 1 / 0"), 3).last
+
+    assert run.violation is not None
+    assert 'before it could finish the event "propose"' in run.violation.sentence
+    assert run.violation.log[-1] == "ZeroDivisionError: division by zero"
+    assert len(run.steps) == 1
+
+
+def test_a_program_that_never_answers_is_ended() -> None:
+    """The sentence names the usual cause."""
+    outcome = attacked(script("import time; time.sleep(999)"), 1, timeout_seconds=0.1)
+
+    assert "did not answer init within 0.1 s" in str(outcome.last.violation)
+
+
+def test_a_flood_of_log_lines_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would fill the disk."""
+    monkeypatch.setattr(process, "LOG_BYTES_MAX", process.MIB)
+    command = script('import sys\nwhile True: print("again and again", file=sys.stderr)')
+
+    violation = attacked(command, 1).last.violation
+
+    assert violation is not None
+    assert violation.sentence == "n1 floods its standard error: over 1 MiB."
+    assert "again and again" in violation.log
+
+
+def test_a_program_that_cannot_start_is_named(tmp_path: Path) -> None:
+    """A source file alone is the usual cause."""
+    _, *_, path = server(tmp_path, "    pass")
+
+    with pytest.raises(CannotStartError, match="Name its interpreter too"):
+        attacked((path,), 1)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a named pipe")
+def test_no_process_outlives_an_attack_that_is_killed(tmp_path: Path) -> None:
+    """A node and its child hold a pipe open; it ends only when both are gone."""
+    pipe = tmp_path / "pipe"
+    subprocess.run(["mkfifo", pipe], check=True)  # noqa: S607
+    node = script(f"""
+        import os, time
+        pipe = open({str(pipe)!r}, "w")
+        if os.fork() == 0:
+            print("up", file=pipe, flush=True)
+        time.sleep(999)
+    """)
+    command = [sys.executable, "-m", "multipaxos", "attack", "--timeout", "999", "--", *node]
+
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as attack, pipe.open() as held:
+        assert held.readline() == "up\n"
+        attack.kill()
+
+        assert held.read() == ""
