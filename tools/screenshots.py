@@ -26,20 +26,6 @@ def inherit(page: Page) -> None:
     page.press_on_page("1")
 
 
-def compare(page: Page) -> None:
-    """Show one script with a bug and without it, side by side."""
-    page.open("#scenario=19b_quorums_that_do_not_meet")
-    page.press_on_page(page.keys.END)
-    page.press_on_page("V")
-    page.press_on_page("1")
-
-
-def stories(page: Page) -> None:
-    """Show the gallery."""
-    page.open("#scenario=08_delayed_accept")
-    page.press_on_page("3")
-
-
 def lease(page: Page) -> None:
     """Show two masters, each in its own belief."""
     page.open("#scenario=14b_lease_from_learning")
@@ -49,9 +35,7 @@ def lease(page: Page) -> None:
 
 VIEWS: dict[str, Callable[[Page], None]] = {
     "inherited-value": inherit,
-    "two-values": compare,
     "two-masters": lease,
-    "scenarios": stories,
 }
 
 
@@ -68,6 +52,7 @@ def main() -> None:
             page.prefer("prefers-color-scheme", scheme)
             for name, go_there in VIEWS.items():
                 go_there(page)
+                page.run("document.activeElement.blur()")
                 page.settle()
                 path = PICTURES / f"lab-{name}-{scheme}.png"
                 driver.save_screenshot(str(path))

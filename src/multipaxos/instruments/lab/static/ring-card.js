@@ -9,7 +9,7 @@ import { RUN_STATUS_WORDS } from "./run-words.js";
 const RING_NOTHING = "0.";
 const RING_TIMERS_MAX = 3;
 const RING_COLUMNS = [90, 166]; // where a card says what is promised, and what is accepted
-const RING_VOTE_MAX = 10; // characters of a value with its number
+const RING_VOTE_MAX = 9; // characters of a value with its number
 const RING_STANDING_WORDS = { member: [], expected: ["expected"], outside: ["no member"] };
 
 /** Draw the card of *uid* at its *place*. */

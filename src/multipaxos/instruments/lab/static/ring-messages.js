@@ -7,6 +7,7 @@ import { runMessageForms } from "./run-words.js";
 
 const RING_STANDING = 0.7; // how far along its path a message is drawn if the run ends before it arrives
 const RING_LABEL_MAX = 21; // characters
+const RING_COVERED_MAX = 250; // a label that would cover more square units than this shows only on request
 
 /** Draw what is in flight after *at* events, in a picture of this *size*. */
 export function ringMessages(run, at, { places, size, selected }) {
@@ -25,8 +26,9 @@ export function ringMessages(run, at, { places, size, selected }) {
   const dots = flying.map(({ point }) => ({ left: point.x - 12, top: point.y - 12, width: 24, height: 24 }));
   return flying.map((one) => {
     const label = ringLabel(runMessageForms(run.payload, run.payload.messages[one.index]), one.point, [...taken, ...dots], size);
-    if (!one.isBehind) taken.push(label.box);
-    return ringMessage(run, { ...one, label });
+    const isBehind = one.isBehind || label.cost > RING_COVERED_MAX;
+    if (!isBehind) taken.push(label.box);
+    return ringMessage(run, { ...one, label, isBehind });
   });
 }
 

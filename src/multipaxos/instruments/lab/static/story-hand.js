@@ -5,7 +5,7 @@ import { storyControls, storyPart, storySay } from "./story-text.js";
 
 const STORY_WAIT_MS = 400; // an answer that takes longer is announced
 const STORY_GOALS = {
-  twice: "two chosen values",
+  twice: "sell one ticket twice",
   double: "two tickets for one order",
   duel: "number 5, and nothing chosen",
 };

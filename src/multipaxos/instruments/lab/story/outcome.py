@@ -65,7 +65,7 @@ def _twice(change: Change) -> str | None:
     values = list(dict.fromkeys(_name(choice["value"]) for choice in change.after["chosen"]))
     if len(values) <= 1:
         return None
-    both = f"{values[0]} and {values[1]} are both chosen"
+    both = f"one majority chose {values[0]}, and another {values[1]}"
     if "has_slots" in change.after:
         return f"slot {change.after['chosen'][0]['slot']} is filled twice: {both}"
     return f"the ticket is sold twice: {both}"

@@ -57,13 +57,15 @@ class Playground:
         )
         dare = "".join(self._frame.pointed("dare"))
         has_run, is_shop = names[-1].endswith(RUN), self._frame.view == "tickets"
-        beats = [*self._beats, Beat(moved=(), lost=(), scene=after)]
+        is_won = bool(dare and GOALS[dare](change))
+        # Messages in flight would cover the stars of a won dare.
+        last = Beat(moved=(), lost=(), scene=after | {"under_way": []} if is_won else after)
         return {
             "deed": deed,
             "words": outcome(change, dare=dare, has_run=has_run, is_shop=is_shop),
-            "is_won": bool(dare and GOALS[dare](change)),
+            "is_won": is_won,
             "since": self._drawn(Beat(moved=(), lost=(), scene=before)).scene,
-            "beats": [self._drawn(beat).plain() for beat in beats],
+            "beats": [self._drawn(beat).plain() for beat in (*self._beats, last)],
             "offers": offers(self._run, after),
         }
 
