@@ -167,9 +167,10 @@ def test_cluster_runs_servers_and_ends_them(tmp_path: Path) -> None:
     """``cluster`` starts its servers, tells whose each line is, and ends them all with itself."""
     setup = LiveCluster(tmp_path, master=False)
     output = tmp_path / "output"
+    options = [*setup.options[:4], "--master", "--verbose"]
     with output.open("w") as file:
         process = subprocess.Popen(
-            [sys.executable, "-m", "multipaxos", "cluster", *setup.options[:4], "--master"],
+            [sys.executable, "-m", "multipaxos", "cluster", *options],
             stdout=file,
             stderr=subprocess.STDOUT,
         )

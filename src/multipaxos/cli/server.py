@@ -45,7 +45,12 @@ from multipaxos.runtime.address import Address
     help="Print lines for people, or JSON objects with time, level, event and more.",
 )
 @click.option("--quiet", is_flag=True, help="Do not print the traffic.")
-@click.option("--brief", is_flag=True, help="Do not print the strategies.")
+@click.option(
+    "--verbose",
+    is_flag=True,
+    help="Also list the strategies, and print routine traffic: lease renewals and syncs.",
+)
+@click.option("--brief", is_flag=True, help="Say nothing about strategies, even with --verbose.")
 @click.option(
     "--trace",
     metavar="FILE",
@@ -90,6 +95,7 @@ def server(  # noqa: PLR0917 - click passes them by name
     listen: str | None,
     log_format: str,
     quiet: bool,
+    verbose: bool,
     brief: bool,
     trace: Path | None,
     metrics: Address | None,
@@ -102,9 +108,9 @@ def server(  # noqa: PLR0917 - click passes them by name
     """
     Run SERVER (A, B or C) until Ctrl+C.
 
-    Prints all messages it sends and receives, and each value that it finds to be chosen. It prints
-    "ready" when it listens. Exit code 2: it could not start. Exit code 1: it had to stop. Only
-    systemd gets exit code 5 if it must not start the server again as it is.
+    Prints the messages it sends and receives, except routine ones, and each value that it finds to
+    be chosen. It prints "ready" when it listens. Exit code 2: it could not start. Exit code 1: it
+    had to stop. Only systemd gets exit code 5 if it must not start the server again as it is.
     """
     if log_format == "json":
         from multipaxos.runtime.json_log import speak_json
@@ -133,6 +139,7 @@ def server(  # noqa: PLR0917 - click passes them by name
         fronts=fronts,
         log_format=log_format,
         is_quiet=quiet,
+        is_verbose=verbose,
         is_brief=brief,
         takes_faults=takes_faults,
         ends_with_input=ends_with_input,

@@ -51,6 +51,7 @@ class ServerOptions:
     log_format: str = "text"
     is_quiet: bool = False
     is_brief: bool = False
+    is_verbose: bool = False
     takes_faults: bool = False
     ends_with_input: bool = False
     is_managed: bool = False

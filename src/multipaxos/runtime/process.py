@@ -42,7 +42,8 @@ from multipaxos.runtime.service_manager import ServiceManager
 from multipaxos.runtime.standard_input import FaultLines, StandardInput
 from multipaxos.trace import ConsoleSink, FileSink, Sink
 from multipaxos.trace.colours import WAITS_STYLE
-from multipaxos.trace.console import stack_lines
+from multipaxos.trace.console import more_with_verbose, stack_lines
+from multipaxos.trace.routine import WithoutRoutine
 
 EXIT_STOPPED = 0
 EXIT_HALTED = 1
@@ -195,8 +196,14 @@ class _Process:
             self.manager.say("Stopped, as it was told to.")
             self._server.finish(self.stop)
 
+    @property
+    def _prints_all(self) -> bool:
+        # A program that reads the JSON log filters it by itself.
+        return self.options.is_verbose or isinstance(self.console, JsonConsole)
+
     def _open_sinks(self) -> list[Sink]:
-        sinks: list[Sink] = [] if self.options.is_quiet else [self.console]
+        console = self.console if self._prints_all else WithoutRoutine(self.console)
+        sinks: list[Sink] = [] if self.options.is_quiet else [console]
         if self.options.trace is not None:
             try:
                 sinks.append(FileSink(self.options.trace))
@@ -226,7 +233,8 @@ class _Process:
         cluster = self.options.config.cluster
         says(Text(f"server {own.uid} of cluster {cluster}, process {os.getpid()}", style="bold"))
         if not self.options.is_brief:
-            for line in stack_lines(describe(type(server.replica)), self.console.console):
+            stack = stack_lines(describe(type(server.replica)), self.console.console)
+            for line in stack if self._prints_all else [more_with_verbose()]:
                 says(line)
         where = f"{self.options.directory} ({self.options.storage})"
         says(Text(f"  state: {where}, {report.position(server.replica)}"))

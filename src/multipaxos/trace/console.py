@@ -166,6 +166,11 @@ class ConsoleSink:
         """Do nothing: the stream belongs to whoever opened it."""
 
 
+def more_with_verbose() -> Text:
+    """Return the line that stands in for the strategies and the routine traffic."""
+    return Text("  --verbose also shows the strategies, lease renewals and syncs", style="dim")
+
+
 def stack_lines(description: str, console: Console) -> list[Text]:
     """Format the strategies in *description* for *console*, wrapping only on a terminal."""
     shown = [Text("  strategies, outermost first:", style="dim")]

@@ -38,7 +38,7 @@ from multipaxos.instruments.cli.processes import (
 from multipaxos.instruments.cli.server_lines import end_of, start_on
 from multipaxos.runtime.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.runtime.outlet import free_output
-from multipaxos.trace.console import stack_lines
+from multipaxos.trace.console import more_with_verbose, stack_lines
 
 BUILT_IN_SERVERS = 3
 PEER_PORTS = 7100
@@ -61,6 +61,11 @@ CLIENT_PORTS = 7000
 @transport_option
 @strategy_options
 @click.option("--quiet", is_flag=True, help="Do not print the traffic.")
+@click.option(
+    "--verbose",
+    is_flag=True,
+    help="Also list the strategies, and print routine traffic: lease renewals and syncs.",
+)
 @click.option(
     "--lab",
     "with_lab",
@@ -88,6 +93,7 @@ def cluster(  # noqa: PLR0917 - click passes them by name
     extra: tuple[str, ...],
     without: tuple[str, ...],
     quiet: bool,
+    verbose: bool,
     with_lab: bool,
     port: int,
     no_browser: bool,
@@ -109,6 +115,7 @@ def cluster(  # noqa: PLR0917 - click passes them by name
     options += [] if storage is None else ["--storage-format", storage]
     options += ["--state-machine", state, "--transport", transport]
     options += ["--brief"] + ["--elect-master"] * master + ["--quiet"] * quiet
+    options += ["--verbose"] * verbose
     options += written(without=without, extra=extra)
     # A reader that blocks this program's output must not block its servers.
     free_output()
@@ -182,7 +189,8 @@ class _Cluster:
     def _introduce(self) -> None:
         servers = ", ".join(self.config.servers)
         self._write(Text(f"cluster {self.config.cluster}: servers {servers}", style="bold"))
-        for line in stack_lines(describe(compose(self.strategies)), self.console):
+        stack = stack_lines(describe(compose(self.strategies)), self.console)
+        for line in stack if "--verbose" in self.options else [more_with_verbose()]:
             self._write(line)
 
     def _watch(self, children: Sequence[ServerProcess]) -> None:
