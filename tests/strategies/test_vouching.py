@@ -22,11 +22,12 @@ from tests.strategies.support import PLAIN, others, result_of, running_with_mast
 from composable_paxos import LOWEST, Accept, Accepted, AcceptorState, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import Snapshot
+from multipaxos.chain.links import NewMaster, Snapshot
 from multipaxos.chain.messages import RELEASE, Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.machines.charter import Member
 from multipaxos.strategies.vouching import UNSAVED_LINKS, Vouching
 
 VOUCHING = compose(("vouching", "rejoin"))
@@ -84,6 +85,23 @@ def test_it_asks_again_until_then() -> None:
     assert len(sent(again, WhereAreYou)) == 2
     assert timers(again) == {Timer.VOUCH: 0.5}
     assert sent(hand.timeout(Timer.VOUCH)) == []
+
+
+def test_a_catch_up_that_ends_the_wait_begins_no_round_against_a_lease() -> None:
+    """The lease would keep the server from promising its own number, so it could use it twice."""
+    four = replace(CHARTER, members=(*CHARTER.members, Member(uid="D", birth="birth-of-D")))
+    state = stored(instance=5, snapshot=Snapshot(charter=four))
+    hand = Hand(compose(strategy_names(master=False)), state=state)
+    hand.start()
+    hand.write("x")
+    tell(hand, "B", None)
+    tell(hand, "C", None)
+    master = NewMaster(uid="B", lease_seconds=1.0, bid="b")
+
+    outbox = hand.catch_up(9, Snapshot(charter=replace(CHARTER, since=7), master=master))
+
+    assert not vars(hand.value)["waits"]
+    assert not sent(outbox, Prepare)
 
 
 def test_one_that_was_removed_meanwhile_goes_on_looking_for_its_place() -> None:

@@ -72,8 +72,9 @@ class Vouching(BaseReplicatedValue):
     @override
     def charter_changed(self) -> None:
         super().charter_changed()
-        # A peer that this server waited for may have been removed.
-        self._consider_state()
+        # A peer that this server waited for may have been removed. It must not propose yet: the
+        # instance has not begun, and a lease may keep it from promising its own number.
+        self._stop_waiting_if_sure()
 
     # -- for others --------------------------------------------------------------------------------
 
@@ -202,12 +203,17 @@ class Vouching(BaseReplicatedValue):
         self.become_stranger()
 
     def _consider_state(self) -> None:
+        if self._stop_waiting_if_sure():
+            self.propose_next()
+
+    def _stop_waiting_if_sure(self) -> bool:
         # Only its proposer hears a promise, so every live peer should get to answer.
         are_all = self._has_waited or self.vouched.issuperset(self.peers)
-        if self.waits and are_all and self.quorums.can_decide([self.uid, *self.vouched]):
+        is_sure = self.waits and are_all and self.quorums.can_decide([self.uid, *self.vouched])
+        if is_sure:
             self.waits = False
             self.cancel_timer(Timer.VOUCH)
-            self.propose_next()
+        return is_sure
 
     @override
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
