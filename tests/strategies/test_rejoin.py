@@ -396,6 +396,7 @@ def test_a_server_that_nobody_added_waits_and_follows() -> None:
     """It has no say, and tells its clients so."""
     hand = Hand(SYNCED, uid="D", servers="ABCD", memoryless=True)
     hand.start()
+    tell(hand, "B", at=7, founding=FOUNDED)
 
     outbox = hand.catch_up(7, KNOWN, founding=FOUNDED)
     (answer,) = hand.write("x").answers
@@ -403,6 +404,16 @@ def test_a_server_that_nobody_added_waits_and_follows() -> None:
     assert waiting(outbox) == ["is not a member of the cluster yet: it waits to be added"]
     assert ("A", Sync(votes_from=0)) in sent(outbox, Sync)
     assert answer.outcome == Refused(reason="D is not a member of the cluster: ask A or B or C")
+
+
+def test_a_server_without_state_joins_no_chain_that_nobody_has_told_it_of() -> None:
+    """A snapshot that was under way during a restore would bring the old chain back."""
+    hand = lost()
+
+    outbox = hand.catch_up(7, KNOWN, founding=FOUNDED)
+
+    assert hand.value.founding is None
+    assert sent(outbox) == [("B", WhereAreYou(birth=hand.value.birth, release=RELEASE))]
 
 
 def test_a_newcomer_catches_up_before_it_counts() -> None:

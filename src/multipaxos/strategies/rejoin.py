@@ -301,11 +301,20 @@ class Rejoining(BaseReplicatedValue):
         if self.founding is None:
             if self._is_of_another_kind(message.founding):
                 return
+            if not self._has_heard_of(message.founding):
+                # It may be meant for an earlier life, and be of a chain that has ended since.
+                self.ask_where(envelope.sender)
+                return
             if self.is_untouched:
                 # Link 0 needs every founder's vote. If ours is not on disk, the disk is out of
                 # date, and this is another life.
                 self.birth = self.draw_name()
         super().receive_catch_up(envelope, message)
+
+    def _has_heard_of(self, founding: Founding) -> bool:
+        """Tell whether this life has voted for *founding*, or a peer has answered it with that."""
+        known = (at.founding for at in self.whereabouts.values())
+        return founding in (self.paxos.state.accepted_value, *known)
 
     def _is_of_another_kind(self, founding: Founding) -> bool:
         """Halt and return True if the chain of *founding* uses another state machine."""
