@@ -16,17 +16,23 @@ from unittest.mock import patch
 from rich.console import Console
 
 from composable_paxos import Accept
+from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import Decided, Envelope, IAmAt, SnapshotPart
-from multipaxos.instruments.cli.simulated_storage import disks_of
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
 from multipaxos.instruments.simulation.campaign import COMBINATIONS, CampaignPlan, RunReport, play
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.search import Search
+from multipaxos.machines.charter import Charter
+from multipaxos.runtime.messenger.address_book import AddressBook
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
 from multipaxos.speed.parts import Partitioning
 from multipaxos.speed.replay import Replaying
 from multipaxos.speed.transfer import OutgoingSnapshot
 from multipaxos.strategies.forwarding import Forwarding
+from multipaxos.strategies.recovery import Recovering
+from multipaxos.strategies.strangers import MeetingStrangers
 from multipaxos.strategies.sync import Synchronization
 from multipaxos.strategies.vouching import Vouching
 
@@ -78,6 +84,24 @@ def ignore_the_winner(right: Method, server: Express, envelope: Envelope, accept
     return right(server, replace(envelope, decided_by=server.paxos.state.accepted_id), accept)
 
 
+def recover_in_place(
+    right: Method, server: Recovering, instance: int, founding: Founding, snapshot: Snapshot
+) -> None:
+    """Change the members without a jump, so that no replay of the links reproduces the change."""
+    if snapshot.charter is None or not server.chain_id or founding.succeeds != server.chain_id:
+        right(server, instance, founding, snapshot)
+        return
+    server.founding, server.votes_from = founding, server.instance
+    charter = replace(snapshot.charter, since=server.instance - 1)
+    server.advance_instance(server.instance, replace(snapshot, charter=charter), learned=None)
+
+
+def keep_first_address(right: Method, book: AddressBook, charter: Charter, own: str) -> None:
+    """Take an address from the chain only for a server that has none."""
+    new = (each for each in charter.members if book.address_of(each.uid) is None)
+    right(book, replace(charter, members=tuple(new)), own)
+
+
 MISTAKES = {
     "lease respected from the bid": Mistake(bug="lease-respected-early", needs_master=True),
     "read past the link in flight": Mistake(bug="read-past-a-link", needs_master=True),
@@ -106,6 +130,22 @@ MISTAKES = {
     "express lane ignores the winner": Mistake(
         planted=instead(Express, "_follows_as_usual", ignore_the_winner), needs_master=True
     ),
+    "recovery is not saved": Mistake(planted=instead(Recovering, "install", recover_in_place)),
+    "intact server gives up its vote": Mistake(
+        planted=instead(Vouching, "_is_own_echo", lambda *_: False)
+    ),
+    "founding does not listen first": Mistake(
+        planted=instead(MeetingStrangers, "may_found_yet", lambda *_: True)
+    ),
+    "strangers are not heard": Mistake(
+        planted=instead(AddressBook, "meets_stranger", lambda *_: False)
+    ),
+    "local addresses beat the chain's": Mistake(
+        planted=instead(AddressBook, "follow", keep_first_address)
+    ),
+    "link too large to be sent": Mistake(
+        planted=instead(BaseReplicatedValue, "fits_link", lambda *_: True)
+    ),
     "no mistake": Mistake(),
 }
 
@@ -124,7 +164,7 @@ def reports(
     for generation in plan.generations(search):
         for run in generation:
             with mistake.planted():
-                report = play(run, disks_of=disks_of, audited=audited)
+                report = play(run, disks_of=disks_of, messengers=messenger_of, audited=audited)
             search.note(
                 run.number, run.plan, report.situations, messages=report.statistics.delivered
             )

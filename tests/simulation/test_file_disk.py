@@ -185,18 +185,14 @@ class WithoutSync(SimulatedFileSystem):
 
 
 def test_a_storage_that_does_not_sync_the_name_is_caught() -> None:
-    """I8: its save returns, and a power cut takes back what it renamed."""
+    """I8: its save returns, but a power cut would take back what it renamed."""
     disk = FileDisk("A", register_storage)
-    files = disk.files = WithoutSync()
+    disk.files = WithoutSync()
     storage = disk.open()
     storage.load()
-    storage.save(Save(state=FIRST))
-    storage.close()
 
-    files.lose_power(0.0)
-
-    with pytest.raises(InvariantViolation, match="I8 SavedBeforeSent"):
-        disk.open().load()
+    with pytest.raises(InvariantViolation, match=r"I8 SavedBeforeSent.* would load None"):
+        storage.save(Save(state=FIRST))
 
 
 class TearsRenamed(JsonStorage):
@@ -227,7 +223,8 @@ def test_a_storage_that_renames_before_it_syncs_is_left_with_a_torn_file() -> No
     disk = FileDisk("A", make_storage)
     storage = disk.open()
     storage.load()
-    storage.save(Save(state=FIRST))
+    with pytest.raises(InvariantViolation, match="could not load it"):
+        storage.save(Save(state=FIRST))
     storage.close()
 
     assert disk.lose_power(0.5) == "torn write"

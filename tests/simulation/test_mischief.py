@@ -128,8 +128,8 @@ def test_no_more_disks_are_lost_before_the_founding_than_the_first_rules_bear() 
     assert mischief.happened == {FaultKind.LOST_DISK: 1}
 
 
-def test_the_configured_servers_never_all_forget_the_chain() -> None:
-    """They know of no later members, so they would rightly found another one."""
+def test_the_only_configured_server_may_lose_its_disk() -> None:
+    """Its configuration names no later member, but these must keep it from founding again."""
     cluster = SimulatedCluster("ABC", founders="A", founded=True)
     cluster.start()
     for uid in "BC":
@@ -146,7 +146,7 @@ def test_the_configured_servers_never_all_forget_the_chain() -> None:
 
     cluster.run_for(3)
 
-    assert [cluster.servers[uid].disk.life for uid in "ABC"] == [0, 1, 0]
+    assert [cluster.servers[uid].disk.life for uid in "ABC"] == [1, 0, 0]
 
 
 def test_a_server_that_is_down_cannot_crash() -> None:

@@ -47,7 +47,7 @@ def test_half_of_the_runs_take_after_one_that_came_to_something_rare() -> None:
         stack = Combination(
             servers=run.plan.servers, master=run.plan.master, without=run.plan.without
         )
-        assert run.combination == stack.name
+        assert run.combination == ("with an operator" if run.plan.operations else stack.name)
 
 
 def test_a_run_depends_on_the_generations_before_its_own() -> None:

@@ -331,14 +331,3 @@ def test_a_server_that_never_catches_up_breaks_progress() -> None:
 def test_settings_that_are_drawn_exist() -> None:
     """A setting that is renamed is renamed there, too."""
     assert set(SETTINGS) <= {field.name for field in fields(Settings)}
-
-
-def test_no_varied_server_has_brevity_without_courtesy() -> None:
-    """A proposer without brevity could not count its votes, and would never finish a read."""
-    varieties = [draw_variety(number, "ABC", STACK) for number in range(200)]
-    servers = [server for variety in varieties for server in variety.servers.values()]
-
-    lacking = [server.without for server in servers if "courtesy" in server.without]
-
-    assert lacking
-    assert all("brevity" in without for without in lacking)

@@ -141,6 +141,12 @@ class Numbers(click.ParamType[tuple[int, ...]]):
     help="Add N spare servers, and an operator who changes the members.",
 )
 @click.option(
+    "--operations",
+    is_flag=True,
+    help="Add an operator who also stops, moves, wipes, restores and recovers servers, and use the "
+    "real codec and address book. Goes well with --spares and --storage log.",
+)
+@click.option(
     "--rate",
     metavar="R",
     type=Rate(),
@@ -166,7 +172,10 @@ class Numbers(click.ParamType[tuple[int, ...]]):
     help="Concentrate the limits, delays and faults on one part of the protocol.",
 )
 @click.option(
-    "--keep-faults", metavar="LIST", type=Numbers(), help="Keep only these faults, as in 1-3,7."
+    "--keep-faults",
+    metavar="LIST",
+    type=Numbers(),
+    help="Keep only these faults and operator's steps, as in 1-3,7.",
 )
 @click.option(
     "--keep-requests", metavar="LIST", type=Numbers(), help="Keep only these requests, as in 1-3,7."
@@ -308,6 +317,7 @@ def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
             "variety",
             "focus",
             "spares",
+            "operations",
             "keep_faults",
             "keep_requests",
             "switch_off",
@@ -367,5 +377,5 @@ def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> "Camp
         combinations=tuple(dict.fromkeys(combinations)),
         rates=RATES if options["rate"] is None else (pattern.rate,),
         pattern=pattern,
-        settled=frozenset(name for name in FREE if _is_given(name)),
+        settled=frozenset(name for name in (*FREE, "servers") if _is_given(name)),
     )

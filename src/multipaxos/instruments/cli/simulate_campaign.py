@@ -22,7 +22,7 @@ from multipaxos.instruments.cli.simulate_report import (
     tell_violation,
 )
 from multipaxos.instruments.cli.simulate_run import tell_smallest
-from multipaxos.instruments.cli.simulated_storage import disks_of
+from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
 from multipaxos.instruments.simulation.campaign import (
     CampaignPlan,
     CampaignRun,
@@ -43,7 +43,7 @@ from multipaxos.trace.colours import AMBER, GREEN, RED
 RUNS_ALONE = 5
 """Runs with a bug that this process tries before it starts others."""
 
-work = partial(play, disks_of=disks_of)
+work = partial(play, disks_of=disks_of, messengers=messenger_of)
 """What every process does with a run."""
 
 

@@ -8,13 +8,13 @@ from dataclasses import replace
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.instruments.cli.simulated_storage import disks_of
+from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaign import CampaignPlan, Tally
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.random_run import RandomRun, RunResult
+from multipaxos.instruments.simulation.random_run import RunResult
 from multipaxos.instruments.simulation.search import Search
 from multipaxos.instruments.simulation.statistics import MEANINGS, Sometimes, Statistics
 from multipaxos.machines.register import Register
@@ -77,6 +77,7 @@ def tell_plan(page: Page, plan: RunPlan) -> None:
     words += [] if plan.state == Register.kind else [f"state: {plan.state}"]
     words += [f"bug {plan.bug}"] if plan.bug is not None else []
     words += [f"focus on {plan.focus}"] if plan.focus is not None else []
+    words += ["with an operator"] if plan.operations else []
     words.append(f"faults: {plan.faults}")
     page.say(f"seed {plan.seed}: {', '.join(words)}", style="bold")
     variety = plan.draw_variety()
@@ -113,6 +114,9 @@ def tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Statis
     page.label("rounds", f"{statistics.rounds}, {statistics.wasted_rounds} of them wasted")
     happened = ", ".join(f"{kind} {count}" for kind, count in result.happened.items())
     page.label("faults", happened or "none")
+    if plan.operations:
+        taken = ", ".join(f"{kind} {count}" for kind, count in result.steps_taken.items())
+        page.label("operator's steps", taken or "none")
     seen = [f"{statistics.count_of(each)} {each}" for each in Sometimes]
     page.label("seen", ", ".join(seen))
 
@@ -228,7 +232,7 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
 
 def tell_disaster(page: Page, plan: RunPlan, original: RunPlan) -> None:
     """Print the run of *plan*, which was shrunk from *original*, as a diagram."""
-    run = RandomRun(replace(plan, traced=True), disks=disks_of(plan))
+    run = real_run(replace(plan, traced=True))
     violation: InvariantViolation | None = None
     try:
         run.play()
@@ -240,6 +244,8 @@ def tell_disaster(page: Page, plan: RunPlan, original: RunPlan) -> None:
         f"The smallest run found that shows it: {_size(plan)}, down from {_size(original)}.", "bold"
     )
     page.label("what happened", str(violation))
+    if steps := plan.step_schedule():
+        page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
     page.say()
     width = page.console.width if sys.stdout.isatty() else WIDTH_MAX
     for line in _shortened([*text_diagram(run.cluster.trace.events, width=width).split("\n")]):

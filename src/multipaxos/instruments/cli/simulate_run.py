@@ -17,7 +17,7 @@ from multipaxos.instruments.cli.simulate_report import (
     tell_result,
     tell_violation,
 )
-from multipaxos.instruments.cli.simulated_storage import disks_of
+from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
@@ -33,11 +33,7 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
         check_replaceable(trace)
     tell_plan(page, plan)
     counting = Counting()
-    run = RandomRun(
-        replace(plan, traced=trace is not None),
-        observers=(counting,),
-        disks=disks_of(plan),
-    )
+    run = real_run(replace(plan, traced=trace is not None), observers=(counting,))
     violation: InvariantViolation | None = None
     try:
         result = run.play()
@@ -84,7 +80,7 @@ def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> N
 def play_plan(plan: RunPlan) -> InvariantViolation | None:
     """Play *plan* on its own kind of disks; return the violation, if any."""
     try:
-        RandomRun(replace(plan, traced=False), disks=disks_of(plan)).play()
+        real_run(replace(plan, traced=False)).play()
     except InvariantViolation as violation:
         return violation
     return None

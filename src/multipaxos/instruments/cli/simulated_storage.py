@@ -1,15 +1,19 @@
-"""The storages of real servers, for the simulator, which must not import them."""
+"""The storages and messengers of real servers, for the simulator, which must not import them."""
 
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from composable_paxos import PeerID
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.simulation.addresses import Ask, Configuration, Messenger
 from multipaxos.instruments.simulation.cluster import CLUSTER
 from multipaxos.instruments.simulation.disk import Disk, SimulatedDisk
 from multipaxos.instruments.simulation.file_disk import FileDisk
 from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
 from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.storage import JsonStorage, LogStorage
@@ -38,6 +42,18 @@ def disks_of(plan: RunPlan) -> Callable[[PeerID], Disk]:
     if plan.storage == "json":
         return partial(FileDisk, make_storage=partial(json_storage, **settings))
     return partial(FileDisk, make_storage=partial(log_storage, **settings), steps=STEPS_OF_A_LOG)
+
+
+def messenger_of(replica: BaseReplicatedValue, configuration: Configuration, ask: Ask) -> Messenger:
+    """Return a real server's messenger. Most runs need none, so it is imported only now."""
+    from multipaxos.instruments.cli.simulated_messenger import SocketlessMessenger
+
+    return SocketlessMessenger(replica, configuration, ask)
+
+
+def real_run(plan: RunPlan, **options: Any) -> RandomRun:
+    """Return a run of *plan* with the real parts that it asks for."""
+    return RandomRun(plan, disks=disks_of(plan), messengers=messenger_of, **options)
 
 
 def _storage(

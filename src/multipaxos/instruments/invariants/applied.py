@@ -91,7 +91,7 @@ class Applied:
         """
         model = self.model
         self.position(uid, min(instance, model.length + 1))
-        prefix = model.prefixes[instance]
+        prefix = model.prefix(instance)
         if snapshot.charter != prefix.charter:
             raise InvariantViolation(
                 APPLIED_ONCE,
@@ -143,8 +143,8 @@ class Applied:
     def value(self, uid: PeerID, instance: int, value: State) -> None:
         """I7, I9: check the *value* that *uid* took over with the links below *instance*."""
         self.position(uid, instance)
-        if instance <= self.model.length and self.model.prefixes[instance].value != value:
-            held, right = states_apart(value, self.model.prefixes[instance].value)
+        if instance <= self.model.length and self.model.prefix(instance).value != value:
+            held, right = states_apart(value, self.model.prefix(instance).value)
             raise InvariantViolation(
                 APPLIED_ONCE,
                 instance - 1,

@@ -1,7 +1,7 @@
 """The checkers' own model of the state that the chosen links produce."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapshot, Update, Updates
@@ -50,7 +50,8 @@ class ChainModel:
     State: a *prefix* after each link (the first one is before link 0); which requests were *done*,
     in which link, and with which result; and, of the newest prefix, the sessions, least recently
     used first, of which at most *sessions_max* are remembered (until the chain has rules of its
-    own). A *backup* is what a chain begins with whose link 0 says so; its links go on at 1 here.
+    own). The prefixes of a successor begin at its *first* link. If it is founded with a *backup*,
+    that link is *backup_at*.
     """
 
     def __init__(self, machine: StateMachine, sessions_max: int) -> None:
@@ -58,8 +59,11 @@ class ChainModel:
         self._newest_machine = machine
         self.machine = machine
         self.prefixes = [Prefix(machine.initial(), None, {}, 0)]
+        self.first = 0
         self.done: dict[RequestID, Done] = {}
         self.backup: Snapshot | None = None
+        self.backup_at = 1
+        self._empty = self.prefixes[0]
         self._sessions_max = sessions_max
         self._quota_mib = 0
         self._charter: Charter | None = None
@@ -69,8 +73,27 @@ class ChainModel:
 
     @property
     def length(self) -> int:
-        """How many links are known without a gap."""
-        return len(self.prefixes) - 1
+        """The number of the first link that is not known."""
+        return self.first + len(self.prefixes) - 1
+
+    def prefix(self, instance: int) -> Prefix:
+        """Return the state before link *instance*, which is at most :attr:`length`."""
+        return self.prefixes[instance - self.first] if instance >= self.first else self._empty
+
+    def begin_at(self, first: int, snapshot: Snapshot) -> None:
+        """Skip to the link *first*, and take *snapshot* as the state before it."""
+        self.first, self._charter = first, snapshot.charter
+        self.machine = self._newest_machine.of_version(version_of_machine(self._charter))
+        self._forgotten_before = snapshot.forgotten_before
+        self._sessions = {
+            client: Done(session.sequence, session.link, session.result)
+            for client, session in snapshot.sessions.items()
+        }
+        self._checkpoints = [dict(self._sessions)]
+        sessions = len(self._sessions)
+        self.prefixes = [
+            Prefix(snapshot.value, snapshot.master, {}, sessions, (), self._charter, snapshot.time)
+        ]
 
     def add(self, link: Link) -> None:
         """Append what is chosen for the next link."""
@@ -85,8 +108,8 @@ class ChainModel:
             self._charter = charter_of(link)
             self.machine = self._newest_machine.of_version(version_of_machine(self._charter))
             if self.backup is not None:
-                value, time = self.backup.value, self.backup.time
-                self._forgotten_before = self.backup.forgotten_before
+                self.begin_at(self.backup_at, replace(self.backup, charter=self._charter))
+                return
         elif isinstance(link, Updates):
             if self._charter is not None:
                 self._sessions_max = self._charter.rules.sessions_max
@@ -111,12 +134,13 @@ class ChainModel:
 
     def charter_before(self, link: int) -> Charter | None:
         """Return the charter that counts on *link*, as far as the links before are known."""
-        return self.prefixes[min(link, self.length)].charter
+        return self.prefix(min(link, self.length)).charter
 
     def sessions_after(self, length: int) -> dict[str, Done]:
         """Return all sessions after the first *length* links."""
         if length == self.length:
             return self._sessions
+        length = max(0, length - self.first)
         place = (length + 1) // CHECKPOINT_LINKS
         sessions = dict(self._checkpoints[place])
         for prefix in self.prefixes[max(place * CHECKPOINT_LINKS, 1) : length + 1]:
@@ -129,7 +153,7 @@ class ChainModel:
 
     def results_in(self, link: int, read: Command) -> Iterator[Result]:
         """Yield what a *read* in *link*, or as of it, may have returned."""
-        prefix = self.prefixes[link + 1]
+        prefix = self.prefix(link + 1)
         machine = self.machine.at(prefix.time)
         for value in (prefix.value, *prefix.met):
             yield apply_safely(machine, value, read)[1]

@@ -9,6 +9,9 @@ from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.shown import states_apart
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
+TRANSFERS = frozenset({Decided, CatchUp, SnapshotPart})
+"""The kinds of message that carry links or state."""
+
 
 def check_transfer(envelope: Envelope, applied: Applied) -> None:
     """Check any links or state in *envelope*, whether or not its receiver will use them."""
@@ -24,7 +27,7 @@ def check_transfer(envelope: Envelope, applied: Applied) -> None:
 
 def _check_part(uid: PeerID, part: SnapshotPart, applied: Applied) -> None:
     applied.position(uid, min(part.at, applied.model.length + 1))
-    entries, whole = part.snapshot.value, applied.model.prefixes[part.at].value
+    entries, whole = part.snapshot.value, applied.model.prefix(part.at).value
     expected = whole
     if isinstance(whole, Map):
         expected = Map({key: whole[key] for key in entries if key in whole})

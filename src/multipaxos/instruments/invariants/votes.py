@@ -251,7 +251,9 @@ class Votes:
         if proposal_id.number <= 1 or proposal_id.uid not in self.quorums.bits:
             return
         self._judge(
-            partial(check_asked, self.quorums_on(link), self.records[link], link, proposal_id)
+            partial(
+                check_asked, self.quorums_on(link, value), self.records[link], link, proposal_id
+            )
         )
 
     def _judge(self, check: Callable[[], None]) -> None:

@@ -12,20 +12,23 @@ from typing_extensions import override
 
 from composable_paxos import Accepted, PaxosInstance, PeerID, Resolution
 from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.invariants.cluster import Invariants
 from multipaxos.instruments.invariants.leases import check_respected
-from multipaxos.instruments.invariants.transfers import check_transfer
+from multipaxos.instruments.invariants.names import PROGRESS
+from multipaxos.instruments.invariants.transfers import TRANSFERS, check_transfer
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.chains import Chains
 from multipaxos.instruments.simulation.server import SimulatedServer
 
 
 class Audit:
-    """Compares the learners, transfers and lease timers of *servers* with what is true."""
+    """Compares the learners, transfers, lives and lease timers of *servers* with what is true."""
 
-    def __init__(self, invariants: Invariants, servers: Mapping[PeerID, SimulatedServer]) -> None:
-        """Take the truth from *invariants*."""
-        self._invariants = invariants
+    def __init__(self, chains: Chains, servers: Mapping[PeerID, SimulatedServer]) -> None:
+        """Take the truth from the checkers of *chains*."""
+        self._chains = chains
         self._servers = servers
         self._audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = {}
 
@@ -37,19 +40,36 @@ class Audit:
         replica.roles = replica.paxos.__class__ = self._audited_roles[replica.roles]
 
     def _audited(self, roles: type[PaxosInstance]) -> type[PaxosInstance]:
-        votes, servers = self._invariants.votes, self._servers
+        chain_of, servers = self._chains.of, self._servers
 
         class Checked(PaxosInstance):
             @override
             def receive_accepted(self, message: Accepted) -> Resolution | None:
-                votes.counted(servers[self.uid].replica.instance, message, self.uid)
+                replica = servers[self.uid].replica
+                votes = chain_of(self.uid, replica.chain_id).invariants.votes
+                votes.counted(replica.instance, message, self.uid)
                 return super().receive_accepted(message)
 
         return type("Audited", (Checked, roles), {})
 
     def sent(self, envelope: Envelope) -> None:
         """I7, I9: check the links or the state that *envelope* carries."""
-        check_transfer(envelope, self._invariants.applied)
+        if type(envelope.message) in TRANSFERS:
+            chain = self._chains.of(envelope.sender, envelope.chain_id)
+            check_transfer(envelope, chain.invariants.applied)
+
+    def began_life(self, server: SimulatedServer, before: DurableState) -> None:
+        """I12: check that *server* gives up the life in *before* only for a reason."""
+        if server.disk.is_copy or before.chain_id != self._chains.current.name:
+            return
+        charter = before.snapshot.charter
+        if charter is not None and charter.names(server.uid, before.birth):
+            raise InvariantViolation(
+                PROGRESS,
+                before.instance,
+                f"{server.uid} gives up its vote although its disk is intact: a majority that "
+                "includes it could decide nothing",
+            )
 
     def after_event(self, server: SimulatedServer) -> None:
         """I10: check that *server* will respect the lease it knows of until that lease ends."""

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen, Outcome, RequestID
+from multipaxos.instruments.simulation.chains import Chain
 from multipaxos.machines.state_machine import Command, Result
 
 
@@ -14,8 +15,8 @@ class ClientCall:
     One client's request and its answer. Times are in seconds of true time.
 
     The client knows that the request is in no link below *since*. *tried* lists the servers it was
-    sent to. *outcome*, *returned_at* and *answered_by* are None until the answer arrives; then
-    *on_return* is called.
+    sent to. *outcome*, *returned_at*, *answered_by* and that server's *chain* are None until the
+    answer arrives; then *on_return* is called.
     """
 
     request_id: RequestID
@@ -27,6 +28,7 @@ class ClientCall:
     outcome: Outcome | None = None
     returned_at: float | None = None
     answered_by: PeerID | None = None
+    chain: Chain | None = None
 
     @property
     def answered(self) -> bool:

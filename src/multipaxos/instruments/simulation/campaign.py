@@ -15,9 +15,11 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.composition import MASTER_ONLY
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.addresses import MessengerFactory
 from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.disk import Disk
 from multipaxos.instruments.simulation.fault_plan import HARD_LEVELS, LEVELS
+from multipaxos.instruments.simulation.faults import SERVERS_MAX
 from multipaxos.instruments.simulation.focus import FOCUSES
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun, collecting_seldom
@@ -63,6 +65,15 @@ STORAGES = (*["simulated"] * 6, "log", "json")
 
 SPARES = (0, 0, 0, 1, 2)
 """The number of spare servers in a varied run. With spares, an operator changes the members."""
+
+OPERATIONS = 0.1
+"""The share of runs in which an operator follows a runbook, among the levels with any fault."""
+DECIDED_BY_OPERATIONS = ("focus", "seconds", "spares", "storage")
+"""A campaign adds no such operator if the user has set one of these."""
+OPERATIONS_SECONDS = 40.0
+FOUNDERS = (1, 1, 2, 3, 3)
+"""The size of an operator's cluster at first. Few founders soon become a minority."""
+MACHINES_OF_OPERATOR = 5
 
 INHERITED = 0.1
 """The share of varied runs that begin with a chain founded by the previous version."""
@@ -146,16 +157,36 @@ class CampaignPlan:
             founded=self.pattern.founded or rest % 2 == 1,
             rate=dice.choice("rate", self.rates),
         )
-        if dice.happens("focused", FOCUSED):
+        if self._draws_operations(plan, dice):
+            plan = self._operate(plan, dice)
+        elif dice.happens("focused", FOCUSED):
             plan = self._focus(plan, dice)
         if plan.focus is not None or dice.happens("varied", VARIED):
             plan = self._vary(plan, dice)
-        if search is not None:
+        if search is not None and not plan.operations:
             plan = search.lead(number, plan, dice.stream("search"))
-            combination = Combination(
-                servers=plan.servers, master=plan.master, without=plan.without
-            )
-        return CampaignRun(number=number, combination=combination.name, plan=plan)
+        combination = Combination(servers=plan.servers, master=plan.master, without=plan.without)
+        name = "with an operator" if plan.operations else combination.name
+        return CampaignRun(number=number, combination=name, plan=plan)
+
+    def _draws_operations(self, plan: RunPlan, dice: Dice) -> bool:
+        if plan.operations:
+            return True
+        is_free = plan.demands_progress and all(map(self._is_free, DECIDED_BY_OPERATIONS))
+        return is_free and plan.faults != "none" and dice.happens("operations", OPERATIONS)
+
+    def _operate(self, plan: RunPlan, dice: Dice) -> RunPlan:
+        """Return *plan* with an operator, and with what it needs in the fields that are free."""
+        servers = dice.choice("founders", FOUNDERS) if self._is_free("servers") else plan.servers
+        drawn: dict[str, Any] = {
+            "servers": servers,
+            "spares": min(max(1, MACHINES_OF_OPERATOR - servers), SERVERS_MAX - servers),
+            "storage": dice.choice("storage", ("log", "log", "log", "json")),
+            "seconds": OPERATIONS_SECONDS,
+        }
+        free: dict[str, Any] = {name: drawn[name] for name in drawn if self._is_free(name)}
+        rate = min(plan.rate, 1.0) if self.rates == RATES else plan.rate
+        return replace(plan, operations=True, rate=rate, **free)
 
     def _vary(self, plan: RunPlan, dice: Dice) -> RunPlan:
         """Return *plan* with random values in the fields that the user has not set."""
@@ -174,7 +205,8 @@ class CampaignPlan:
         }
         if plan.focus is not None:
             drawn |= {"storage": "simulated", "spares": 0, **FOCUSES[plan.focus].plan}
-        free = {name: drawn[name] for name in FREE if self._is_free(name)}
+        kept = DECIDED_BY_OPERATIONS if plan.operations else ()
+        free = {name: drawn[name] for name in FREE if self._is_free(name) and name not in kept}
         if "seconds" in free and self.rates == RATES:
             free["rate"] = drawn["rate"]
         return replace(plan, **free)
@@ -265,15 +297,26 @@ class RunReport:
 
 
 @collecting_seldom()
-def play(run: CampaignRun, *, disks_of: DisksOf, audited: bool = True) -> RunReport:
+def play(
+    run: CampaignRun,
+    *,
+    disks_of: DisksOf,
+    messengers: MessengerFactory | None = None,
+    audited: bool = True,
+) -> RunReport:
     """
     Play *run* and report on it. Campaign workers call this.
 
-    *disks_of* makes the servers' disks for the storage that a plan names.
+    *disks_of* makes the servers' disks for the storage that a plan names, and *messengers*
+    their messengers for a run with operations.
     """
     counting, witness = Counting(), Witness()
     random_run = RandomRun(
-        run.plan, observers=(counting, witness), disks=disks_of(run.plan), audited=audited
+        run.plan,
+        observers=(counting, witness),
+        disks=disks_of(run.plan),
+        messengers=messengers,
+        audited=audited,
     )
     witness.cluster = random_run.cluster
     violation: InvariantViolation | None = None

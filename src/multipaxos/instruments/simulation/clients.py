@@ -127,7 +127,7 @@ class SimulatedClient:
             self._cluster.retry(call, self._next_server(call, request))
 
     def _next_server(self, call: ClientCall, request: Request) -> PeerID:
-        uids = self._cluster.uids
+        uids = self._cluster.enabled() or self._cluster.uids
         return uids[(request.server_draw + len(call.tried)) % len(uids)]
 
     def _give_up(self, call: ClientCall) -> None:
@@ -139,19 +139,26 @@ def history_of(cluster: SimulatedCluster) -> list[Operation]:
     """
     Return what the clients of *cluster* saw: an unanswered call's outcome is unknown.
 
-    Changes to members and rules are left out, because they are not state machine commands.
+    Changes to members and rules are left out, because they are not state machine commands. An
+    answer counts as unknown if a recovery or a restore gave up its link, or a stray chain gave it.
     """
     done = cluster.invariants.applied.model.done
     return [
         operation_of(
             call.request_id,
             call.command,
-            call.outcome,
+            call.outcome if _still_counts(call, cluster) else None,
             called_at=call.called_at,
-            returned_at=call.returned_at,
+            returned_at=call.returned_at if _still_counts(call, cluster) else None,
             tries=len(call.tried),
             link=done[call.request_id].link if call.request_id in done else None,
         )
         for call in cluster.calls.values()
         if call.command[0] != MULTIPAXOS
     ]
+
+
+def _still_counts(call: ClientCall, cluster: SimulatedCluster) -> bool:
+    if not isinstance(call.outcome, Chosen) or call.chain is None or call.returned_at is None:
+        return True
+    return cluster.chains.keeps(call.chain, call.outcome.link, call.returned_at)

@@ -172,6 +172,10 @@ class SimulatedClock:
         """Run *stall* when the server reads this clock for the *count*-th time from now."""
         self._stalls.append((count, stall))
 
+    def cancel_stalls(self) -> None:
+        """Cancel the stalls that wait for a reading."""
+        self._stalls.clear()
+
     def call_later(self, delay_seconds: float, action: Action) -> Action:
         """Call *action* in *delay_seconds* of this clock; return a function that cancels it."""
         call = self._next_call

@@ -63,6 +63,8 @@ class Copies(ClusterObserver):
         return any(self._restore(uid, copy) for copy in reversed(recent))
 
     def _restore(self, uid: PeerID, copy: DurableState) -> bool:
+        if copy.chain_id != self._cluster.chains.current.name:
+            return False
         if not self._can_start_from_it(uid) or not self._can_be_told(uid, copy):
             return False
         self._cluster.put_back(uid, copy)
@@ -87,9 +89,7 @@ class Copies(ClusterObserver):
         disk = self._cluster.servers[uid].disk
         if disk.full or disk.fails or disk.cut is not None:
             return False
-        equipment = self._cluster.equipment.get(uid)
-        started_with = self._cluster.replica_class if equipment is None else equipment.replica_class
-        return issubclass(started_with, Vouching)
+        return issubclass(self._cluster.class_of(uid), Vouching)
 
     def _can_be_told(self, uid: PeerID, copy: DurableState) -> bool:
         """Tell whether every quorum of the copy's members knows of a vote that the copy lacks."""

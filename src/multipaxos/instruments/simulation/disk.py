@@ -37,7 +37,8 @@ class Disk(ABC):
     A server's durable storage and its faults.
 
     State: the *state* and *history* of the last completed save, which must survive; the file's
-    *life*, which each wipe increments; the lock holder; and pending faults. *full* persists, while
+    *life*, which each wipe increments; whether that life began with an older copy (*is_copy*); the
+    lock holder; and pending faults. *full* persists, while
     *fails*, *cut* and *stall* hit the next save. *amount*, from zero to one, is how far an
     interrupted save gets. *in_flight* is that save's outbox, if known; it becomes *survived* if a
     later process loads its state. Each save counts as *save_seconds* of *busy_seconds*, but only
@@ -49,6 +50,7 @@ class Disk(ABC):
         self.state: DurableState | None = None
         self.history: list[DecidedLink] = []
         self.life = 0
+        self.is_copy = False
         self.saves = 0
         self.save_seconds = 0.0
         self.busy_seconds = 0.0
@@ -83,6 +85,7 @@ class Disk(ABC):
         self.history = []
         self.in_flight = None
         self.life += 1
+        self.is_copy = False
         self._wipe()
 
     def load(self) -> DurableState | None:

@@ -10,9 +10,11 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
+from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.disk import Disk, PowerCut
 from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
-from multipaxos.runtime.ports import Storage
+from multipaxos.runtime.ports import Storage, StorageError
 
 StorageFactory: TypeAlias = Callable[[SimulatedFileSystem, PeerID], Storage]
 """Creates a real server's storage on a given file system."""
@@ -23,7 +25,7 @@ STEPS_OF_A_SAVE = range(1, 9)
 
 class FileDisk(Disk):
     """
-    A disk that holds the files written by a real storage.
+    A disk that holds the files written by a real storage, and loads a copy after each save.
 
     State beyond the base class's: the *files*, and the storage of the process that holds them.
     """
@@ -58,6 +60,24 @@ class FileDisk(Disk):
             self._storage.save(save)
         finally:
             self.files.before_step = lambda: None
+        self._check_durable(save.state)
+
+    def _check_durable(self, state: DurableState) -> None:
+        """I8: if the power failed now, the next process would load *state*."""
+        storage = self._make_storage(self.files.after_power_cut(), self._uid)
+        try:
+            found = storage.load()
+        except StorageError as error:
+            why = f"could not load it: {error}"
+        else:
+            if found == state:
+                return
+            why = f"would load {found}, not {state}"
+        raise InvariantViolation(
+            SAVED_BEFORE_SENT,
+            state.instance,
+            f"{self._uid} has saved its state, but after a restart it {why}",
+        )
 
     @override
     def _wipe(self) -> None:

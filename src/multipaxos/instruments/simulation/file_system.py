@@ -187,6 +187,13 @@ class SimulatedFileSystem:
                 lost = torn or lost
         return lost
 
+    def after_power_cut(self) -> "SimulatedFileSystem":
+        """Return another file system with only what is durable in this one."""
+        copy = SimulatedFileSystem()
+        for path, content in self._durable_names.items():
+            copy._names[path] = copy._durable_names[path] = type(content)(content.durable)
+        return copy
+
     def wipe(self) -> None:
         """Lose all files."""
         self._names.clear()

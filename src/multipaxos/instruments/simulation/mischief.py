@@ -1,6 +1,6 @@
 """Injects scheduled faults into a cluster, and repairs each when its time is up."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -11,8 +11,9 @@ from multipaxos.instruments.simulation.copies import Copies
 from multipaxos.instruments.simulation.disk import Cut
 from multipaxos.instruments.simulation.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.faults import Fault, Pair, between
+from multipaxos.instruments.simulation.majorities import can_decide, draw_majority
 from multipaxos.instruments.simulation.moments import Aim
-from multipaxos.machines.charter import Charter, quorums_of
+from multipaxos.machines.charter import quorums_of
 
 READINGS_MAX = 4
 """An event reads its clock a few times; a stall may come at any of them."""
@@ -40,7 +41,8 @@ class Mischief:
 
     Clocks drift by up to *clock_error* of true time. State: whether it is *stopped*, and which
     servers are *gone* for good; how often each kind of fault *happened* (a server that is down
-    cannot crash); the wires that each active partition cuts; and *copies* of disks.
+    cannot crash); the wires that each active partition cuts; and *copies* of disks. It
+    *spares disks* while an operator counts on the servers that have their state.
     """
 
     def __init__(
@@ -48,6 +50,8 @@ class Mischief:
     ) -> None:
         """Prepare the faults without scheduling them."""
         self.stopped = False
+        self.spares_disks = False
+        self._stops = 0
         self.gone: tuple[PeerID, ...] = ()
         self.happened: dict[FaultKind, int] = {}
         self._cluster = cluster
@@ -73,6 +77,11 @@ class Mischief:
             FaultKind.CLOCK: self._change_clock,
         }
 
+    @property
+    def in_doubt(self) -> bool:
+        """Whether a server has yet to discover that its disk is an older copy."""
+        return self._copies.in_doubt
+
     def start(self) -> None:
         """Plan all faults; those with an aim wait for their moment."""
         for fault in self._faults:
@@ -97,6 +106,7 @@ class Mischief:
     def stop(self, gone: Gone = Gone.NOBODY) -> None:
         """Restart all servers and heal the network, except for a minority that stays *gone*."""
         self.stopped = True
+        self._stops += 1
         cluster = self._cluster
         victims = self.gone = self._choose_victims() if gone is not Gone.NOBODY else ()
         self._cuts.clear()
@@ -106,6 +116,7 @@ class Mischief:
         self._cut_wires()
         for server in cluster.servers.values():
             cluster.mend_disk(server.uid)
+            cluster.cancel_stalls(server.uid)
             if gone is Gone.DEAD and server.uid in victims:
                 cluster.crash(server.uid)
                 continue
@@ -113,31 +124,33 @@ class Mischief:
                 cluster.resume(server.uid)
             cluster.start(server.uid)
 
+    def resume(self) -> None:
+        """Go on with the faults that are still to come."""
+        self.stopped = False
+
     def _choose_victims(self) -> tuple[PeerID, ...]:
         """
-        Return as many servers as the cluster can do without.
+        Return as many servers as the cluster can do without, drawn at random.
 
         They include servers that lost their memory and do not vote yet, since these already count
         against the failures that the cluster tolerates.
         """
-        uids, can_decide = self._cluster.uids, self._can_decide
-        left = list(uids)
-        if not can_decide(left) or self._copies.in_doubt:
+        if self.in_doubt:
             return ()
-        for uid in uids:
-            rest = [other for other in left if other != uid]
-            left = rest if can_decide(rest) else left
-        return tuple(uid for uid in uids if uid not in left)
+        majority = draw_majority(self._cluster, self._cluster.rng)
+        return tuple(uid for uid in self._cluster.enabled() if uid not in majority)
 
     def _strike(self, fault: Fault) -> None:
-        if self.stopped or (fault.kind in FATAL and self._copies.in_doubt):
+        if self.stopped or (fault.kind in FATAL and self.in_doubt):
             return
         if self._strikes[fault.kind](fault):
             self.happened[fault.kind] = self.happened.get(fault.kind, 0) + 1
 
     def _mend_after(self, fault: Fault, mend: Callable[[], None]) -> None:
+        stops = self._stops
+
         def act() -> None:
-            if not self.stopped:
+            if self._stops == stops:
                 mend()
 
         self._cluster.time.call_at(self._cluster.time.now + fault.seconds, act)
@@ -191,10 +204,8 @@ class Mischief:
         a copy from just before its moment.
         """
         cluster, uid = self._cluster, fault.server(self._cluster.uids)
-        others = [other for other in cluster.uids if other != uid]
-        if not self._can_decide(others) and not self._can_found(others):
-            return False
-        if self._is_last_founder_who_knows(uid):
+        others = [other for other in cluster.enabled() if other != uid]
+        if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
             return False
         cluster.crash(uid)
         is_rolled_back = fault.aim is not None and self._copies.roll_back(uid)
@@ -280,39 +291,6 @@ class Mischief:
     def _cut_wires(self) -> None:
         """Block every wire that an active partition cuts."""
         self._cluster.set_blocked(pair for pairs in self._cuts.values() for pair in pairs)
-
-    def _can_decide(self, uids: Sequence[PeerID]) -> bool:
-        """
-        Tell whether *uids* can decide alone under every membership still in use.
-
-        Only one server may know of a membership change. The old members must then decide it again
-        before the new ones can continue.
-        """
-        invariants = self._cluster.invariants
-        return all(
-            invariants.quorums.of(charter).can_decide([u for u in uids if self._votes(u, charter)])
-            for charter in self._charters()
-        )
-
-    def _is_last_founder_who_knows(self, uid: PeerID) -> bool:
-        """Tell whether the configured servers would found a second chain if *uid* forgot this."""
-        states = {each: self._cluster.servers[each].disk.state for each in self._cluster.founders}
-        return [each for each, state in states.items() if state and state.founding] == [uid]
-
-    def _charters(self) -> Iterator[Charter | None]:
-        """Yield the newest charter, and those that disks hold."""
-        yield self._cluster.invariants.applied.model.prefixes[-1].charter
-        for server in self._cluster.servers.values():
-            state = server.disk.state
-            if state is not None and state.snapshot.charter is not None:
-                yield state.snapshot.charter
-
-    def _votes(self, uid: PeerID, charter: Charter | None) -> bool:
-        """Tell whether *charter* names *uid* in the life that its disk records."""
-        state = self._cluster.servers[uid].disk.state
-        if state is None or state.founding is None or charter is None:
-            return False
-        return charter.names(uid, state.birth)
 
     def _can_found(self, uids: Sequence[PeerID]) -> bool:
         """Tell whether enough of *uids* will vote after link 0, whichever lives that names."""

@@ -48,6 +48,7 @@ class LostBecause(StrEnum):
     LOSS = "lost"
     PARTITION = "partition"
     RECEIVER_DOWN = "receiver is down"
+    ADDRESS = "unknown address"
 
 
 class Addressed(Protocol):

@@ -6,7 +6,7 @@ from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.chain.effects import Timer
+from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.invariants.cluster import ServerCheck
 from multipaxos.instruments.simulation.disk import Disk
@@ -30,15 +30,16 @@ class ServerObserver:
         trace: TraceObserver,
         on_timer: Callable[[Timer], None],
         disk: Disk,
-        others: Sequence[object] = (),
+        others: Sequence[object],
+        check_saved: Callable[[Outbox], None],
     ) -> None:
-        """Connect the observers; *disk* is the server's."""
+        """Connect the observers; *disk* is the server's, and *check_saved* checks its saves."""
         traces = (trace,) if trace.sinks else ()
         watching = (*traces, *others)
         self.sent: Call = together((*calls_of("sent", watching), check.sent))
         # If the process dies right after the save, the checkers see the save but nothing is sent.
         self.saved: Call = together(
-            (*calls_of("saved", watching), check.saved, lambda _outbox: disk.die_if_due())
+            (*calls_of("saved", watching), check_saved, lambda _outbox: disk.die_if_due())
         )
         self.timer_set: Call = together(
             (*calls_of("timer_set", watching), lambda timer, _seconds: on_timer(timer))
@@ -69,6 +70,10 @@ class Transmissions:
         # The entry keeps the envelope alive, so that its id cannot be reused.
         self._numbers[id(envelope)] = (envelope, self.newest)
         return self.newest
+
+    def copy(self, envelope: Envelope, decoded: Envelope) -> None:
+        """Give the number of *envelope* to what was *decoded* from it."""
+        self._numbers[id(decoded)] = (decoded, self.number(envelope))
 
     def number(self, envelope: Envelope) -> int:
         """Return the number of *envelope*; an injected one, which no server sent, gets one now."""

@@ -1,15 +1,24 @@
 """An operator who changes the members and the rules of a cluster while everything else goes on."""
 
 from collections.abc import Iterator
+from functools import partial
 from random import Random
 
+from typing_extensions import override
+
 from composable_paxos import PeerID
-from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.invariants.names import PROGRESS
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
+from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 
 PAUSE_SECONDS = 3.0
 """The operator's average pause between two changes."""
+
+RESPONSE_SECONDS = 1.0
+"""The time from a halt until an operator acts on it."""
 
 SESSIONS_MAX = 10_000
 """The session limit that the operator sets; high enough that no client is forgotten."""
@@ -46,7 +55,10 @@ class Operator:
         if self.stopped:
             return
         self._plan_next()
-        there = self._cluster.live()
+        cluster = self._cluster
+        there = [
+            each for each in cluster.live() if cluster.chain_of(each) is cluster.chains.current
+        ]
         if not there:
             return
         server = self._rng.choice(there)
@@ -74,6 +86,41 @@ class Operator:
         for uid in members if len(members) > 1 else ():
             yield ("MEMBERS", "REMOVE", since, uid)
         yield ("RULES", "SET", since, "sessions_max", str(SESSIONS_MAX + self._rng.randrange(9)))
+
+
+class OnCall(ClusterObserver):
+    """
+    Does what a server asks for when it halts because it keeps a stray or superseded chain.
+
+    The code that builds the *cluster* sets that attribute. If it *is strict*, no other server may
+    halt for good.
+    """
+
+    cluster: SimulatedCluster
+
+    def __init__(self, *, is_strict: bool) -> None:
+        """Be ready for a call."""
+        self._is_strict = is_strict
+
+    @override
+    def halted(self, reason: str) -> None:
+        """Plan to start the server without its state."""
+        cluster = self.cluster
+        server = cluster.servers[cluster.acting]
+        if server.driver is None or not server.driver.halted_for_good:
+            return
+        chain_id = server.replica.chain_id
+        if chain_id not in ("", cluster.chains.current.name):
+            at = cluster.time.now + RESPONSE_SECONDS
+            cluster.time.call_at(at, partial(self._start_without_state, server, chain_id))
+        elif self._is_strict:
+            raise InvariantViolation(PROGRESS, None, f"{server.uid} halts for good: {reason}")
+
+    def _start_without_state(self, server: SimulatedServer, chain_id: str) -> None:
+        if server.disk.state is not None and server.disk.state.chain_id == chain_id:
+            self.cluster.crash(server.uid)
+            self.cluster.wipe(server.uid)
+            self.cluster.start(server.uid)
 
 
 def _addresses(uid: PeerID) -> tuple[str, str]:

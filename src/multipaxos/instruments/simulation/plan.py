@@ -21,6 +21,7 @@ from multipaxos.instruments.simulation.fault_plan import (
 )
 from multipaxos.instruments.simulation.faults import SERVERS_MAX, Fault, draw_faults
 from multipaxos.instruments.simulation.focus import FOCUSES, focused
+from multipaxos.instruments.simulation.steps import Step, draw_steps
 from multipaxos.instruments.simulation.variety import Variety, draw_variety
 from multipaxos.instruments.simulation.weather import CALM
 from multipaxos.instruments.simulation.workload import (
@@ -61,6 +62,7 @@ class RunPlan:
     servers that the founders do not know, and an operator who changes the members. An *inherited*
     chain was founded by an older version and does not record its members yet. A *focus* names the
     part of the protocol on which the variety concentrates; by default, the seed selects a variety.
+    With *operations*, the operator follows a runbook instead, which includes disasters.
 
     Raises PlanError if the plan is invalid.
     """
@@ -90,6 +92,7 @@ class RunPlan:
     variety: int | None = None
     spares: int = 0
     focus: str | None = None
+    operations: bool = False
 
     def __post_init__(self) -> None:
         """Validate the plan."""
@@ -117,6 +120,8 @@ class RunPlan:
                 commands_of(self.machine, Random(0))
         except (UnknownMachineError, NoCommandError) as error:
             raise PlanError(str(error)) from error
+        if self.operations and not self.demands_progress:
+            raise PlanError("an operator needs the strategies resolution and sync")
         for part in self.switched_off:
             _refuse_unless(part in PARTS, f"one of {', '.join(PARTS)}", part)
 
@@ -153,6 +158,11 @@ class RunPlan:
         return replace(self.settings, sessions_max=self.sessions)
 
     @property
+    def changes_members(self) -> bool:
+        """Whether there is an operator."""
+        return self.spares > 0 or self.operations
+
+    @property
     def demands_progress(self) -> bool:
         """Whether every request must be answered in the end, which takes resolution and sync."""
         return not {"resolution", "sync"} & set(self.without)
@@ -180,6 +190,9 @@ class RunPlan:
         variety = draw_variety(number, self.uids, self.strategies)
         if self.focus is not None:
             variety = focused(variety, FOCUSES[self.focus], Dice(f"{number}/focus"))
+        if self.changes_members:
+            # Without it, a server hears only the members that its own files name.
+            variety = variety.keeping("strangers")
         if self.faults == "none":
             variety = replace(variety, distance=0.0)
         if self.faults not in HARD_LEVELS:
@@ -192,7 +205,7 @@ class RunPlan:
         # While a master holds its lease, no other server can gather an enlarged acceptance quorum,
         # so all must forward. With changing members, too few may remain for such a quorum.
         all_forward = self._all_have(variety, "forwarding")
-        can_shift = not self.spares and (variety.shifted >= 0 or all_forward)
+        can_shift = not self.changes_members and (variety.shifted >= 0 or all_forward)
         return variety if can_shift else replace(variety, shifted=0)
 
     def _all_have(self, variety: Variety, *strategies: str) -> bool:
@@ -213,6 +226,13 @@ class RunPlan:
         if self.kept_faults is None:
             return drawn
         return tuple(fault for fault in drawn if fault.number in self.kept_faults)
+
+    def step_schedule(self) -> tuple[Step, ...]:
+        """Return the operator's steps that are kept."""
+        drawn = draw_steps(self.seed, self.seconds) if self.operations else ()
+        if self.kept_faults is None:
+            return drawn
+        return tuple(step for step in drawn if step.number in self.kept_faults)
 
     def request_schedule(self) -> tuple[Request, ...]:
         """Return the requests that are kept."""
@@ -254,6 +274,7 @@ class RunPlan:
         words.extend(["--founded"] if self.founded else [])
         words.extend(["--inherited"] if self.inherited else [])
         words.extend([f"--spares {self.spares}"] if self.spares else [])
+        words.extend(["--operations"] if self.operations else [])
         words.extend([] if self.variety is None else [f"--variety {self.variety}"])
         words.extend([] if self.focus is None else [f"--focus {self.focus}"])
         for option, numbers in (

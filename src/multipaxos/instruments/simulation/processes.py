@@ -7,14 +7,16 @@ from typing import Any
 from typing_extensions import override
 
 from composable_paxos import PeerID
-from multipaxos.chain.effects import Answer
+from multipaxos.chain.effects import Answer, Outbox
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Membership
 from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
 from multipaxos.instruments.simulation.audit import Audit
+from multipaxos.instruments.simulation.chains import Chain
 from multipaxos.instruments.simulation.clock import Action
 from multipaxos.instruments.simulation.disk import PowerCut
+from multipaxos.instruments.simulation.network import LostBecause
 from multipaxos.instruments.simulation.observers import (
     ServerObserver,
 )
@@ -28,24 +30,45 @@ class Processes(Staging):
     """
     The servers as processes: they start, take events, stall, and end.
 
-    State: the *acting* server, whose event is in progress or came last; the *audit*, if any.
+    State: the *acting* server, whose event is in progress or came last; the *audit*, if any; and
+    whether the run *expects stray chains*, which are a violation otherwise.
     """
 
     def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:
         """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
         super().__init__(*arguments, **options)
         self.acting = self.uids[0]
-        self.audit = Audit(self.invariants, self.servers) if audited else None
+        self.expects_stray_chains = False
+        self.audit = Audit(self.chains, self.servers) if audited else None
 
     def start(self, *uids: PeerID) -> None:
-        """Start the processes of *uids*; by default, of all servers that are down."""
+        """Start the processes of *uids*; by default, of all that are down. They must be enabled."""
         for uid in uids or self.uids:
-            if not self.servers[uid].up:
+            if self.servers[uid].is_enabled and not self.servers[uid].up:
                 self._start(self.servers[uid])
 
     def restart(self, uid: PeerID) -> None:
         """Start *uid* again, from its disk."""
         self.start(uid)
+
+    def prepare_to_stop(self, uid: PeerID) -> None:
+        """Tell the process of *uid*, which must be up, that it is about to be stopped."""
+        server = self.servers[uid]
+        assert server.driver is not None, f"{uid} is down"
+        server.gate.run(partial(server.driver.run, server.replica.prepare_to_stop))
+
+    def stop(self, uid: PeerID) -> None:
+        """End the process of *uid* between two events, after any save in the background."""
+        server = self.servers[uid]
+        driver = server.driver
+
+        def end() -> None:
+            assert driver is not None
+            driver.stop()
+            self._end(server, "stopped")
+
+        if driver is not None:
+            server.gate.run(end)
 
     def crash(self, uid: PeerID) -> None:
         """End the process of *uid* at once, as ``kill -9`` does: memory is lost, the disk stays."""
@@ -82,6 +105,14 @@ class Processes(Staging):
         """Return the servers that are up."""
         return [server for server in self.servers.values() if server.up]
 
+    def enabled(self) -> list[PeerID]:
+        """Return the servers that no operator keeps down."""
+        return [uid for uid, server in self.servers.items() if server.is_enabled]
+
+    def chain_of(self, server: SimulatedServer) -> Chain:
+        """Return the chain that *server*, which must be up, keeps or is about to found."""
+        return self.chains.of(server.uid, server.replica.chain_id)
+
     def trusting(self) -> list[PeerID]:
         """Return the servers that believe now that they may answer reads alone."""
         return [server.uid for server in self.servers.values() if server.trusts_lease]
@@ -92,6 +123,8 @@ class Processes(Staging):
             self.audit.sent(envelope)
         if self.is_manual:
             self.manual.send(envelope)
+        elif self.addresses.are_real and not self.addresses.post(envelope):
+            self.dropped(envelope, LostBecause.ADDRESS)
         else:
             self.network.send(envelope)
 
@@ -113,13 +146,7 @@ class Processes(Staging):
 
     def _start(self, server: SimulatedServer) -> None:
         disk = server.disk
-        observer = ServerObserver(
-            self.invariants.observer(server.uid),
-            server.trace,
-            server.note_timer,
-            disk,
-            self.observers,
-        )
+        observer = self._observer_of(server)
         try:
             storage = disk.open()
             state = storage.load()
@@ -128,6 +155,7 @@ class Processes(Staging):
             server.halted = str(error)
             server.trace.halted(server.halted)
             return
+        self._expect_stray_chain(server.uid)
         server.starts += 1
         server.halted = None
         server.trace.started(memory=state is not None)
@@ -145,6 +173,9 @@ class Processes(Staging):
             state=state,
             rng=Random(f"{self.seed}/{server.uid}/{server.starts}"),
         )
+        if replica.founding is not None:
+            server.backup = None
+        replica.backup = replica.backup or server.backup
         if self.is_founded and server.starts == 1 and isinstance(replica, Vouching):
             # The run begins in the middle: nobody has just started, or forgotten anything.
             replica.waits = False
@@ -159,12 +190,46 @@ class Processes(Staging):
             observer=observer,
             on_answer=lambda answer: self._answered(server.uid, answer),
             on_halt=lambda reason: self._halted(server, reason),
+            on_charter=self.addresses.connect(replica, server.ask_where),
             stopwatch=lambda: disk.busy_seconds,
             worker=server.worker,
         )
         if disk.cut or disk.fails:
             server.note_outboxes()
         server.gate.run(server.driver.start)
+
+    def _observer_of(self, server: SimulatedServer) -> ServerObserver:
+        """Return the observer of a new process, whose checkers are those of the chain it saves."""
+        uid, on_disk = server.uid, self.chains.on_disk
+        check = on_disk(uid, server.disk.state).invariants.observer(uid)
+
+        def check_saved(outbox: Outbox) -> None:
+            assert outbox.save is not None
+            state = outbox.save.state
+            before = check.before
+            if before is not None and state.founding and state.founding is before.founding:
+                if state.birth != before.birth and self.audit is not None:
+                    self.audit.began_life(server, before)
+                check.saved(outbox)
+                return
+            check.cluster = on_disk(uid, state).invariants
+            check.saved(outbox)
+            # A vote in this very save may have founded the chain.
+            on_disk(uid, state)
+
+        return ServerObserver(
+            check, server.trace, server.note_timer, server.disk, self.observers, check_saved
+        )
+
+    def _expect_stray_chain(self, uid: PeerID) -> None:
+        """Allow another founding if no server in the configuration of *uid* remembers the last."""
+        if not self.expects_stray_chains:
+            return
+        states = {each: server.disk.state for each, server in self.servers.items()}
+        blank = [each for each, state in states.items() if state is None or state.is_blank]
+        if {*self.listed_by(uid)} <= {*blank}:
+            members = [each for each, state in states.items() if state and state.founding]
+            self.chains.expect_founding([*blank, *members])
 
     @override
     def _perform(self, server: SimulatedServer, action: Action) -> None:
@@ -186,8 +251,9 @@ class Processes(Staging):
                     self.crash(server.uid)
         server.clock.in_event = False
         if server.trusts_lease:
-            self.invariants.judge(
-                lambda: self.invariants.leases.look(server.uid, lambda: server.trusts_lease)
+            invariants = self.chain_of(server).invariants
+            invariants.judge(
+                lambda: invariants.leases.look(server.uid, lambda: server.trusts_lease)
             )
         if self.audit is not None:
             self.audit.after_event(server)
@@ -260,20 +326,37 @@ class Processes(Staging):
             if not server.mail:
                 server.gate.run(partial(self._read_mail, server))
             server.mail.append(envelope)
+        elif self.addresses.are_real:
+            server.mail.append(envelope)
+            self._perform(server, partial(self._read_mail, server))
         else:
             self._perform(server, partial(driver.receive, envelope))
         return True
 
     def _read_mail(self, server: SimulatedServer) -> None:
-        """Deliver in one batch the messages that arrived while *server* was paused."""
+        """Deliver in one batch the messages that wait for *server*, as after a pause."""
         mail, server.mail = server.mail, []
         assert server.driver is not None, "a process that ended has no mail"
-        server.driver.receive(*mail)
+        if self.addresses.are_real:
+            mail = [opened for envelope in mail if (opened := self._open(envelope))]
+        if mail:
+            server.driver.receive(*mail)
+
+    def _open(self, envelope: Envelope) -> Envelope | None:
+        opened = self.addresses.collect(envelope)
+        if opened is None:
+            self.dropped(envelope, LostBecause.ADDRESS)
+        elif self.traced:
+            self.transmissions.copy(envelope, opened)
+        return opened
 
     def _answered(self, uid: PeerID, answer: Answer) -> None:
         call = self.calls[answer.request_id]
-        self.invariants.check_return(uid, call.command, answer, earlier=call.outcome)
+        chain = self.chain_of(self.servers[uid])
+        earlier = call.outcome if call.chain is chain else None
+        chain.invariants.check_return(uid, call.command, answer, earlier=earlier)
         if call.outcome is None:
+            call.chain = chain
             call.outcome = answer.outcome
             call.answered_by = uid
             call.returned_at = self.time.now
@@ -281,13 +364,13 @@ class Processes(Staging):
             call.on_return()
 
     @override
-    def _chosen(self, chosen: ChosenLink) -> None:
+    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
         chooser, began = self.servers[self.acting], self.time.now
         if chooser.driver is not None:
             began = chooser.clock.true_time(chooser.event_began)
-        self.invariants.judge(
+        chain.invariants.judge(
             partial(
-                self.time_watch.chosen, chosen.link, chosen.value, began=began, now=self.time.now
+                chain.time_watch.chosen, chosen.link, chosen.value, began=began, now=self.time.now
             )
         )
         if self.traced:

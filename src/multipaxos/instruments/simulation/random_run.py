@@ -9,7 +9,7 @@ is judged (I11).
 import gc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from random import Random
 
@@ -20,6 +20,7 @@ from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
+from multipaxos.instruments.simulation.addresses import MessengerFactory
 from multipaxos.instruments.simulation.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.commands import Commands, commands_of
@@ -29,8 +30,10 @@ from multipaxos.instruments.simulation.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.faults import Fault
 from multipaxos.instruments.simulation.mischief import Mischief
 from multipaxos.instruments.simulation.moments import Lookout
-from multipaxos.instruments.simulation.operator import Operator
+from multipaxos.instruments.simulation.operator import OnCall, Operator
 from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.runbook import Runbook
+from multipaxos.instruments.simulation.steps import StepKind
 from multipaxos.instruments.simulation.stragglers import Stragglers
 from multipaxos.instruments.simulation.weather import CALM, NONE
 from multipaxos.instruments.simulation.workload import Request
@@ -64,7 +67,7 @@ LOOKS_MAX = 4
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunResult:
     """
-    The counts of a run, including how often each kind of fault *happened*.
+    The counts of a run: the faults that *happened* and the operator's *steps_taken*, by kind.
 
     *requests* end up *answered*, *refused* or *unknown*. Among the answered ones,
     *answered_elsewhere* counts those not answered by the first server tried; *failed_conditions*
@@ -73,6 +76,7 @@ class RunResult:
     """
 
     happened: Mapping[FaultKind, int]
+    steps_taken: Mapping[StepKind, int] = field(default_factory=dict)
     links: int
     requests: int
     answered: int
@@ -93,7 +97,7 @@ class RandomRun:
 
     *replica_class* and *driver_class* replace the default classes, to plant mistakes. *disks*
     creates the servers' disks, and *observers* see every event. Unless it is *audited*, a run
-    fails only when a wrong state has done harm.
+    fails only when a wrong state has done harm. A run with operations uses *messengers*.
     """
 
     def __init__(
@@ -105,6 +109,7 @@ class RandomRun:
         replica_class: type[BaseReplicatedValue] | None = None,
         driver_class: type[Driver] = Driver,
         audited: bool = True,
+        messengers: MessengerFactory | None = None,
     ) -> None:
         """Build the cluster, its clients and its faults."""
         self.plan = plan
@@ -116,12 +121,15 @@ class RandomRun:
         lookout = Lookout(fault.aim for fault in self.faults if fault.aim is not None)
         if lookout.waits:
             observers = (*observers, lookout)
+        on_call = OnCall(is_strict=plan.operations)
+        if plan.changes_members:
+            observers = (*observers, on_call)
         late = variety.straggler_seconds if variety else 0.0
         stragglers = Stragglers(
             Dice(f"{plan.seed}/stragglers"), delay_seconds_max=late, until=plan.seconds
         )
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
-        self.cluster = stragglers.cluster = SimulatedCluster(
+        self.cluster = stragglers.cluster = on_call.cluster = SimulatedCluster(
             plan.uids,
             seed=plan.seed,
             replica_class=variety.with_quorums(replica_class) if variety else replica_class,
@@ -142,7 +150,9 @@ class RandomRun:
             disks=disks,
             observers=(*observers, stragglers) if late else observers,
             audited=audited,
+            messengers=messengers if plan.operations else None,
         )
+        self.cluster.expects_stray_chains = plan.changes_members
         self.clients = [
             SimulatedClient(
                 self.cluster,
@@ -158,7 +168,13 @@ class RandomRun:
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
         ]
         self.mischief = Mischief(self.cluster, self.faults, clock_error=error)
-        self.operator = Operator(self.cluster, seed=plan.seed) if plan.spares else None
+        self.operator = self.runbook = None
+        if plan.operations:
+            self.runbook = Runbook(
+                self.cluster, plan.step_schedule(), mischief=self.mischief, truce=self._truce
+            )
+        elif plan.spares:
+            self.operator = Operator(self.cluster, seed=plan.seed)
         lookout.on_moment = self.mischief.meet
         lookout.acting = lambda: self.cluster.acting
 
@@ -191,6 +207,7 @@ class RandomRun:
 
         return RunResult(
             happened=dict(self.mischief.happened),
+            steps_taken=+self.runbook.taken if self.runbook else {},
             links=len(cluster.invariants.chosen),
             requests=len(calls),
             answered=len(good),
@@ -207,24 +224,43 @@ class RandomRun:
 
     def _disturb(self) -> None:
         """Go through the safety phase: the invariants are watched in every event."""
+        self._set_conditions(are_calm=False)
         self._start_servers()
         for client in self.clients:
             client.start()
         self.mischief.start()
         if self.operator is not None:
             self.operator.start()
+        if self.runbook is not None:
+            self.runbook.start()
         self.cluster.run_for(self.plan.seconds)
 
     def _start_servers(self) -> None:
         cluster, variety = self.cluster, self.variety
         for uid in cluster.uids:
             starts_at = 0.0 if variety is None else variety.servers[uid].starts_at
-            if variety is not None:
-                cluster.servers[uid].disk.save_seconds = variety.servers[uid].save_seconds
             if starts_at:
                 cluster.time.call_at(starts_at, partial(cluster.start, uid))
             else:
                 cluster.start(uid)
+
+    def _set_conditions(self, *, are_calm: bool) -> None:
+        """Set the weather and the disks' speed as planned, or as they are without faults."""
+        calm = NONE if self.plan.faults == "none" else CALM
+        self.cluster.network.weather = calm if are_calm else self.fault_plan.weather
+        for uid, own in self.variety.servers.items() if self.variety else ():
+            seconds_max = HEALTHY_SAVE_SECONDS_MAX if are_calm else own.save_seconds
+            self.cluster.servers[uid].disk.save_seconds = min(own.save_seconds, seconds_max)
+
+    @contextmanager
+    def _truce(self) -> Iterator[None]:
+        """Repair all faults, and skip those that are due meanwhile."""
+        self._set_conditions(are_calm=True)
+        self.mischief.stop()
+        yield
+        if self.cluster.time.now < self.plan.seconds:
+            self._set_conditions(are_calm=False)
+            self.mischief.resume()
 
     def _echo_of(self, request: Request) -> float | None:
         """Return after how many seconds *request* is asked once more; None if it is not."""
@@ -265,9 +301,9 @@ class RandomRun:
         I12: every open call is answered, and every server that is there learns what was chosen.
         """
         cluster = self.cluster
-        cluster.network.weather = NONE if self.plan.faults == "none" else CALM
-        for server in cluster.servers.values():
-            server.disk.save_seconds = min(server.disk.save_seconds, HEALTHY_SAVE_SECONDS_MAX)
+        self._set_conditions(are_calm=True)
+        if self.runbook is not None:
+            self._complete_step(self.runbook)
         if self.operator is not None:
             self.operator.stop()
             if self.operator.asked and self.fault_plan.gone is not Gone.NOBODY:
@@ -283,10 +319,25 @@ class RandomRun:
         newest = max(cluster.invariants.chosen, default=-1)
         self._wait_until(lambda: not self._behind(newest), lambda: self._tell_behind(newest))
 
-    def _wait_until(self, condition: Callable[[], bool], tell_missing: Callable[[], str]) -> None:
+    def _complete_step(self, runbook: Runbook) -> None:
+        """I12: without faults, the operator completes the step in progress."""
+        runbook.stop()
+        self.mischief.stop()
+        self._wait_until(
+            lambda: not runbook.doing,
+            lambda: f"the operator's {runbook.doing} is not complete",
+            seconds_max=3 * PEACE_SECONDS_MAX,
+        )
+
+    def _wait_until(
+        self,
+        condition: Callable[[], bool],
+        tell_missing: Callable[[], str],
+        seconds_max: float = PEACE_SECONDS_MAX,
+    ) -> None:
         """Run until *condition* holds; if it never does, *tell_missing* describes the failure."""
         cluster = self.cluster
-        end = cluster.time.now + PEACE_SECONDS_MAX
+        end = cluster.time.now + seconds_max
         rounds: dict[tuple[PeerID, int], int] = {}
         duels: dict[tuple[PeerID, int], int] = {}
         while cluster.time.now < end:
@@ -303,7 +354,7 @@ class RandomRun:
                 if looks == LOOKS_MAX:
                     why = f"{uid} begins round after round of link {link}"
                     raise InvariantViolation(PROGRESS, None, f"{tell_missing()}: {why}")
-        why = f"not in {PEACE_SECONDS_MAX:g} s of peace"
+        why = f"not in {seconds_max:g} s of peace"
         raise InvariantViolation(PROGRESS, None, f"{tell_missing()}: {why}")
 
     def _all_answered(self) -> bool:
@@ -315,26 +366,32 @@ class RandomRun:
         return {(r.uid, r.instance): r.paxos.proposal_id.number for r in replicas}
 
     def _behind(self, newest: int) -> list[PeerID]:
-        """Return the reachable servers that have not learned link *newest*."""
+        """Return the servers that should have learned link *newest*, and have not."""
         return [
             server.uid
             for server in self.cluster.live()
-            if server.replica.instance <= newest
+            if (server.replica.instance <= newest or self._keeps_another_chain(server.replica))
             and server.uid not in self.mischief.gone
             and not self._is_stranded(server.replica)
         ]
 
+    def _keeps_another_chain(self, replica: BaseReplicatedValue) -> bool:
+        return replica.chain_id not in ("", self.cluster.chains.current.name)
+
     def _is_stranded(self, replica: BaseReplicatedValue) -> bool:
         """
-        Tell whether *replica* knows no chain, and its configuration lists no reachable member.
+        Tell whether *replica* is no member, and may have no way to hear of the chain.
 
-        Only members tell a newcomer about their chain. A member lists itself, so it is not excused.
+        Only members tell a newcomer about their chain, so its configuration must list one. A former
+        member may know no address that is still in use, or keep another chain.
         """
-        charter = self.cluster.invariants.applied.model.prefixes[-1].charter
-        if replica.founding is not None or charter is None:
+        cluster, charter = self.cluster, self.cluster.charter
+        if charter is None or replica.uid in charter.voters:
             return False
-        reachable = {*self.cluster.listed_by(replica.uid)} - {*self.mischief.gone}
-        return all(charter.member(uid) is None for uid in reachable)
+        if cluster.addresses.are_real or self._keeps_another_chain(replica):
+            return True
+        reachable = {*cluster.listed_by(replica.uid)} - {*self.mischief.gone}
+        return replica.founding is None and all(charter.member(uid) is None for uid in reachable)
 
     def _tell_unanswered(self) -> str:
         open_calls = [str(call.request_id) for call in self.cluster.unanswered]
@@ -343,7 +400,9 @@ class RandomRun:
     def _tell_behind(self, newest: int) -> str:
         servers = self.cluster.servers
         at = [
-            f"{uid} stays at link {servers[uid].replica.instance}" for uid in self._behind(newest)
+            f"{uid} stays at link {servers[uid].replica.instance}"
+            + (" of another chain" if self._keeps_another_chain(servers[uid].replica) else "")
+            for uid in self._behind(newest)
         ]
         return f"link {newest} is chosen, and {', '.join(at)}"
 

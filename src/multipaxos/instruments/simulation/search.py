@@ -56,9 +56,10 @@ class Search:
     ) -> None:
         """Record that run *number* reached *situations* and delivered *messages* messages."""
         traits = {name: getattr(plan, name) for names in TRAITS for name in names}
+        is_example = messages <= MESSAGES_MAX and not plan.operations
         for situation in situations:
             self.counts[situation] += 1
-            if messages <= MESSAGES_MAX and len(self.examples[situation]) < EXAMPLES_MAX:
+            if is_example and len(self.examples[situation]) < EXAMPLES_MAX:
                 self.examples[situation].append((number, traits))
 
     def lead(self, number: int, plan: RunPlan, rng: Random) -> RunPlan:

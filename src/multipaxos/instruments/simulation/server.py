@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.links import Backup
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
@@ -29,7 +30,8 @@ class SimulatedServer:
 
     *driver* is None while the server is down. *halted* is the reason if it stopped itself. With
     *loses_power*, the power fails when the process dies. *timers* maps each timer to its call on
-    the clock. *mail* holds the messages that arrived during a pause.
+    the clock. *mail* holds the messages that arrived during a pause. An operator keeps a
+    server down unless it *is enabled*, and may give it a *backup* to found a chain with.
     """
 
     uid: PeerID
@@ -39,6 +41,8 @@ class SimulatedServer:
     trace: TraceObserver
     worker: SimulatedWorker
     starts: int = 0
+    is_enabled: bool = True
+    backup: Backup | None = None
     driver: Driver | None = None
     halted: str | None = None
     stalled: bool = False
@@ -82,6 +86,11 @@ class SimulatedServer:
         """Return the true time until *timer* fires, at the clock's current rate; 0 if it is off."""
         assert self.driver is not None, f"{self.uid} is down"
         return max(0.0, self.driver.seconds_left(timer)) / self.clock.rate
+
+    def ask_where(self, uid: PeerID) -> None:
+        """Ask *uid*, a stranger, where it is. The server must be up."""
+        assert self.driver is not None, f"{self.uid} is down"
+        self.driver.run(self.driver.replica.ask_where, uid)
 
     def note_timer(self, timer: Timer) -> None:
         """Note that the newest call of the clock is *timer*."""

@@ -118,6 +118,7 @@ class _Shrinking:
 
     def _leave_out_faults(self) -> None:
         numbers = tuple(fault.number for fault in self.plan.fault_schedule())
+        numbers += tuple(step.number for step in self.plan.step_schedule())
         leave_out(numbers, lambda kept: self._accepts(replace(self.plan, kept_faults=kept)))
 
     def _leave_out_requests(self) -> None:

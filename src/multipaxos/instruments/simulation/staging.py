@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from random import Random
 
 from composable_paxos import PeerID
@@ -14,9 +15,10 @@ from multipaxos.chain.settings import Settings
 from multipaxos.composition import choice_in, compose, names_in, rules_in, strategy_names
 from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
-from multipaxos.instruments.invariants.timing import TimeWatch
 from multipaxos.instruments.invariants.violation import InvariantViolation, raise_it
+from multipaxos.instruments.simulation.addresses import Addresses, MessengerFactory
 from multipaxos.instruments.simulation.calls import ClientCall
+from multipaxos.instruments.simulation.chains import Chain, Chains
 from multipaxos.instruments.simulation.clock import Action, Gate, SimulatedClock, VirtualTime
 from multipaxos.instruments.simulation.disk import Disk, SimulatedDisk
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
@@ -29,6 +31,7 @@ from multipaxos.instruments.simulation.observers import (
 )
 from multipaxos.instruments.simulation.server import Equipment, SimulatedServer
 from multipaxos.instruments.simulation.worker import SimulatedWorker
+from multipaxos.machines.charter import Charter
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.driver import Driver
@@ -45,8 +48,8 @@ class Staging(ABC):
     Servers with their disks and clocks on a network, and what watches them.
 
     State: the *servers*, by uid, and the *equipment* of those that differ from the rest; the
-    clients' *calls*; the *time*, *trace* and *network*; and, if tolerant, the first of the
-    *violations* for each invariant and link.
+    clients' *calls*; the *time*, *trace*, *network* and *addresses*; the *chains*, with their
+    checkers; and, if tolerant, the first of the *violations* for each invariant and link.
     """
 
     def __init__(  # noqa: PLR0913 - all that a run depends on
@@ -72,6 +75,7 @@ class Staging(ABC):
         tolerant: bool = False,
         founders: Sequence[PeerID] | None = None,
         inherited: bool = False,
+        messengers: MessengerFactory | None = None,
     ) -> None:
         """
         Build the cluster; no server runs before :meth:`start`.
@@ -81,7 +85,8 @@ class Staging(ABC):
         chain was founded by an older version, and does not know its members yet.
 
         All servers share *replica_class* and *settings*, except those in *equipment*. A *tolerant*
-        cluster records violations and keeps running, to show their consequences.
+        cluster records violations and keeps running, to show their consequences. With
+        *messengers*, messages pass through a real codec and address book.
         """
         self.uids = tuple(servers)
         self.founders = self.uids if founders is None else tuple(founders)
@@ -121,15 +126,19 @@ class Staging(ABC):
         self.servers = {
             uid: self._build_server(uid, (rates or {}).get(uid, 1.0)) for uid in servers
         }
-        self.invariants = Invariants(
-            {uid: server.disk for uid, server in self.servers.items()},
-            machine=self.machine,
-            sessions_max=self.settings.sessions_max,
-            on_chosen=self._chosen,
-            on_violation=self._violated if tolerant else raise_it,
-            quorums=QuorumsInUse(self.uids, quorums),
+        self.addresses = Addresses(self.uids, self.founders, messengers)
+        self.chains = Chains(
+            self.uids,
+            partial(
+                Invariants,
+                {uid: server.disk for uid, server in self.servers.items()},
+                machine=self.machine,
+                sessions_max=self.settings.sessions_max,
+                on_violation=self._violated if tolerant else raise_it,
+                quorums=QuorumsInUse(self.uids, quorums),
+            ),
+            self._chosen,
         )
-        self.time_watch = TimeWatch()
         self.tolerant = tolerant
         self.violations: dict[tuple[str, int | None], InvariantViolation] = {}
         self.manual = ManualNetwork(deliver=self._deliver, postal=self)
@@ -148,6 +157,16 @@ class Staging(ABC):
         if founded:
             found(self, knows_members=not inherited)
 
+    @property
+    def invariants(self) -> Invariants:
+        """The checkers of the current chain."""
+        return self.chains.current.invariants
+
+    @property
+    def charter(self) -> Charter | None:
+        """The members and rules after the chosen links of the current chain."""
+        return self.invariants.applied.model.prefixes[-1].charter
+
     @abstractmethod
     def dropped(self, envelope: Envelope, reason: str) -> None:
         """Record that *envelope* did not arrive."""
@@ -165,8 +184,8 @@ class Staging(ABC):
         """Hand *envelope* to its receiver; False if that one is down."""
 
     @abstractmethod
-    def _chosen(self, chosen: ChosenLink) -> None:
-        """Record that a link is chosen."""
+    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
+        """Record that a link of *chain* is chosen."""
 
     @abstractmethod
     def _violated(self, violation: InvariantViolation) -> None:
@@ -174,7 +193,12 @@ class Staging(ABC):
 
     def listed_by(self, uid: PeerID) -> tuple[PeerID, ...]:
         """Return the servers in the configuration of *uid*."""
-        return self.founders if uid in self.founders else (*self.founders, uid)
+        return tuple(self.addresses.configurations[uid])
+
+    def class_of(self, uid: PeerID) -> type[BaseReplicatedValue]:
+        """Return the class of the protocol object that *uid* is started with."""
+        equipment = self.equipment.get(uid)
+        return self.replica_class if equipment is None else equipment.replica_class
 
     def _build_server(self, uid: PeerID, rate: float) -> SimulatedServer:
         gate = Gate(lambda action: self._perform(self.servers[uid], action))
@@ -233,3 +257,4 @@ def found(stage: Staging, *, knows_members: bool = True) -> None:
         storage.save(Save(state=state, decided=(DecidedLink(number=0, link=founding),)))
         storage.close()
     stage.invariants.take_as_chosen(0, founding)
+    stage.chains.founded(stage.chains.current, founding)

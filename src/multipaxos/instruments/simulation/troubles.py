@@ -1,12 +1,18 @@
 """The faults that a script or a schedule can inject into a simulated cluster."""
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
-from multipaxos.chain.links import DurableState
+from multipaxos.chain.links import Backup, DurableState, Snapshot
+from multipaxos.chain.succession import first_link_after
+from multipaxos.instruments.simulation.chains import Branch
 from multipaxos.instruments.simulation.disk import Cut
 from multipaxos.instruments.simulation.processes import Processes
+
+EPOCH_MICROSECONDS = 10**15
+"""What every wall clock shows when a run begins."""
 
 
 class Troubles(Processes):
@@ -18,6 +24,7 @@ class Troubles(Processes):
         """Lose the state file of *uid*, which must be down."""
         server = self.servers[uid]
         server.disk.wipe()
+        server.backup = None
         server.trace.record("wiped", {})
 
     def put_back(self, uid: PeerID, state: DurableState) -> None:
@@ -26,6 +33,7 @@ class Troubles(Processes):
         storage = self.servers[uid].disk.open()
         storage.save(Save(state=state))
         storage.close()
+        self.servers[uid].disk.is_copy = True
 
     def set_clock_rate(self, uid: PeerID, rate: float) -> None:
         """Let the clock of *uid* run at *rate* from now on."""
@@ -74,6 +82,54 @@ class Troubles(Processes):
         """Pause *uid* for *seconds* when it reads its clock for the *count*-th time from now."""
         server = self.servers[uid]
         server.clock.stall_at_reading(count, lambda: self._stall(server, seconds))
+
+    def cancel_stalls(self, uid: PeerID) -> None:
+        """Cancel the stalls of *uid* that have not begun."""
+        self.servers[uid].disk.stall = None
+        self.servers[uid].clock.cancel_stalls()
+
+    # -- disasters ---------------------------------------------------------------------------------
+
+    def recover(self, uid: PeerID) -> None:
+        """Let *uid* go on alone, if it is up and keeps the current chain."""
+        server, chain = self.servers[uid], self.chains.current
+
+        def go_on_alone() -> None:
+            replica = server.replica
+            if replica.chain_id == chain.name:
+                branch = Branch(predecessor=chain, instance=replica.instance, at=self.time.now)
+                replica.wall_microseconds = self._wall_microseconds()
+                replica.go_on_alone()
+                self.chains.expect_recovery(
+                    replica.chain_id, replica.instance, replica.snapshot, branch
+                )
+
+        if server.driver is not None:
+            server.gate.run(partial(server.driver.run, go_on_alone))
+
+    def restore(self, uid: PeerID, state: DurableState) -> None:
+        """Give *uid* a backup of *state* to found a chain with. No server may have a state."""
+        snapshot, first = (
+            state.snapshot,
+            first_link_after(state.instance, self._wall_microseconds()),
+        )
+        assert snapshot.charter is not None, "a backup holds the chain's rules"
+        value = snapshot.value
+        for version in range(snapshot.charter.rules.machine_version, self.machine.version):
+            value = self.machine.of_version(version + 1).upgraded(value)
+        backup = self.servers[uid].backup = Backup(
+            chain_id=state.chain_id,
+            instance=first,
+            sessions_max=snapshot.charter.rules.sessions_max,
+            snapshot=Snapshot(value=value, forgotten_before=first, time=snapshot.time),
+        )
+        predecessor = self.chains.of(uid, state.chain_id)
+        self.chains.expect_restore(
+            backup, Branch(predecessor=predecessor, instance=state.instance, at=self.time.now)
+        )
+
+    def _wall_microseconds(self) -> int:
+        return EPOCH_MICROSECONDS + round(1e6 * self.time.now)
 
     # -- wires -------------------------------------------------------------------------------------
 

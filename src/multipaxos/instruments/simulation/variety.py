@@ -43,6 +43,7 @@ LIMITS: Final[Mapping[str, tuple[int, ...]]] = {
     "forwards_at_once_max": (1, 2),
     "link_characters_max": (1, 80),
     "decided_links_max": (0, 1, 3),
+    "link_bytes_max": (1500, 4000),
 }
 """Tight values for the strategies' limits, by class attribute."""
 
@@ -191,6 +192,14 @@ class Variety:
             equipment[uid] = Equipment(woven[without], replace(settings, **changed))
         return equipment
 
+    def keeping(self, strategy: str) -> "Variety":
+        """Return this variety, except that no server lacks *strategy*."""
+        servers = {
+            uid: replace(server, without=server.without - {strategy})
+            for uid, server in self.servers.items()
+        }
+        return replace(self, servers=servers)
+
     @property
     def haste(self) -> Mapping[str, float]:
         """The settings that all servers have, because they are hasty and far apart."""
@@ -310,9 +319,6 @@ def _draw_missing(
     for name in strategies:
         if name not in missing:
             missing.difference_update(needs_of(name))
-    if "brevity" not in missing:
-        # Otherwise a proposer without brevity could not count this server's votes.
-        missing.discard("courtesy")
     return frozenset(missing)
 
 

@@ -1,0 +1,90 @@
+"""The messenger of a real server, without sockets, for the simulator, which must not import it."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from composable_paxos import Accept, Accepted, Promise
+from multipaxos.chain.messages import Answered, Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.simulation.addresses import Ask, Configuration
+from multipaxos.runtime.address import Address, address_or_none
+from multipaxos.runtime.config import Config, ServerConfig
+from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
+from multipaxos.runtime.messenger.peers import SocketAddress
+from multipaxos.runtime.messenger.stream_sender import Message
+from multipaxos.speed.express import Express
+
+ENVELOPE_BYTES = 400
+"""Room for what surrounds a link or a result in a message."""
+
+EPHEMERAL_PORT = 50_000
+"""The source port of every TCP connection."""
+
+
+@dataclass(frozen=True, slots=True)
+class Packet:
+    """A *text* from a *source*, as a datagram or *by stream*."""
+
+    text: bytes
+    source: SocketAddress
+    by_stream: bool
+
+
+class SocketlessMessenger(PeerMessenger):
+    """
+    Encodes, addresses, admits and decodes as any messenger does, and returns the result.
+
+    If a run has a tight limit on links, the messages that carry one have a tight limit too.
+    """
+
+    def __init__(
+        self, replica: BaseReplicatedValue, configuration: Configuration, ask: Ask
+    ) -> None:
+        """Serve *replica*, which was started with *configuration*."""
+        servers = {
+            uid: ServerConfig(uid=uid, peer=_address(text), client=_address(text))
+            for uid, text in configuration.items()
+        }
+        self._arrived: list[Envelope] = []
+        super().__init__(
+            Config(cluster=replica.membership.cluster, servers=servers),
+            replica.uid,
+            self._arrived.extend,
+            lambda _reason, _address: None,
+            position=lambda: (replica.chain_id, replica.instance),
+            ask=ask,
+            uses_templates=isinstance(replica, Express),
+        )
+        self._bytes_max = replica.link_bytes_max + ENVELOPE_BYTES
+        self._packets: dict[str, Packet] = {}
+        vars(self.udp)["send"] = self._keep_datagram
+        vars(self._stream_sender)["send"] = self._keep_message
+
+    def pack(self, envelope: Envelope) -> Mapping[str, Packet]:
+        """Return the packets that carry *envelope*, by destination."""
+        self._packets = {}
+        self.send(envelope)
+        if not isinstance(envelope.message, Accept | Promise | Accepted | Answered):
+            return self._packets
+        return {to: one for to, one in self._packets.items() if len(one.text) <= self._bytes_max}
+
+    def unpack(self, packet: object) -> Envelope | None:
+        """Return the envelope in *packet*, or None if it is refused."""
+        assert isinstance(packet, Packet), "only a messenger makes packets"
+        self.receive([(packet.text, packet.source)], by_stream=packet.by_stream)
+        return self._arrived.pop() if self._arrived else None
+
+    def _keep_datagram(self, text: bytes, _receiver: str, address: SocketAddress) -> None:
+        source = (self._own.host, self._own.port)
+        self._packets["{}:{}".format(*address)] = Packet(text, source, by_stream=False)
+
+    def _keep_message(self, message: Message, _receiver: str, *addresses: SocketAddress) -> None:
+        for host, port in addresses:
+            source = (self._own.host, EPHEMERAL_PORT)
+            self._packets[f"{host}:{port}"] = Packet(message.text, source, by_stream=True)
+
+
+def _address(text: str) -> Address:
+    address = address_or_none(text)
+    assert address is not None, "the simulator makes valid addresses"
+    return address

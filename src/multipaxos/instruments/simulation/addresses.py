@@ -1,0 +1,93 @@
+"""Where simulated servers are, where their configuration files say they are, and who hears whom."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Protocol, TypeAlias
+
+from composable_paxos import PeerID
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import Charter
+
+Configuration: TypeAlias = Mapping[PeerID, str]
+"""The peer address of each server that a configuration file lists."""
+Ask: TypeAlias = Callable[[PeerID], None]
+"""Has a server ask a stranger where it is."""
+
+
+class Messenger(Protocol):
+    """A real server's codec and address book, without sockets."""
+
+    def follow(self, charter: Charter) -> None:
+        """Take the members' addresses from *charter*."""
+
+    def pack(self, envelope: Envelope) -> Mapping[str, object]:
+        """Return the packets that carry *envelope*, by destination."""
+
+    def unpack(self, packet: object) -> Envelope | None:
+        """Return the envelope in *packet*, or None if it is refused."""
+
+
+MessengerFactory: TypeAlias = Callable[[BaseReplicatedValue, Configuration, Ask], Messenger]
+
+
+class Addresses:
+    """
+    The servers' addresses and configuration files, and the packets between their messengers.
+
+    Without *make_messenger*, envelopes travel as they are, and addresses make no difference.
+
+    State: *where* each server listens; its *configuration*, which may be out of date; the messenger
+    of each process; and the packet of every envelope, since a copy may arrive at any time.
+    """
+
+    def __init__(
+        self,
+        uids: Sequence[PeerID],
+        founders: Sequence[PeerID],
+        make_messenger: MessengerFactory | None = None,
+    ) -> None:
+        """Give each server an address, and a file that lists the *founders* and itself."""
+        self.are_real = make_messenger is not None
+        self.where: dict[PeerID, str] = {}
+        self.configurations: dict[PeerID, Configuration] = {}
+        self._make_messenger = make_messenger
+        self._given = 0
+        self._messengers: dict[PeerID, Messenger] = {}
+        self._packets: dict[int, tuple[Envelope, str, object]] = {}
+        for uid in uids:
+            self.move(uid)
+        for uid in uids:
+            self.configure(uid, founders)
+
+    def move(self, uid: PeerID) -> None:
+        """Give *uid* an address that was never used. Some servers share a host."""
+        self._given += 1
+        self.where[uid] = f"192.0.2.{1 + self._given // 2 % 254}:{7100 + self._given}"
+
+    def configure(self, uid: PeerID, listed: Sequence[PeerID]) -> None:
+        """Write a file for the next start of *uid*, with the *listed* servers as they are now."""
+        self.configurations[uid] = {each: self.where[each] for each in (*listed, uid)}
+
+    def connect(self, replica: BaseReplicatedValue, ask: Ask) -> Callable[[Charter], None]:
+        """Give the new process of *replica* a messenger; return what takes its charters."""
+        if self._make_messenger is None:
+            return lambda _charter: None
+        uid = replica.uid
+        self._messengers[uid] = self._make_messenger(replica, self.configurations[uid], ask)
+        return self._messengers[uid].follow
+
+    def post(self, envelope: Envelope) -> bool:
+        """Pack *envelope*; return whether its sender sends it to where its receiver is."""
+        address = self.where[envelope.receiver]
+        packet = self._messengers[envelope.sender].pack(envelope).get(address)
+        if packet is not None:
+            # The entry keeps the envelope alive, so that its id cannot be reused.
+            self._packets[id(envelope)] = (envelope, address, packet)
+        return packet is not None
+
+    def collect(self, envelope: Envelope) -> Envelope | None:
+        """Return what the receiver makes of the packet of *envelope*; None if it gets nothing."""
+        _, address, packet = self._packets.get(id(envelope), (envelope, None, None))
+        if address != self.where[envelope.receiver]:
+            return None
+        return self._messengers[envelope.receiver].unpack(packet)

@@ -1,0 +1,144 @@
+"""
+The chains of one simulated cluster, each with its own checkers.
+
+Most runs have one. An operator begins a successor with a recovery or a restore. And servers that
+have all lost their state, and whose configuration names only each other, may found a stray chain.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
+
+from composable_paxos import PeerID
+from multipaxos.chain.links import Backup, DurableState, Founding, Snapshot
+from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
+from multipaxos.instruments.invariants.names import APPLIED_ONCE
+from multipaxos.instruments.invariants.timing import TimeWatch
+from multipaxos.instruments.invariants.violation import InvariantViolation
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Branch:
+    """A successor keeps the links of its *predecessor* below *instance*; it began *at* a time."""
+
+    predecessor: "Chain"
+    instance: int
+    at: float
+
+
+@dataclass(kw_only=True, eq=False)
+class Chain:
+    """The checkers of one chain; its *name*, once it is founded; and its *branch*, if any."""
+
+    invariants: Invariants
+    time_watch: TimeWatch = field(default_factory=TimeWatch)
+    name: str = ""
+    branch: Branch | None = None
+
+
+class Chains:
+    """
+    Tells which chain a server keeps.
+
+    State: all *known* chains, by name; the *current* one, which is the cluster's own; and for each
+    server, the chain that counts its votes while it knows none.
+    """
+
+    def __init__(
+        self,
+        uids: Iterable[PeerID],
+        make_invariants: Callable[..., Invariants],
+        on_chosen: Callable[[Chain, ChosenLink], None],
+    ) -> None:
+        """Begin with one chain that is yet to be founded; *on_chosen* hears of every choice."""
+        self._make_invariants = make_invariants
+        self._on_chosen = on_chosen
+        self.known: dict[str, Chain] = {}
+        self.current = self._newest = self._new_chain()
+        self._unfounded = dict.fromkeys(uids, self.current)
+
+    def of(self, uid: PeerID, chain_id: str) -> Chain:
+        """Return the chain of *uid*, which calls it *chain_id*."""
+        return self.known.get(chain_id) or self._unfounded[uid]
+
+    def founded(self, chain: Chain, founding: Founding) -> None:
+        """Name *chain* after its link 0."""
+        chain.name = chain.name or founding.chain_id
+        self.known.setdefault(founding.chain_id, chain)
+
+    def on_disk(self, uid: PeerID, state: DurableState | None) -> Chain:
+        """Return the chain of the *state* that *uid* has saved, which makes a successor current."""
+        chain = self.of(uid, "" if state is None else state.chain_id)
+        if chain.branch is not None and chain.name and chain.branch.at > _began(self.current):
+            self._check_above_all(chain)
+            self.current = chain
+        return chain
+
+    def expect_founding(self, uids: Iterable[PeerID]) -> None:
+        """Count the votes of *uids* on link 0 apart from those that have founded a chain."""
+        if self._newest.name:
+            self._newest = self._new_chain()
+        self._unfounded.update(dict.fromkeys(uids, self._newest))
+
+    def expect_restore(self, backup: Backup, branch: Branch) -> None:
+        """Expect all servers to found a chain with *backup*."""
+        chain = self._newest = self._successor(branch)
+        model = chain.invariants.applied.model
+        model.backup, model.backup_at = backup.snapshot, backup.instance
+        self._unfounded = dict.fromkeys(self._unfounded, chain)
+
+    def expect_recovery(self, name: str, first: int, snapshot: Snapshot, branch: Branch) -> None:
+        """Expect a chain with that *name*, which has *snapshot* before its *first* link."""
+        chain = self.known[name] = self._successor(branch)
+        chain.name = name
+        before = branch.predecessor.invariants
+        chain.invariants.votes.chosen.update(
+            {number: link for number, link in before.chosen.items() if number < branch.instance}
+        )
+        # The state comes from the checkers' own model, so a recovery that damages it is noticed.
+        kept = before.applied.model.prefix(branch.instance)
+        chain.invariants.applied.model.begin_at(
+            first, replace(snapshot, value=kept.value, time=kept.time)
+        )
+
+    def keeps(self, chain: Chain, link: int, at: float) -> bool:
+        """Tell whether the current chain stands by what *chain* said of *link* *at* that time."""
+        heir = self.current
+        while heir is not chain:
+            branch = heir.branch
+            if branch is None or link >= branch.instance or at > branch.at:
+                return False
+            heir = branch.predecessor
+        return True
+
+    def _new_chain(self) -> Chain:
+        def on_chosen(chosen: ChosenLink) -> None:
+            if isinstance(chosen.value, Founding):
+                self.founded(chain, chosen.value)
+            self._on_chosen(chain, chosen)
+
+        chain = Chain(invariants=self._make_invariants(on_chosen=on_chosen))
+        return chain
+
+    def _successor(self, branch: Branch) -> Chain:
+        chain = self._new_chain()
+        chain.branch = branch
+        done = branch.predecessor.invariants.applied.model.done
+        chain.invariants.applied.model.done.update(
+            {request: how for request, how in done.items() if how.link < branch.instance}
+        )
+        return chain
+
+    def _check_above_all(self, successor: Chain) -> None:
+        first = successor.invariants.applied.model.first
+        newest = self.current.invariants.applied.model.length
+        if first <= newest:
+            raise InvariantViolation(
+                APPLIED_ONCE,
+                first,
+                f"chain {successor.name} begins here, but chain {self.current.name} has reached "
+                f"link {newest}: link numbers must never repeat",
+            )
+
+
+def _began(chain: Chain) -> float:
+    return -1.0 if chain.branch is None else chain.branch.at

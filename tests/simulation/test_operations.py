@@ -1,0 +1,181 @@
+"""Runs with an operator: every step completes, and the faults that only an operator meets show."""
+
+from dataclasses import dataclass, replace
+
+import pytest
+from benchmarks.mistakes import MISTAKES
+from typing_extensions import override
+
+from multipaxos.instruments.cli.simulated_storage import real_run
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.campaign import CampaignPlan
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.majorities import can_decide, draw_majority
+from multipaxos.instruments.simulation.plan import PlanError, RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.instruments.simulation.steps import NUMBERED_FROM, Step, StepKind
+from multipaxos.machines.charter import MULTIPAXOS
+
+TIGHT = next(
+    number
+    for number in range(100)
+    if (variety := RunPlan(seed=0, variety=number).draw_variety())
+    and "link_bytes_max" in variety.limits
+)
+"""A variety in which links are short."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Scripted(RunPlan):
+    """A calm run in which one server grows to three, and the operator then takes these *kinds*."""
+
+    kinds: tuple[StepKind, ...] = ()
+    servers: int = 1
+    spares: int = 3
+    seconds: float = 40.0
+    faults: str = "calm"
+    rate: float = 0.2
+    operations: bool = True
+
+    @override
+    def step_schedule(self) -> tuple[Step, ...]:
+        return tuple(
+            Step(number=NUMBERED_FROM + place, at=0.0, kind=kind, seed=10 * self.seed + place)
+            for place, kind in enumerate((StepKind.GROW, *self.kinds))
+        )
+
+
+@pytest.mark.parametrize("kind", StepKind)
+def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) -> None:
+    """With any majority, after all servers were restarted."""
+    plan = Scripted(seed=1, kinds=(StepKind.STOP,) * (kind is StepKind.START) + (kind,))
+
+    result = real_run(replace(plan, kinds=(*plan.kinds, StepKind.MAJORITY))).play()
+
+    assert result.steps_taken[kind]
+    assert result.steps_taken[StepKind.MAJORITY]
+
+
+@pytest.mark.parametrize(
+    "mistake, plan, words",
+    [
+        (
+            "recovery is not saved",
+            Scripted(seed=0, kinds=(StepKind.RECOVER,), storage="log"),
+            "I8 .* after a restart it",
+        ),
+        (
+            "intact server gives up its vote",
+            Scripted(seed=0, kinds=(StepKind.LOAD, StepKind.MAJORITY)),
+            "I12 .* gives up its vote",
+        ),
+        (
+            "founding does not listen first",
+            Scripted(seed=0, kinds=(StepKind.WIPE,) * 3),
+            "I1 .* founded a second chain",
+        ),
+        (
+            "local addresses beat the chain's",
+            Scripted(seed=0, kinds=(StepKind.MOVE,)),
+            "I12 .*move.* is not complete",
+        ),
+        (
+            "link too large to be sent",
+            Scripted(seed=0, kinds=(StepKind.LARGE_VALUES,), variety=TIGHT, rate=1.0),
+            "I12 ",
+        ),
+    ],
+)
+def test_a_fault_that_needs_an_operator_is_found(mistake: str, plan: RunPlan, words: str) -> None:
+    """Each was a real fault, which campaigns without an operator could not find."""
+
+    def play_seeds() -> None:
+        for seed in range(12):
+            real_run(replace(plan, seed=seed)).play()
+
+    with MISTAKES[mistake].planted(), pytest.raises(InvariantViolation, match=words):
+        play_seeds()
+
+
+def test_a_stray_chain_halts_and_its_server_rejoins() -> None:
+    """A founder that hears nobody in time founds again; the cluster's own chain loses nothing."""
+    run = real_run(Scripted(seed=1, rate=2.0))
+    cluster = run.cluster
+
+    def lose_first_disk() -> None:
+        cluster.crash("A")
+        cluster.wipe("A")
+        cluster.partition("A", "BCD")
+        cluster.start("A")
+
+    cluster.time.call_at(25.0, lose_first_disk)
+    cluster.time.call_at(30.0, cluster.heal)
+    run.play()
+
+    assert len(cluster.chains.known) == 2
+    assert cluster.servers["A"].replica.chain_id == cluster.chains.current.name
+    assert cluster.servers["A"].disk.life == 2
+
+
+@pytest.mark.parametrize("seed, master", [(1, False), (2, True)])
+def test_drawn_steps_break_no_invariant_under_faults(seed: int, master: bool) -> None:
+    """On the real storage, codec and address book."""
+    plan = RunPlan(seed=seed, master=master, spares=2, storage="log", operations=True, seconds=20)
+
+    assert real_run(plan).play().steps_taken
+
+
+def test_a_run_with_an_operator_is_the_same_each_time_and_needs_no_real_parts() -> None:
+    """The real messenger draws marks of its own, which must not show."""
+    plan = RunPlan(seed=3, spares=1, operations=True, seconds=10, traced=True)
+    runs = [real_run(plan), real_run(plan), RandomRun(plan)]
+
+    for run in runs:
+        run.play()
+
+    assert runs[0].cluster.trace.digest() == runs[1].cluster.trace.digest()
+
+
+def test_steps_are_selected_like_faults() -> None:
+    """So a failing run shrinks to the steps that matter."""
+    plan = RunPlan(seed=1, operations=True)
+    second = plan.step_schedule()[1]
+
+    assert replace(plan, kept_faults=(1, second.number)).step_schedule() == (second,)
+    assert "--operations" in plan.command_line()
+
+
+def test_an_operator_needs_a_cluster_that_makes_progress() -> None:
+    """No step would ever complete."""
+    with pytest.raises(PlanError, match="an operator needs"):
+        RunPlan(seed=1, operations=True, without=("sync",))
+
+
+def test_campaigns_draw_operators_unless_the_user_has_chosen_what_they_need() -> None:
+    """Such runs have real storage and spare servers."""
+    plans = [run.plan for run in CampaignPlan(seed=1, runs=200).all_runs() if run.plan.operations]
+    settled = CampaignPlan(seed=1, runs=200, settled=frozenset({"storage"}))
+
+    assert 5 < len(plans) < 40
+    assert all(plan.spares and plan.storage != "simulated" for plan in plans)
+    assert not any(run.plan.operations for run in settled.all_runs())
+
+
+def test_any_majority_is_drawn() -> None:
+    """Progress is not always demanded of the same servers."""
+    cluster = SimulatedCluster("ABC", founded=True)
+
+    drawn = {"".join(draw_majority(cluster, cluster.rng)) for _ in range(20)}
+
+    assert drawn == {"AB", "AC", "BC"}
+
+
+def test_a_majority_is_one_of_the_newest_members() -> None:
+    """A has missed the removal of C, but the two are a majority no more."""
+    cluster = SimulatedCluster("ABC", founded=True)
+    cluster.start("B", "C")
+    cluster.submit("B", (MULTIPAXOS, "MEMBERS", "REMOVE", "0", "C"))
+    cluster.run_for(5)
+
+    assert can_decide(cluster, "AB")
+    assert not can_decide(cluster, "AC")
