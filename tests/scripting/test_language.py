@@ -66,6 +66,11 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
         ("cjson.encode({1, 'a/\\n', {}, {b = cjson.null}})", '[1,"a\\/\\n",{},{"b":null}]'),
         ("cjson.encode({[1] = 1, [3] = 0.5})", "[1,null,0.5]"),
         ('cjson.decode(\'{"a": [3, "\\\\u00e9"]}\').a', [3, "é"]),
+        ("cmsgpack.pack({1, 'a'}, {b = true}) == '\\146\\1\\161a\\129\\161b\\195'", 1),
+        (
+            "{cmsgpack.unpack(cmsgpack.pack(-2^40, {('x'):rep(300), 0.5}))}",
+            [-(2**40), ["x" * 300, 0]],
+        ),
         ("cjson.decode('[null]')[1] == cjson.null", 1),
     ],
 )
@@ -91,6 +96,7 @@ def test_commands_and_libraries_return_what_they_do_in_redis(
         ("#!lua flags=no-writes\nredis.call('del', 'k')", "ERR Write commands are not allowed"),
         ("#!lua flags=fast\nreturn 1", "ERR Unexpected flag in script shebang: fast"),
         ("#!python\nreturn 1", "ERR Unexpected engine"),
+        ("cmsgpack.unpack('\\146')", "ERR Missing bytes in input"),
         ("cjson.decode('{')", "ERR user_script:1: Invalid JSON"),
         ("cjson.decode(('['):rep(1e5))", "ERR user_script:1: Found too many nested"),
         ("local t = {} t[1] = t cjson.encode(t)", "ERR Cannot serialise, excessive nesting"),

@@ -428,6 +428,7 @@ class Server:
             self.role(),
             port=self.config.server(self.uid).client.port,
             uptime_seconds=now - (now if self._started_at is None else self._started_at),
+            cached_scripts=len(self.scripts.cache),
         )
 
     def refused_files(self) -> tuple[str, ...]:

@@ -150,7 +150,14 @@ def role_of(
     )
 
 
-def info_of(replica: BaseReplicatedValue, role: Role, *, port: int, uptime_seconds: float) -> Info:
+def info_of(
+    replica: BaseReplicatedValue,
+    role: Role,
+    *,
+    port: int,
+    uptime_seconds: float,
+    cached_scripts: int,
+) -> Info:
     """Return the sections of INFO that are about the server whose clients connect to *port*."""
     value = replica.snapshot.value
     keys = len(value) if isinstance(value, Map) else 0
@@ -163,7 +170,7 @@ def info_of(replica: BaseReplicatedValue, role: Role, *, port: int, uptime_secon
             "tcp_port": port,
             "uptime_in_seconds": int(uptime_seconds),
         },
-        "Memory": {"used_memory": _memory_bytes()},
+        "Memory": {"used_memory": _memory_bytes(), "number_of_cached_scripts": cached_scripts},
         "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
         "Replication": _replication(role),
         "Cluster": {"cluster_enabled": 0},

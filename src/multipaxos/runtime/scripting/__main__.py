@@ -45,6 +45,8 @@ REASONS = {
 
 BATCH_SECONDS = 0.02
 """Once a batch has taken this long, its other tasks wait for the next."""
+QUICK_FETCHES = 100
+"""A task that asks its server more often counts as slow: waiting takes no processor time."""
 GROWTH_BYTES_MAX = 3 * MEMORY_BYTES_MAX
 """How much a child may grow: by Lua's memory, and by Python's copies of what passes in and out."""
 
@@ -53,14 +55,15 @@ class Child:
     """
     Runs batches until a script ends it.
 
-    State: the *index* of the current task, in memory that the parent shares; and when the
-    batch should end.
+    State: the *index* of the current task, in memory that the parent shares, and its number of
+    *fetches*; and when the batch should end.
     """
 
     def __init__(self, stream: Connection, index: mmap.mmap, processor_seconds: float) -> None:
         """Serve the server at *stream*; a task may take *processor_seconds*, unless that is 0."""
         self._stream = stream
         self._index = index
+        self._fetches = 0
         self._batch_end = 0.0
         self._processor_seconds = processor_seconds
 
@@ -84,12 +87,15 @@ class Child:
             self._batch_end = time.monotonic() + BATCH_SECONDS
         elif time.monotonic() > self._batch_end:
             return False
-        self._index[0] = index
+        self._index[0], self._fetches = index, 0
         _set_timers(processor_seconds=self._processor_seconds, seconds=SECONDS_MAX)
         return True
 
     def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
         """Return the entries of the first *keys*."""
+        self._fetches += 1
+        if self._processor_seconds and self._fetches > QUICK_FETCHES:
+            self.stop(Stop.SLOW)
         entries: Mapping[str, Any] = self._ask(Fetch(list(keys)))
         return entries
 

@@ -3,11 +3,11 @@
 -- Scripts share this environment, so none of its tables can be changed. The functions of `host`
 -- are Python's: they stay in upvalues, which no script can reach without the debug library.
 
-local host, make_cjson, encode_reply = ...
+local host, make_cjson, make_cmsgpack, encode_reply = ...
 
 local NO_MEMORY = "not enough memory"
 local READ_ONLY = "Attempt to modify a readonly table"
-local UNPACKED_MAX = 8000
+local INDEX_LIMIT = 2 ^ 30
 local GARBAGE_KILOBYTES_MAX = 16 * 1024
 
 -- The script that is running: its digest, the protocol that it chose, and its settings for cjson.
@@ -184,12 +184,12 @@ end
 
 -- Lua's own function overflows with indices near the ends of a C integer's range.
 function globals.unpack(list, first, last)
-  first, last = tonumber(first or 1), tonumber(last or #list)
-  if not (last - first < UNPACKED_MAX and first > -2 ^ 30 and last < 2 ^ 30) then
-    error("too many results to unpack", 2)
+  if not (first or last) then
+    return unpack(list)
   end
-  if first > last then
-    return
+  first, last = tonumber(first or 1), tonumber(last or #list)
+  if not (math.abs(first) < INDEX_LIMIT and math.abs(last) < INDEX_LIMIT) then
+    error("too many results to unpack", 2)
   end
   return unpack(list, first, last)
 end
@@ -209,6 +209,7 @@ globals.rawset = guarded(rawset)
 globals.setmetatable = guarded(setmetatable)
 globals.bit = read_only(bit)
 globals.cjson = read_only(make_cjson(hosted("parse_json"), host.null, running))
+globals.cmsgpack = read_only(make_cmsgpack(hosted("pack_number"), hosted("unpack_number")))
 globals.coroutine = read_only(coroutine)
 globals.math = read_only(math)
 globals.redis = read_only(redis)

@@ -3,10 +3,13 @@
 import json
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from importlib.resources import files
+from struct import Struct
 from typing import Any, NoReturn, TypeAlias
 
 from lupa.lua51 import LuaMemoryError, LuaRuntime
+from msgspec import msgpack
 
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
@@ -19,9 +22,10 @@ from multipaxos.runtime.scripting.sources import NOT_COMPILED, digest_of
 COMPILED_BYTES_MAX = 2**20
 """The compiled scripts are dropped when their sources are longer than this in total."""
 
+_SINGLE = Struct(">f")
 _LUA = {
     name: files(__package__).joinpath(f"{name}.lua").read_bytes()
-    for name in ("sandbox", "cjson", "replies")
+    for name in ("sandbox", "cjson", "cmsgpack", "replies")
 }
 
 
@@ -61,17 +65,17 @@ class Sandbox:
             b"sha1": lambda text: digest_of(text).encode(),
             b"bits": bits.operate,
             b"parse_json": self._parse_json,
+            b"pack_number": _pack_number,
+            b"unpack_number": lambda packed: float(msgpack.decode(packed)),
             b"null": self._null,
             b"seed": secrets.randbits(31),
             b"version": REDIS_VERSION.encode(),
             b"version_number": int.from_bytes(map(int, REDIS_VERSION.split("."))),
         }
-        self._compile, self._run = lua.execute(
-            _LUA["sandbox"],
-            lua.table_from(host),
-            lua.compile(_LUA["cjson"]),
-            lua.execute(_LUA["replies"]),
+        sandbox, cjson, cmsgpack, replies = (
+            lua.compile(code, name=f"={name}") for name, code in _LUA.items()
         )
+        self._compile, self._run = sandbox(lua.table_from(host), cjson, cmsgpack, replies())
 
     def compile(self, digest: str, source: bytes) -> str | None:
         """Compile *source*, unless that was done before; return the error if it is invalid."""
@@ -158,6 +162,14 @@ def _word_of(argument: object) -> bytes | None:
     if type(argument) is int:
         return b"%d" % argument
     return repr(argument).replace("e-0", "e-").encode() if type(argument) is float else None
+
+
+def _pack_number(number: float) -> bytes:
+    """Return *number* in MessagePack: as an integer, or in single precision, if that is exact."""
+    with suppress(OverflowError):
+        if isinstance(number, float) and _SINGLE.unpack(_SINGLE.pack(number)) == (number,):
+            return b"\xca" + _SINGLE.pack(number)
+    return msgpack.encode(number)
 
 
 def _refuse_attribute(*_: object) -> NoReturn:
