@@ -4,6 +4,7 @@ import gc
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -382,3 +383,27 @@ def test_a_transaction_is_done_as_a_whole_or_not_at_all(dictionary: Value) -> No
     with pytest.raises(CommandError, match="unknown command 'SING'"):
         dictionary.transaction({}, ("SET", "n", "5"), ("SING",))
     assert dictionary.get("n") == "1"
+
+
+def test_one_call_may_have_a_shorter_timeout(cluster: SocketCluster) -> None:
+    """The client's own timeout would never end this call."""
+    with _connect(cluster, timeout_seconds=3600) as value:
+        for server in cluster.servers.values():
+            server.is_hung = True
+
+        with suppress(NotReachableError):  # A busy machine may not even get to send it.
+            assert isinstance(value.execute("GET", timeout_seconds=0.05), Unknown)
+
+
+def test_a_watch_goes_on_after_a_timeout(value: Value) -> None:
+    """No change is lost or repeated, wherever the time runs out."""
+    with value.watch() as changes:
+        for number, seconds in enumerate((1e-9, 1e-3, 0.05)):
+            assert changes.next(seconds) is None
+            value.set(str(number))
+            change = changes.next(3600)
+            assert change is not None
+            assert change.value == str(number)
+
+    with pytest.raises(ClosedError):
+        changes.next(3600)

@@ -30,7 +30,7 @@ class AsyncMethods(ABC):
     """
 
     @abstractmethod
-    async def execute(self, *command: Argument) -> Outcome:
+    async def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
 
     @abstractmethod

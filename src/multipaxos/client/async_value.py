@@ -108,9 +108,13 @@ class AsyncValue(AsyncMethods):
     # -- anything ----------------------------------------------------------------------------------
 
     @override
-    async def execute(self, *command: Argument) -> Outcome:
+    async def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
-        outcome = await self._sharing.execute(calls.as_texts(command), self.timeout_seconds)
+        texts = calls.as_texts(command)
+        if timeout_seconds is None:
+            return calls.told(await self._sharing.execute(texts, self.timeout_seconds), command)
+        deadline = self._lanes.seconds() + check_timeout(timeout_seconds)
+        outcome = await run(self._lanes, lambda talk: talk.execute(texts, deadline=deadline))
         return calls.told(outcome, command)
 
     async def stale_get(self, *key: Text) -> StaleValue:

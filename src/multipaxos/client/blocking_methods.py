@@ -41,7 +41,7 @@ class BlockingMethods(ABC):
     """The methods of :class:`AsyncMethods`, for a store whose :meth:`execute` blocks."""
 
     @abstractmethod
-    def execute(self, *command: Argument) -> Outcome:
+    def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
 
     @abstractmethod

@@ -7,9 +7,12 @@ over sockets, blocking (:mod:`multipaxos.client.blocking`) or with asyncio
 core's clock.
 """
 
-from collections.abc import Generator
-from dataclasses import dataclass
+from collections.abc import Callable, Generator
+from contextlib import closing
+from dataclasses import dataclass, replace
 from typing import Any, TypeAlias, TypeVar
+
+from multipaxos.errors import MultipaxosError
 
 A = TypeVar("A")
 
@@ -78,3 +81,36 @@ Step: TypeAlias = Open | IsOpen | Send | Receive | Close | Pause | Elsewhere
 
 Steps: TypeAlias = Generator[Step, Any, A]
 """Steps that return a value; each ``yield`` gives the step's answer, or raises its error."""
+
+
+def cut_short(steps: Steps[A], *, deadline: float, seconds: Callable[[], float]) -> Steps[A | None]:
+    """Return the result of *steps*; or abandon them at the *deadline*, and return None."""
+    answer: Any = None
+    error: MultipaxosError | None = None
+    with closing(steps):
+        # An answer that came in time is still passed on: it may be the only copy.
+        while error is None or seconds() < deadline:
+            try:
+                step = steps.send(answer) if error is None else steps.throw(error)
+            except StopIteration as end:
+                result: A = end.value
+                return result
+            if seconds() >= deadline and not isinstance(step, Close):
+                break
+            try:
+                answer, error = (yield _until(deadline, step, seconds)), None
+            except MultipaxosError as met:
+                error = met
+    return None
+
+
+def _until(deadline: float, step: Step, seconds: Callable[[], float]) -> Step:
+    match step:
+        case Open() | Send() | Receive():
+            return replace(step, deadline=min(step.deadline, deadline))
+        case Pause():
+            return Pause(seconds=max(0.0, min(step.seconds, deadline - seconds())))
+        case Elsewhere():
+            return Elsewhere(steps=cut_short(step.steps, deadline=deadline, seconds=seconds))
+        case _:
+            return step

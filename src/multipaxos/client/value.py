@@ -20,7 +20,7 @@ from multipaxos.client.lanes import Lane, Lanes
 from multipaxos.client.opening import File, Where, find_cluster
 from multipaxos.client.roster import Roster
 from multipaxos.client.servers import Identity, check_timeout
-from multipaxos.client.steps import Endpoint, Steps
+from multipaxos.client.steps import Endpoint, Steps, cut_short
 from multipaxos.client.talk import Talk
 from multipaxos.client.thread_sharing import ThreadSharing, run
 from multipaxos.client.watching import Change, Watching, link_before
@@ -115,11 +115,12 @@ class Value(BlockingMethods):
         self._sharing = ThreadSharing(lanes)
 
     @override
-    def execute(self, *command: Argument) -> Outcome:
+    def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         """
         Return the outcome of any *command* as a value, even if it failed.
 
-        :meth:`call` returns its result, or raises.
+        :meth:`call` returns its result, or raises. *timeout_seconds* replaces the client's timeout
+        for this call, which then shares no request with others.
 
         >>> value.execute("SET", "hello")
         Chosen(link=1, result=True)
@@ -132,7 +133,11 @@ class Value(BlockingMethods):
 
         Raises NotReachableError, AuthenticationError or ClosedError if certainly nothing was sent.
         """
-        outcome = self._sharing.execute(calls.as_texts(command), self.timeout_seconds)
+        texts = calls.as_texts(command)
+        if timeout_seconds is None:
+            return calls.told(self._sharing.execute(texts, self.timeout_seconds), command)
+        deadline = self._lanes.seconds() + check_timeout(timeout_seconds)
+        outcome = run(self._lanes, lambda talk: talk.execute(texts, deadline=deadline))
         return calls.told(outcome, command)
 
     def stale_get(self, *key: Text) -> StaleValue:
@@ -252,6 +257,14 @@ class Watch(Iterator[Change]):
             return self._lane.shell.run(self._watching.next_change())
         except ClosedError:
             raise StopIteration from None
+
+    def next(self, timeout_seconds: float | None = None) -> Change | None:
+        """Return the next change, or None after *timeout_seconds*. ClosedError once closed."""
+        steps, seconds = self._watching.next_change(), self._lanes.seconds
+        if timeout_seconds is None:
+            return self._lane.shell.run(steps)
+        deadline = seconds() + check_timeout(timeout_seconds)
+        return self._lane.shell.run(cut_short(steps, deadline=deadline, seconds=seconds))
 
     def close(self) -> None:
         """End the watch."""

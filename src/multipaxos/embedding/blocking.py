@@ -9,7 +9,7 @@ from typing import Any, Self, TypeVar
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome, Unknown
-from multipaxos.client import Change, StaleValue, UnknownOutcomeError
+from multipaxos.client import Change, ClosedError, StaleValue, UnknownOutcomeError
 from multipaxos.client.amending import Amendment
 from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, Text
@@ -91,10 +91,10 @@ class BlockingReplicatedValue(BlockingMethods):
         return self._value.timeout_seconds
 
     @override
-    def execute(self, *command: Argument) -> Outcome:
+    def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         """Run *command* and return its outcome. See :meth:`ReplicatedValue.execute`."""
         try:
-            return self._run(lambda: self._value.execute(*command))
+            return self._run(lambda: self._value.execute(*command, timeout_seconds=timeout_seconds))
         except UnknownOutcomeError as error:
             return Unknown(reason=str(error))
 
@@ -145,6 +145,18 @@ class BlockingWatch(Iterator[Change]):
         change = self._unless_ended(lambda: anext(self._watch, None))
         if change is None:
             raise StopIteration
+        return change
+
+    def next(self, timeout_seconds: float | None = None) -> Change | None:
+        """Return the next change, or None after *timeout_seconds*. ClosedError once closed."""
+        try:
+            change = self._unless_ended(
+                lambda: asyncio.wait_for(anext(self._watch, None), timeout_seconds)
+            )
+        except TimeoutError:
+            return None
+        if change is None:
+            raise ClosedError("this watch has ended")
         return change
 
     def close(self) -> None:

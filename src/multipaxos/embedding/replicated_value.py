@@ -19,6 +19,7 @@ from multipaxos.client.calls import Argument, Text, as_texts, in_bytes, result_o
 from multipaxos.client.fate import BUSY
 from multipaxos.client.following import follow_async
 from multipaxos.client.roster import Roster, read_roster
+from multipaxos.client.servers import check_timeout
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.embedding.own import Own
 from multipaxos.embedding.surroundings import NotRunningError, Surroundings
@@ -172,8 +173,9 @@ class ReplicatedValue(AsyncMethods):
         """
         while True:
             server, surroundings = self._running()
-            deadline = server.clock.seconds() + self.timeout_seconds
-            if isinstance(await self._ask(self._take_name(), LOOK, deadline), Chosen):
+            seconds = self.timeout_seconds
+            deadline = server.clock.seconds() + seconds
+            if isinstance(await self._ask(self._take_name(), LOOK, deadline, seconds), Chosen):
                 return
             await surroundings.sleep(PAUSE_SECONDS_MAX)
 
@@ -213,7 +215,7 @@ class ReplicatedValue(AsyncMethods):
     # -- asking ------------------------------------------------------------------------------------
 
     @override
-    async def execute(self, *command: Argument) -> Outcome:
+    async def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
         """
         Run *command* and return its outcome, which is Unknown after *timeout_seconds*.
 
@@ -232,10 +234,13 @@ class ReplicatedValue(AsyncMethods):
             return Refused(reason=fault)
         if asked[0] != MULTIPAXOS:
             asked = server.machine.bounded(asked, server.value_bytes_max)
-        deadline = server.clock.seconds() + self.timeout_seconds
+        seconds = (
+            self.timeout_seconds if timeout_seconds is None else check_timeout(timeout_seconds)
+        )
+        deadline = server.clock.seconds() + seconds
         request_id = self._take_name()
         while True:
-            outcome = await self._ask(request_id, asked, deadline)
+            outcome = await self._ask(request_id, asked, deadline, seconds)
             if not (isinstance(outcome, Refused) and outcome.reason.startswith(BUSY)):
                 break
             if server.clock.seconds() >= deadline or not self.is_running:
@@ -312,12 +317,14 @@ class ReplicatedValue(AsyncMethods):
         client, sequence = self._free_names.pop()
         return RequestID(client, sequence + 1)
 
-    async def _ask(self, request_id: RequestID, command: Command, deadline: float) -> Outcome:
+    async def _ask(
+        self, request_id: RequestID, command: Command, deadline: float, seconds: float
+    ) -> Outcome:
         server, surroundings = self._running()
         promise = surroundings.promise()
         server.submit(request_id, command, promise.keep)
         self._open[request_id] = promise.keep
-        late = Unknown(reason=f"no answer within {self.timeout_seconds:g} seconds")
+        late = Unknown(reason=f"no answer within {seconds:g} seconds")
         seconds_left = max(0.0, deadline - server.clock.seconds())
         timer = surroundings.later(seconds_left, lambda: promise.keep(late))
         try:
