@@ -260,11 +260,10 @@ def test_a_program_may_hold_a_lock(tmp_path: Path) -> None:
     async def main() -> None:
         values = servers(tmp_path, state="dictionary")
         async with running(*values):
-            async with AsyncLock(values[0], key="lock") as token:
-                assert token == 1
+            async with AsyncLock(values[0], key="lock") as first:
                 assert not await AsyncLock(values[1], key="lock").acquire(timeout_seconds=0)
             async with AsyncLock(values[1], key="lock") as token:
-                assert token == 2
+                assert token > first
 
     run(main())
 

@@ -1,4 +1,10 @@
-"""Coordination recipes built on a replicated value, ready to use and meant to be read."""
+"""
+Coordination recipes on a store: locks, elections, queues, shared settings and more.
+
+Reading order: ``steps`` (what a recipe may ask for), ``leases`` (keys that expire with their
+holder), ``line`` (waiting in order of arrival), ``ownership`` (callers and tokens), then ``lock``
+and the other recipes. ``runners`` performs the steps in threads and under asyncio.
+"""
 
 from multipaxos.recipes.configuration import AsyncConfiguration, Configuration
 from multipaxos.recipes.counter import AsyncCounter, Counter
@@ -11,7 +17,15 @@ from multipaxos.recipes.groups import (
     Party,
     Semaphore,
 )
-from multipaxos.recipes.lock import AsyncLock, Lock, LockLostError
+from multipaxos.recipes.lock import (
+    AsyncLock,
+    AsyncReadLock,
+    AsyncWriteLock,
+    Lock,
+    LockLostError,
+    ReadLock,
+    WriteLock,
+)
 from multipaxos.recipes.queue import AsyncQueue, Item, Queue
 from multipaxos.recipes.session import AsyncSession, Session
 
@@ -23,8 +37,10 @@ __all__ = [
     "AsyncLock",
     "AsyncParty",
     "AsyncQueue",
+    "AsyncReadLock",
     "AsyncSemaphore",
     "AsyncSession",
+    "AsyncWriteLock",
     "Barrier",
     "Configuration",
     "Counter",
@@ -34,6 +50,8 @@ __all__ = [
     "LockLostError",
     "Party",
     "Queue",
+    "ReadLock",
     "Semaphore",
     "Session",
+    "WriteLock",
 ]

@@ -1,153 +1,175 @@
 """
 Shared settings: each program keeps a local copy and is notified of changes.
 
->>> value.set("config/colour", "blue")
+>>> store.set("config/colour", "blue")
 True
->>> with Configuration(value, prefix="config/") as settings:
+>>> with Configuration(store, prefix="config/") as settings:
 ...     settings["colour"]
 'blue'
 """
 
-import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from threading import Event, Thread, current_thread
-from typing import Self
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Self
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.client.async_value import AsyncValue, AsyncWatch
-from multipaxos.client.calls import result_of
-from multipaxos.client.value import Value
+from multipaxos.client.errors import ClosedError
 from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.patterns import literal
-from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.renewal import going_on
+from multipaxos.recipes.leases import logging_errors
+from multipaxos.recipes.recipe import Recipe, Source
+from multipaxos.recipes.runners import restart_after_fork
+from multipaxos.recipes.steps import (
+    NO_DEADLINE,
+    ListKeys,
+    NextChange,
+    Steps,
+    Watch,
+    execute,
+    persist,
+)
 
-PAUSE_SECONDS = 1.0
+READ_TOGETHER = 1000
+"""The most keys that one request reads."""
 
 
-class _Texts(Mapping[str, str]):
+class BaseConfiguration(Recipe, Mapping[str, str]):
     """
     The values of all keys that start with *prefix*, indexed by the rest of the key.
 
-    State: the values, in a dict that is replaced but never mutated; the link and the keys of the
-    last full read.
-    """
-
-    def __init__(self, prefix: str, on_change: Callable[[str, str | None], object]) -> None:
-        """Start empty."""
-        self._prefix = prefix
-        self._pattern = f"{literal(prefix)}*"
-        self._on_change = on_change
-        self._texts: dict[str, str] = {}
-        self._read_at = 0
-        self._read_keys: frozenset[str] = frozenset()
-
-    def _reading(self, keys: Sequence[str]) -> Command:
-        """Return the command that reads *keys*, plus a dummy: MGET needs at least one."""
-        return ("MGET", *keys, f"{self._prefix}\0")
-
-    def _take(self, keys: Sequence[str], outcome: Outcome) -> None:
-        """Store the values that were read, and the link of the read."""
-        found = dict(zip(keys, result_of(outcome), strict=False))  # type: ignore[arg-type]
-        self._texts = {
-            key.removeprefix(self._prefix): str(text)
-            for key, text in found.items()
-            if text is not None
-        }
-        self._read_at = outcome.link if isinstance(outcome, Chosen) else 0
-        self._read_keys = frozenset(keys)
-
-    def _apply(self, change: Change) -> None:
-        """Apply *change*, unless the last full read already covers it."""
-        assert change.key is not None, "only a gap in the changes names no key"
-        if change.link > self._read_at or change.key not in self._read_keys:
-            changed = {**self._texts, change.key.removeprefix(self._prefix): change.value}
-            self._texts = {name: text for name, text in changed.items() if text is not None}
-
-    def _notify(self, before: Mapping[str, str]) -> None:
-        """Call *on_change* for each value that differs from *before*."""
-        for name in sorted(before.keys() | self._texts.keys()):
-            if before.get(name) != self._texts.get(name):
-                with going_on():
-                    self._on_change(name, self._texts.get(name))
-
-    @override
-    def __getitem__(self, name: str) -> str:
-        return self._texts[name]
-
-    @override
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._texts)
-
-    @override
-    def __len__(self) -> int:
-        return len(self._texts)
-
-
-class Configuration(_Texts):
-    """
-    A live view of all keys that start with *prefix*, indexed by the rest of the key.
-
-    The view is read-only: to change a setting, set its key. A thread follows the changes, so the
-    view may lag slightly.
+    State: the values, in a dict that is replaced but never mutated; the link as of which each key
+    was last read; the link from which changes are still due; the job that follows them; and why
+    they are no longer followed, if that was not asked for.
     """
 
     def __init__(
         self,
-        value: Value,
+        value: Source,
         *,
         prefix: str,
         on_change: Callable[[str, str | None], object] = lambda _name, _text: None,
     ) -> None:
-        """
-        Read the current settings, and follow changes until :meth:`close`.
+        """Start empty. *on_change* is called with each name and its new text, None if deleted."""
+        super().__init__(value)
+        self._prefix = prefix
+        self._on_change = on_change
+        self._texts: dict[str, str] = {}
+        self._read_in: dict[str, int] = {}
+        self._from_link = 0
+        self._follower: Any = None
+        self._failure: str | None = None
 
-        *on_change* is called in the thread with each name and its new text, None if it was deleted.
-        """
-        super().__init__(prefix, on_change)
-        self._value = value
-        self._is_closed = Event()
-        # Watch before reading, so that no change is missed.
-        self._changes = value.watch(prefix=prefix)
+    @override
+    def __getitem__(self, name: str) -> str:
+        return self._current()[name]
+
+    @override
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._current())
+
+    @override
+    def __len__(self) -> int:
+        return len(self._current())
+
+    def _current(self) -> Mapping[str, str]:
+        if self._failure is not None:
+            raise ClosedError(f"this configuration no longer follows changes: {self._failure}")
+        return self._texts
+
+    def _load(self) -> Steps[None]:
+        self._texts = yield from self._read()
+
+    def _read(self) -> Steps[dict[str, str]]:
+        """Return all values, and note from which link on changes are due."""
+        begin, _ = yield from execute("EXISTS", self._prefix)
+        keys = yield ListKeys(self._prefix)
+        texts: dict[str, str] = {}
+        read_in: dict[str, int] = {}
+        for at in range(0, len(keys), READ_TOGETHER):
+            part = keys[at : at + READ_TOGETHER]
+            link, found = yield from execute("MGET", *part)
+            texts |= {key: text for key, text in zip(part, found, strict=True) if text is not None}
+            read_in |= dict.fromkeys(part, link)
+        self._from_link, self._read_in = max(self._from_link, begin), read_in
+        return {key.removeprefix(self._prefix): text for key, text in texts.items()}
+
+    def _follow(self) -> Steps[None]:
         try:
-            self._read()
-        except BaseException:
-            self._changes.close()
-            raise
-        self._thread = Thread(target=self._follow, name="multipaxos configuration", daemon=True)
-        self._thread.start()
+            while True:
+                yield Watch(prefix=self._prefix, from_link=self._from_link)
+                while not (change := (yield NextChange())).missed:
+                    self._apply(change)
+                self._from_link = change.link + 1
+                texts = yield from persist(self._read, NO_DEADLINE)
+                assert texts is not None, "there is no deadline"
+                self._replace(texts, sorted(self._texts.keys() | texts.keys()))
+        except MultipaxosError as error:
+            if self._follower is not None:
+                self._failure = str(error)
 
-    def _read(self) -> None:
-        keys = self._value.keys(self._pattern)
-        self._take(keys, self._value.execute(*self._reading(keys)))
+    def _apply(self, change: Change) -> None:
+        self._from_link = change.link
+        if change.key is not None and not self._was_read(change):
+            name = change.key.removeprefix(self._prefix)
+            texts = {**self._texts, name: change.value}
+            if change.value is None:
+                del texts[name]
+            self._replace(texts, [name])
 
-    def _follow(self) -> None:
-        for change in self._changes:
-            before = self._texts
-            if change.key is None:
-                self._reread()
-            else:
-                self._apply(change)
-            self._notify(before)
+    def _was_read(self, change: Change) -> bool:
+        # A read may precede writes in its own link, so it covers only the links before.
+        return change.link < self._read_in.get(change.key, 0)
 
-    def _reread(self) -> None:
-        """Reread everything after a gap, retrying until a server answers."""
-        while not self._is_closed.is_set():
-            with suppress(MultipaxosError):
-                self._read()
-                return
-            self._is_closed.wait(PAUSE_SECONDS)
+    def _replace(self, texts: dict[str, str], names: list[str]) -> None:
+        """Show *texts*, and report those of the *names* that have changed."""
+        before, self._texts = self._texts, texts
+        for name in names:
+            if before.get(name) != texts.get(name):
+                with logging_errors():
+                    self._on_change(name, texts.get(name))
+
+    def _start(self) -> None:
+        self._failure, self._follower = None, self.runner.job(self._follow())
+        restart_after_fork(self._follower, self._after_fork)
+        self._follower.start()
+
+    def _stop(self) -> None:
+        follower, self._follower = self._follower, None
+        if follower is not None:
+            restart_after_fork(follower, None)
+            follower.stop()
+
+    def _after_fork(self) -> None:
+        self._failure = "it belongs to the event loop of the process that this one was forked from"
+        self._follower = None
+
+
+class Configuration(BaseConfiguration):
+    """
+    A live view of all keys that start with *prefix*, indexed by the rest of the key.
+
+    The view is read-only: to change a setting, set its key. A thread follows the changes and calls
+    *on_change*, so the view may lag. A forked process gets a thread of its own.
+    """
+
+    def __init__(
+        self,
+        value: Source,
+        *,
+        prefix: str,
+        on_change: Callable[[str, str | None], object] = lambda _name, _text: None,
+    ) -> None:
+        """Read the current settings, and follow changes until :meth:`close`."""
+        super().__init__(value, prefix=prefix, on_change=on_change)
+        self.runner.job(self._load()).run()
+        self._start()
 
     def close(self) -> None:
-        """Stop following changes."""
-        self._is_closed.set()
-        self._changes.close()
-        if current_thread() is not self._thread:
-            self._thread.join()
+        """Stop following changes; the view keeps its last values."""
+        follower = self._follower
+        self._stop()
+        if follower is not None:
+            follower.join()
 
     def __enter__(self) -> Self:
         return self
@@ -155,57 +177,21 @@ class Configuration(_Texts):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    @override
+    def _after_fork(self) -> None:
+        self._stop()
+        self._start()
 
-class AsyncConfiguration(_Texts):
+
+class AsyncConfiguration(BaseConfiguration):
     """:class:`Configuration` for asyncio. It is live inside ``async with``."""
 
-    _changes: AsyncWatch
-    _task: "asyncio.Task[None]"
-
-    def __init__(
-        self,
-        value: AsyncValue,
-        *,
-        prefix: str,
-        on_change: Callable[[str, str | None], object] = lambda _name, _text: None,
-    ) -> None:
-        """Start empty. *on_change* is called in the event loop."""
-        super().__init__(prefix, on_change)
-        self._value = value
+    is_async = True
 
     async def __aenter__(self) -> Self:
-        # Watch before reading, so that no change is missed.
-        self._changes = await self._value.watch(prefix=self._prefix).__aenter__()
-        try:
-            await self._read()
-        except BaseException:
-            await self._changes.close()
-            raise
-        self._task = asyncio.create_task(self._follow())
+        await self.runner.run(self._load())
+        self._start()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._changes.close()
-        self._task.cancel()
-        await asyncio.wait([self._task])
-
-    async def _read(self) -> None:
-        keys = await self._value.keys(self._pattern)
-        self._take(keys, await self._value.execute(*self._reading(keys)))
-
-    async def _follow(self) -> None:
-        async for change in self._changes:
-            before = self._texts
-            if change.key is None:
-                await self._reread()
-            else:
-                self._apply(change)
-            self._notify(before)
-
-    async def _reread(self) -> None:
-        """Reread everything after a gap, retrying until a server answers."""
-        while True:
-            with suppress(MultipaxosError):
-                await self._read()
-                return
-            await asyncio.sleep(PAUSE_SECONDS)
+        self._stop()

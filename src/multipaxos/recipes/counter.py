@@ -1,54 +1,57 @@
 """
 A counter that can reset after a fixed window, for example to limit requests per minute.
 
->>> visits = Counter(value, key="visits:ann", window_seconds=60)
+>>> visits = Counter(store, key="visits:ann", window_seconds=60)
 >>> [visits.add() <= 2 for _ in range(3)]
 [True, True, False]
 """
+# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
-from math import ceil
-from typing import TypeVar
+from math import ceil, inf
 
-from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.value import Value
-from multipaxos.recipes.wishes import Ask, Recipe, Rule, Transact, ask, awaiting, blocking
+from multipaxos.chain.links import Chosen
+from multipaxos.client.calls import result_of
+from multipaxos.recipes.recipe import KeyedRecipe, Source
+from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.steps import Steps, execute, transact
 
-V = TypeVar("V")
 
+class BaseCounter(KeyedRecipe):
+    """A counter at *key* that resets *window_seconds* after its first addition, or never."""
 
-class _Counter(Recipe[V]):
-    """A counter at one key that resets *window_seconds* after its first addition, or never."""
-
-    def __init__(self, value: V, *, key: str, window_seconds: float | None = None) -> None:
-        """Store the settings; nothing is written before the first addition."""
-        super().__init__(value)
-        self.key = key
+    def __init__(self, value: Source, *, key: str, window_seconds: float | None = None) -> None:
+        """Build on the store or session *value*; nothing is written before the first addition."""
+        super().__init__(value, key=key)
+        if window_seconds is not None and not 0 < window_seconds < inf:
+            raise ValueError(f"window_seconds must be above 0, not {window_seconds!r}")
         self.window_seconds = window_seconds
 
-    def adding(self, amount: int = 1) -> Rule[int]:
+    def _add(self, amount: int = 1) -> Steps[int]:
         """Add *amount* and return the total. Raises UnknownOutcomeError if in doubt."""
         addition = ("INCRBY", self.key, str(amount))
         if self.window_seconds is None:
-            total: int = yield Ask(addition)
-            return total
+            return int((yield from execute(*addition)).result)
         begin = ("SET", self.key, "0", "NX", "PX", str(ceil(self.window_seconds * 1000)))
-        _, counted = yield Transact((begin, addition))
+        link, (_, counted) = yield from transact({}, begin, addition)
+        # A command that fails inside a transaction has its error as its result.
+        result_of(Chosen(link=link, result=counted))
         return int(counted)
 
-    def reading(self) -> Rule[int]:
+    def _read(self) -> Steps[int]:
         """Return the current total."""
-        return int((yield from ask("GET", self.key)) or 0)
+        return int((yield from execute("GET", self.key)).result or 0)
 
 
-class Counter(_Counter[Value]):
+class Counter(BaseCounter):
     """A counter at one key. With a time window it serves as a rate limiter."""
 
-    add = blocking(_Counter.adding)
-    read = blocking(_Counter.reading)
+    add = blocking(BaseCounter._add)
+    read = blocking(BaseCounter._read)
 
 
-class AsyncCounter(_Counter[AsyncMethods]):
+class AsyncCounter(BaseCounter):
     """:class:`Counter` for asyncio."""
 
-    add = awaiting(_Counter.adding)
-    read = awaiting(_Counter.reading)
+    is_async = True
+    add = awaiting(BaseCounter._add)
+    read = awaiting(BaseCounter._read)

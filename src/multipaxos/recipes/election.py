@@ -1,101 +1,147 @@
 """
-Leader election, with a term number that serves as a fencing token.
+Leader election, with a term that serves as a fencing token.
 
->>> with Session(value, name="ann") as session, Election(session, key="leader") as term:
-...     print("I lead, in term", term)
-I lead, in term 1
+>>> election = Election(store, key="scheduler", name="ann")
+>>> with election as term:
+...     election.leader(), election.term == term
+('ann', True)
+
+The leader holds ``<key>/leader``, and each candidate ``<key>/candidates/<name>``.
 """
+# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
-from typing import Generic, TypeVar
+from functools import partial
 
-from multipaxos.recipes.groups import OfSession, end_after
-from multipaxos.recipes.session import AnySession, AsyncSession, Session, holder_in
-from multipaxos.recipes.wishes import Rule, ask, awaiting, blocking
+from typing_extensions import override
 
-S = TypeVar("S", bound=AnySession)
+from multipaxos.recipes.leases import Hold, holder_in
+from multipaxos.recipes.line import Blocked, Line
+from multipaxos.recipes.ownership import Fenced
+from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute
 
 
-class _Election(OfSession[S], Generic[S]):
-    """
-    Lets one of many sessions lead, until it resigns or dies.
-
-    The *term* grows with each new leader. Anything that a leader writes to should refuse a term
-    lower than one it has seen, because a paused leader does not know that its lease has expired.
-    The session's *on_lost* is called with ``<key>/leader`` shortly before another can take over.
-
-    State: the term, None while this session does not lead.
-    """
-
-    def __init__(self, session: S, *, key: str) -> None:
-        """Prepare the election at *key*, without becoming a candidate yet."""
-        super().__init__(session, key=key)
-        self._leader = f"{key}/leader"
-        self._candidate = f"{key}/candidates/{session.name or session.life}"
-        self._term: int | None = None
+class BaseElection(Fenced):
+    """Lets one of many candidates lead, until it resigns or dies."""
 
     @property
     def term(self) -> int | None:
-        """The term in which this session believes that it leads, or None."""
-        return self._term if self.session.holds(self._leader) else None
+        """The term in which this candidate believes that it leads, or None."""
+        hold = self._current()
+        return hold.token if hold and self.leases.is_held(hold) else None
 
-    def campaigning(self, *, timeout_seconds: float | None = None) -> Rule[int | None]:
-        """Wait until this session leads; return the term, or None on timeout."""
-        give_up_at = yield from end_after(timeout_seconds)
-        while self.term is None:
-            yield from self.session.having(self._candidate)
-            taken = yield from self.session.taking(self._leader, ("INCR", f"{self.key}/term"))
-            if taken is not None:
-                (self._term,) = taken[1]
-            elif not (yield from self._pause(give_up_at)):
-                return None
-        return self._term
+    def _campaign(self, *, timeout_seconds: float | None = None) -> Steps[int | None]:
+        """
+        Wait up to *timeout_seconds* to lead; return the term, or None.
 
-    def resigning(self) -> Rule[None]:
+        A caller that leads already starts a new lease, so it can call this in a loop.
+        """
+        hold = yield from self._acquire_or_renew(timeout_seconds)
+        return None if hold is None else hold.token
+
+    def _resign(self) -> Steps[None]:
         """Give up both leadership and candidacy."""
-        self._term = None
-        yield from self.session.releasing(self._leader)
-        yield from self.session.releasing(self._candidate)
+        return self._withdraw(is_exit=False)
 
-    def asking_who_leads(self) -> Rule[str | None]:
-        """Return the name of the leader, None if there is none."""
-        return holder_in((yield from ask("GET", self._leader)))
+    def _exit(self, *_: object) -> Steps[None]:
+        return self._withdraw(is_exit=True)
 
-    def asking_who_stands(self) -> Rule[list[str]]:
+    def _leader(self) -> Steps[str | None]:
+        """Return the name of the leader; None if there is none."""
+        _, text = yield from execute("GET", f"{self.key}/leader")
+        name: str | None = holder_in(text)
+        return text if name is None else name
+
+    def _candidates(self) -> Steps[list[str]]:
         """Return the names of all candidates, including the leader."""
-        beginning = f"{self.key}/candidates/"
-        keys = yield from self._below()
-        return [key.removeprefix(beginning) for key in keys if key.startswith(beginning)]
+        prefix = f"{self.key}/candidates/"
+        return sorted(key.removeprefix(prefix) for key in (yield ListKeys(prefix)))
+
+    @property
+    def _candidate_key(self) -> str:
+        return f"{self.key}/candidates/{self.name or self.leases.id}"
+
+    def _stand(self, deadline: Deadline) -> Steps[None]:
+        """Be listed as a candidate, for as long as this call waits."""
+        hold = yield from self._hold_key(self._candidate_key, is_kept=True, deadline=deadline)
+        if hold is not None:
+            super()._keep(hold)
+
+    def _keep_candidacy(self, *, is_kept: bool) -> None:
+        hold = self.leases.find(self._candidate_key)
+        if hold is not None:
+            hold.is_kept = is_kept
+
+    def _withdraw(self, *, is_exit: bool) -> Steps[None]:
+        try:
+            yield from self._give_back(self._current(), is_exit=is_exit)
+        finally:
+            self._keep_candidacy(is_kept=False)
+        yield from self._release_key(self._candidate_key)
+
+    @override
+    def _keep(self, hold: Hold) -> None:
+        self._keep_candidacy(is_kept=True)
+        super()._keep(hold)
+
+    @override
+    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[bool]:
+        candidacy = self.leases.find(self._candidate_key)
+        yield from self.leases.renew([hold] if candidacy is None else [hold, candidacy], deadline)
+        return True
+
+    @override
+    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
+        line = Line(self.leases, self.key, partial(self._attempt, deadline), deadline)
+        try:
+            return (yield from line.wait(partial(self._stand, deadline)))
+        finally:
+            self._keep_candidacy(is_kept=any(hold.is_kept for hold in self._owners.copy()))
+
+    @override
+    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+        leader_key, term_key = f"{self.key}/leader", f"{self.key}/term"
+        link, (leader, term) = yield from execute("MGET", leader_key, term_key, deadline=deadline)
+        if leader is not None:
+            return Blocked(link, {leader_key: leader})
+        hold = self.leases.new_hold(leader_key, is_kept=False, on_lost=self.on_lost)
+        # The term is known only after the transaction, which stores a lower bound for it.
+        above = max(link, int(term or 0))
+        found = yield from self._take(
+            hold,
+            {leader_key: None, term_key: term},
+            ("SET", term_key, str(above + 1)),
+            above=int(term or 0),
+            ticket=ticket,
+            deadline=deadline,
+        )
+        hold.release += (("SET", term_key, str(max(hold.token, above + 1))),)
+        return found
 
 
-class Election(_Election[Session]):
-    """Lets one of many sessions lead, until it resigns or dies; ``with`` waits until it leads."""
+class Election(BaseElection):
+    """
+    Lets one of many candidates lead; ``with`` waits until this one does, and gives its term.
 
-    campaign = blocking(_Election.campaigning)
-    resign = blocking(_Election.resigning)
-    leader = blocking(_Election.asking_who_leads)
-    candidates = blocking(_Election.asking_who_stands)
+    Anything that a leader writes to should refuse a term lower than one it has seen, because a
+    paused leader does not know that its lease has ended.
+    """
 
-    def __enter__(self) -> int:
-        term = self.campaign()
-        assert term is not None, "it waits as long as it takes"
-        return term
-
-    def __exit__(self, *_: object) -> None:
-        self.resign()
+    campaign = blocking(BaseElection._campaign)
+    resign = blocking(BaseElection._resign)
+    leader = blocking(BaseElection._leader)
+    candidates = blocking(BaseElection._candidates)
+    __enter__ = blocking(BaseElection._enter)
+    __exit__ = blocking(BaseElection._exit)
 
 
-class AsyncElection(_Election[AsyncSession]):
+class AsyncElection(BaseElection):
     """:class:`Election` for asyncio."""
 
-    campaign = awaiting(_Election.campaigning)
-    resign = awaiting(_Election.resigning)
-    leader = awaiting(_Election.asking_who_leads)
-    candidates = awaiting(_Election.asking_who_stands)
-
-    async def __aenter__(self) -> int:
-        term = await self.campaign()
-        assert term is not None, "it waits as long as it takes"
-        return term
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.resign()
+    is_async = True
+    campaign = awaiting(BaseElection._campaign)
+    resign = awaiting(BaseElection._resign)
+    leader = awaiting(BaseElection._leader)
+    candidates = awaiting(BaseElection._candidates)
+    __aenter__ = awaiting(BaseElection._enter)
+    __aexit__ = awaiting(BaseElection._exit)

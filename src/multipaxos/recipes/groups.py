@@ -1,181 +1,174 @@
 """
-Group membership, semaphores and barriers, built on sessions.
+Group membership, semaphores and barriers.
 
->>> with Session(value, name="ann") as session:
-...     party = Party(session, key="chat")
-...     party.join()
-...     party.members()
-True
-['ann']
+>>> party = Party(store, key="chat", name="ann")
+>>> party.join(), party.members(), party.leave()
+(True, ['ann'], True)
 """
+# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
-from typing import Generic, TypeVar
+from functools import partial
+from typing import Unpack
+
+from typing_extensions import override
 
 from multipaxos.machines.patterns import literal
-from multipaxos.recipes.lock_rules import Look, Sleep
-from multipaxos.recipes.session import AnySession, AsyncSession, Hold, Session
-from multipaxos.recipes.wishes import Recipe, Rule, ask, awaiting, blocking
-
-S = TypeVar("S", bound=AnySession)
-
-LOOKS_PER_LEASE = 8
-"""Polls per lease while waiting."""
+from multipaxos.recipes.leases import Hold
+from multipaxos.recipes.line import Blocked, Waiter
+from multipaxos.recipes.ownership import Owned
+from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
+from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute, persist
 
 
-class OfSession(Recipe[object], Generic[S]):
-    """A recipe that belongs to a *session* and uses the keys under *key*."""
+class BaseParty(KeyedRecipe):
+    """Tracks a group. Each member holds ``<key>/<name>``; one without a name uses a random id."""
 
-    def __init__(self, session: S, *, key: str) -> None:
-        """Store *session* and *key*; nothing is written yet."""
-        super().__init__(session.value)
-        self.session: S = session
-        self.key = key
-
-    def _below(self) -> Rule[list[str]]:
-        """Return the keys that start with ``<key>/``."""
-        return sorted((yield from ask("KEYS", f"{literal(self.key)}/*")) or ())
-
-    def _pause(self, give_up_at: float) -> Rule[bool]:
-        """Sleep for one polling interval; return False instead if the deadline has passed."""
-        now = yield Look()
-        if now >= give_up_at:
-            return False
-        seconds = self.session.terms.lease_seconds / LOOKS_PER_LEASE
-        yield Sleep(min(seconds, give_up_at - now))
-        return True
-
-
-def end_after(timeout_seconds: float | None) -> Rule[float]:
-    """Return the deadline *timeout_seconds* from now; None gives infinity."""
-    now = yield Look()
-    return float("inf") if timeout_seconds is None else now + timeout_seconds
-
-
-class _Party(OfSession[S], Generic[S]):
-    """Tracks a group's members. Each stays a member as long as its session lives."""
-
-    def joining(self) -> Rule[bool]:
+    def _join(self) -> Steps[bool]:
         """Join the group; return False if another member has the same name."""
-        return (yield from self.session.having(f"{self.key}/{self.session.name}"))
+        hold = yield from self._hold_key(self._member_key, is_kept=self.session is None)
+        return hold is not None
 
-    def leaving(self) -> Rule[bool]:
-        """Leave the group; return whether this session was a member."""
-        return (yield from self.session.releasing(f"{self.key}/{self.session.name}"))
+    def _leave(self) -> Steps[bool]:
+        """Leave the group; return whether this was a member."""
+        return self._release_key(self._member_key)
 
-    def counting(self) -> Rule[list[str]]:
+    def _members(self) -> Steps[list[str]]:
         """Return the names of all members."""
-        keys = yield from self._below()
-        return [key.removeprefix(f"{self.key}/") for key in keys]
+        prefix = f"{self.key}/"
+        return sorted(key.removeprefix(prefix) for key in (yield ListKeys(prefix)))
+
+    @property
+    def _member_key(self) -> str:
+        return f"{self.key}/{self.name or self.leases.id}"
 
 
-class Party(_Party[Session]):
-    """Tracks a group's members. Each stays a member as long as its session lives."""
+class Party(BaseParty):
+    """Tracks a group's members. Each stays a member until it leaves or dies."""
 
-    join = blocking(_Party.joining)
-    leave = blocking(_Party.leaving)
-    members = blocking(_Party.counting)
+    join = blocking(BaseParty._join)
+    leave = blocking(BaseParty._leave)
+    members = blocking(BaseParty._members)
 
 
-class AsyncParty(_Party[AsyncSession]):
+class AsyncParty(BaseParty):
     """:class:`Party` for asyncio."""
 
-    join = awaiting(_Party.joining)
-    leave = awaiting(_Party.leaving)
-    members = awaiting(_Party.counting)
+    is_async = True
+    join = awaiting(BaseParty._join)
+    leave = awaiting(BaseParty._leave)
+    members = awaiting(BaseParty._members)
 
 
-class _Semaphore(OfSession[S], Generic[S]):
-    """
-    Admits a limited number of holders at a time.
+class BaseSemaphore(Owned):
+    """Admits a limited number of holders at a time. Each permit is a key, ``<key>/<number>``."""
 
-    Each permit is a key. State: the permits that this object holds, newest last.
-    """
-
-    def __init__(self, session: S, *, key: str, permits: int) -> None:
-        """Start without a permit. All competitors must use the same number of *permits*."""
-        super().__init__(session, key=key)
+    def __init__(
+        self, session: Source, *, key: str, permits: int, **options: Unpack[Options]
+    ) -> None:
+        """Start without a permit. All contenders must use the same number of *permits*."""
+        super().__init__(session, key=key, **options)
         if permits < 1:
             raise ValueError(f"permits must be at least 1, not {permits!r}")
         self.permits = permits
-        self._taken: list[Hold] = []
 
-    def acquiring(self, *, timeout_seconds: float | None = None) -> Rule[bool]:
-        """Wait for a free permit and take it; return False on timeout."""
-        give_up_at = yield from end_after(timeout_seconds)
-        while True:
-            for number in range(self.permits):
-                key = f"{self.key}/{number}"
-                # Another part of this program may have the permit, in the same session.
-                taken = yield from self.session.taking(key)
-                if taken is not None:
-                    self._taken.append(taken[0])
-                    return True
-            if not (yield from self._pause(give_up_at)):
-                return False
+    def _acquire(self, *, timeout_seconds: float | None = None) -> Steps[bool]:
+        """Wait up to *timeout_seconds* for one more permit; return whether it was taken."""
+        deadline = self._deadline(timeout_seconds)
+        return (yield from self._wait(deadline, is_kept=self.session is None)) is not None
 
-    def releasing(self) -> Rule[bool]:
-        """Release the newest permit; return False if it was lost or none is held."""
-        return bool(self._taken) and (yield from self.session.giving_back(self._taken.pop()))
+    def _release(self) -> Steps[bool]:
+        """Release the caller's newest permit; return False if it was lost or none is held."""
+        return self._give_back(self._current(), is_exit=True)
 
+    def _enter(self) -> Steps[None]:
+        yield from self._wait(self._deadline(None), is_kept=True)
 
-class Semaphore(_Semaphore[Session]):
-    """Admits a limited number of holders at a time."""
+    def _exit(self, *_: object) -> Steps[None]:
+        yield from self._release()
 
-    acquire = blocking(_Semaphore.acquiring)
-    release = blocking(_Semaphore.releasing)
-
-    def __enter__(self) -> None:
-        self.acquire()
-
-    def __exit__(self, *_: object) -> None:
-        self.release()
+    @override
+    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+        keys = [f"{self.key}/{number}" for number in range(self.permits)]
+        link, texts = yield from execute("MGET", *keys, deadline=deadline)
+        if None not in texts:
+            return Blocked(link, dict(zip(keys, texts, strict=True)))
+        key = keys[texts.index(None)]
+        hold = self.leases.new_hold(key, is_kept=False, on_lost=self.on_lost)
+        reply = yield from self.leases.take(hold, {key: None}, ticket=ticket, deadline=deadline)
+        return Blocked() if reply is None else hold
 
 
-class AsyncSemaphore(_Semaphore[AsyncSession]):
+class Semaphore(BaseSemaphore):
+    """Admits a limited number of holders at a time; threads may share the object."""
+
+    acquire = blocking(BaseSemaphore._acquire)
+    release = blocking(BaseSemaphore._release)
+    __enter__ = blocking(BaseSemaphore._enter)
+    __exit__ = blocking(BaseSemaphore._exit)
+
+
+class AsyncSemaphore(BaseSemaphore):
     """:class:`Semaphore` for asyncio."""
 
-    acquire = awaiting(_Semaphore.acquiring)
-    release = awaiting(_Semaphore.releasing)
-
-    async def __aenter__(self) -> None:
-        await self.acquire()
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.release()
+    is_async = True
+    acquire = awaiting(BaseSemaphore._acquire)
+    release = awaiting(BaseSemaphore._release)
+    __aenter__ = awaiting(BaseSemaphore._enter)
+    __aexit__ = awaiting(BaseSemaphore._exit)
 
 
-class _Barrier(OfSession[S], Generic[S]):
-    """Blocks until enough parties have arrived. A barrier can be used only once."""
+class BaseBarrier(KeyedRecipe):
+    """Each waiting caller holds a key under *key*. The last to arrive sets *key* for good."""
 
-    def __init__(self, session: S, *, key: str, parties: int) -> None:
-        """Create a barrier for *parties* participants, including this one."""
-        super().__init__(session, key=key)
+    def __init__(
+        self, session: Source, *, key: str, parties: int, **options: Unpack[Options]
+    ) -> None:
+        """Create a barrier for *parties* callers, including this one."""
+        super().__init__(session, key=key, **options)
         if parties < 1:
             raise ValueError(f"parties must be at least 1, not {parties!r}")
         self.parties = parties
 
-    def waiting(self, *, timeout_seconds: float | None = None) -> Rule[bool]:
+    def _wait(self, *, timeout_seconds: float | None = None) -> Steps[bool]:
         """Wait for the others; return False on timeout. Parties that die meanwhile do not count."""
-        give_up_at = yield from end_after(timeout_seconds)
-        mine = f"{self.key}/{self.session.life}"
-        while (yield from ask("GET", self.key)) is None:
-            yield from self.session.having(mine)
-            if len((yield from self._below())) >= self.parties:
-                yield from ask("SET", self.key, "open")
-            elif not (yield from self._pause(give_up_at)):
-                yield from self.session.releasing(mine)
-                return False
-        yield from self.session.releasing(mine)
+        deadline = self._deadline(timeout_seconds)
+        waiter = Waiter(deadline, patience_seconds=self.leases.lease_seconds)
+        key = f"{self.key}/{self.runner.new_id()}"
+        try:
+            while True:
+                found = yield from persist(partial(self._arrive, key, deadline), deadline)
+                if not isinstance(found, Blocked) or deadline.is_over:
+                    break
+                yield from waiter.wait(found)
+            if hold := self.leases.find(key):
+                yield from self.leases.release(hold, deadline=deadline)
+            return found is True
+        finally:
+            if hold := self.leases.find(key):
+                self.leases.abandon(hold)
+
+    def _arrive(self, key: str, deadline: Deadline) -> Steps[bool | Blocked]:
+        """Be counted under *key*; return True if the barrier is open."""
+        link, state = yield from execute("GET", self.key, deadline=deadline)
+        if state is not None:
+            return True
+        yield from self._hold_key(key, is_kept=True, deadline=deadline)
+        _, arrived = yield from execute("KEYS", f"{literal(self.key)}/*", deadline=deadline)
+        if len(arrived) < self.parties:
+            return Blocked(link, {self.key: None})
+        yield from execute("SET", self.key, "open", deadline=deadline)
         return True
 
 
-class Barrier(_Barrier[Session]):
-    """Blocks until enough parties have arrived. A barrier can be used only once."""
+class Barrier(BaseBarrier):
+    """Blocks until enough callers have arrived. It then stays open until its key is deleted."""
 
-    wait = blocking(_Barrier.waiting)
+    wait = blocking(BaseBarrier._wait)
 
 
-class AsyncBarrier(_Barrier[AsyncSession]):
+class AsyncBarrier(BaseBarrier):
     """:class:`Barrier` for asyncio."""
 
-    wait = awaiting(_Barrier.waiting)
+    is_async = True
+    wait = awaiting(BaseBarrier._wait)

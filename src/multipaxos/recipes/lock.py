@@ -1,259 +1,202 @@
 """
-A replicated lock with a fencing token, for threads and for asyncio; the rules are in lock_rules.
+Locks with fencing tokens: exclusive ones, and shared ones for readers.
 
->>> with Lock(value, key="printer", lease_seconds=10) as token:
-...     print("print this, under token", token)
-print this, under token 1
+>>> with Lock(store, key="printer", lease_seconds=10) as token:
+...     print("print this, with the token", token)  # doctest: +ELLIPSIS
+print this, with the token ...
 
-The protected resource, here the printer, should refuse a token lower than one it has seen.
+The protected resource, here the printer, should refuse a token lower than one it has seen. That
+keeps out a holder that was paused past the end of its lease. (M. Kleppmann, How to do distributed
+locking, 2016)
+
+An exclusive holder holds the lock's own key. Each reader holds a key that ``<key>#readers`` lists.
+Whoever takes the lock has seen both, and its transaction requires that neither has changed.
 """
+# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
-import asyncio
-import secrets
-import time
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, ClassVar
 
-from multipaxos.client.following import follow, follow_async
+from typing_extensions import override
+
 from multipaxos.errors import MultipaxosError
-from multipaxos.recipes import lock_rules
-from multipaxos.recipes.lock_rules import (
-    Candidacy,
-    CompareAndSet,
-    Grant,
-    Look,
-    Read,
-    Rule,
-    Sleep,
-    Terms,
-    Wish,
-    parse_record,
-)
-from multipaxos.recipes.renewal import RENEWALS_PER_LEASE, AsyncRenewal, Renewal
-from multipaxos.runtime.clock import boot_seconds
-from multipaxos.runtime.forking import tell_after_fork
-
-NEVER = float("inf")
-now_seconds = boot_seconds
-"""Boot time, so that a holder sees its lease expire even if its machine was suspended."""
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.leases import Hold, holder_in
+from multipaxos.recipes.line import Blocked
+from multipaxos.recipes.lock_record import LockRecord, parse_record, wait_out
+from multipaxos.recipes.ownership import Fenced
+from multipaxos.recipes.recipe import Source
+from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.steps import Deadline, Steps, execute
 
 
 class LockLostError(MultipaxosError):
     """The lock is not held, or was lost; the message says why."""
 
 
-class BlockingText(Protocol):
-    """A value from :func:`multipaxos.connect`. Its methods take an optional leading *key*."""
+class BaseLock(Fenced):
+    """A lock at *key*, or in the value without a key. Readers hold it if it *is shared*."""
 
-    def get(self, *key: str) -> str | None:
-        """Return the text."""
-
-    def compare_and_set(self, *arguments: Any) -> bool:
-        """Set the text if it is as expected."""
-
-
-class AsyncText(Protocol):
-    """A value from :func:`multipaxos.connect_async`."""
-
-    async def get(self, *key: str) -> str | None:
-        """Return the text."""
-
-    async def compare_and_set(self, *arguments: Any) -> bool:
-        """Set the text if it is as expected."""
-
-
-V = TypeVar("V", BlockingText, AsyncText)
-
-
-class _Holding(Generic[V]):
-    """
-    What both locks share: the lease terms, the lock's location and the current grant.
-
-    State: the *grant*, None while the lock is not held; the *candidacy*, kept until it succeeds.
-    """
+    is_shared: ClassVar = False
 
     def __init__(
         self,
-        value: V,
+        value: Source,
         *,
         key: str | None = None,
-        lease_seconds: float = 10.0,
-        clock_rate_error: float = 0.01,
-        name: str = "",
+        lease_seconds: float | None = None,
+        clock_rate_error: float | None = None,
+        name: str | None = None,
+        **options: Any,
     ) -> None:
-        """Start unlocked; others see *name*. Raises ValueError for an invalid lease."""
-        if not 0 < lease_seconds < NEVER:
-            raise ValueError(f"lease_seconds must be above 0, not {lease_seconds!r}")
-        self.terms = Terms(lease_seconds=lease_seconds, clock_rate_error=clock_rate_error)
-        self.name = name
-        self.grant: Grant | None = None
-        self._candidacy = _new_candidacy(name)
-        self._value: V = value
-        self._key = () if key is None else (key,)
-        tell_after_fork(self)
-
-    def after_fork(self) -> None:
-        """Forget the grant, which belongs to the parent."""
-        self.grant, self._candidacy = None, _new_candidacy(self.name)
+        """Start unlocked, on the store or session *value*; see :class:`.recipe.Options`."""
+        options |= {"lease_seconds": lease_seconds, "clock_rate_error": clock_rate_error}
+        super().__init__(value, key=key or "", name=name, **options)
+        self._readers_key = f"{self.key}#readers"
+        self._token_key = f"{self.key}#token"
 
     @property
     def token(self) -> int:
         """The current fencing token; raises LockLostError if the lock is not held."""
-        return self._held().record.token
+        return self._held(self._current()).token
 
     @property
     def seconds_left(self) -> float:
-        """The time left on the lease; zero or less if the lock is not held."""
-        return 0.0 if self.grant is None else self.grant.until - now_seconds()
+        """How long the lock can be trusted without a renewal; 0 if it is not held."""
+        hold = self._current()
+        return hold.until - self.leases.now() if hold and self.leases.is_held(hold) else 0.0
 
-    def _acquiring(self, timeout_seconds: float | None) -> Rule:
-        give_up_at = NEVER if timeout_seconds is None else now_seconds() + timeout_seconds
-        if self.grant is not None:
-            renewed = yield from self._renewing()
-            if renewed is not None:
-                return renewed
-            self.grant = None
-        granted = yield from lock_rules.acquire(self._candidacy, self.terms, give_up_at=give_up_at)
-        if granted is not None:
-            self._candidacy = _new_candidacy(self.name)
-        return granted
+    def _holder(self) -> Steps[str | None]:
+        """Return the name of the exclusive holder; None if there is none."""
+        _, text = yield from execute("GET", self.key)
+        name = holder_in(text)
+        return parse_record(text).name if name is None else name
 
-    def _renewing(self) -> Rule:
-        return lock_rules.renew(self._held().record, self.terms)
-
-    def _releasing(self) -> Rule:
-        grant, self.grant = self._held(), None
-        return lock_rules.release(grant.record)
-
-    def _held(self) -> Grant:
-        if self.grant is None:
-            raise LockLostError("the lock is not held: acquire it first")
-        return self.grant
-
-    def _raise_if_lost(self, error: type[BaseException] | None, *, is_lost: bool) -> None:
-        if is_lost and error is None:
-            raise LockLostError(
-                "the lock expired before the work was done: renew it in time, or use a longer lease"
-            )
-
-    def _take(self, grant: Grant | None) -> None:
-        self.grant = grant
-        if grant is None:
-            raise LockLostError("the lock was lost: it expired before it was renewed")
-
-
-def _new_candidacy(name: str) -> Candidacy:
-    return Candidacy(f"{name}:{secrets.token_hex(8)}" if name else secrets.token_hex(8))
-
-
-def _name_in(text: str | None) -> str | None:
-    owner = parse_record(text).owner
-    return None if owner is None else owner.rpartition(":")[0]
-
-
-class Lock(_Holding[BlockingText]):
-    """
-    A lock for threads, kept in *value*: in a register, or in a dictionary at *key*.
-
-    ``with`` renews the lock automatically. After :meth:`acquire`, call :meth:`renew` within
-    *lease_seconds* or lose the lock. Each object is one candidate, so competing threads need one
-    each.
-    """
-
-    _renewal: Renewal | None = None
-
-    def holder(self) -> str | None:
-        """Return the last holder's name, even if its lease has expired; None if released."""
-        return _name_in(self._value.get(*self._key))
-
-    def acquire(self, *, timeout_seconds: float | None = None) -> bool:
+    def _acquire(self, *, timeout_seconds: float | None = None) -> Steps[bool]:
         """
-        Wait up to *timeout_seconds* for the lock; return whether it is held.
+        Wait up to *timeout_seconds* for the lock; return whether it is held for a whole lease.
 
-        A lock that is already held is renewed, so a leader can call this in a loop and work while
+        A caller that holds it already renews it, so a leader can call this in a loop and work while
         it returns True.
         """
-        self.grant = follow(self._acquiring(timeout_seconds), self._fulfil)
-        return self.grant is not None
+        return (yield from self._acquire_or_renew(timeout_seconds)) is not None
 
-    def renew(self) -> None:
+    def _renew(self) -> Steps[None]:
         """Start a new lease; raise LockLostError if the lock was lost."""
-        self._take(follow(self._renewing(), self._fulfil))
+        hold = self._held(self._current())
+        yield from self.leases.renew([hold])
+        self._held(hold)
 
-    def release(self) -> None:
-        """Release the lock. If that fails, it becomes free when the lease expires."""
-        follow(self._releasing(), self._fulfil)
+    def _release(self) -> Steps[bool]:
+        """Release the lock; return False if it was lost before. LockLostError if never acquired."""
+        hold = self._current()
+        return self._give_back(hold or self._held(hold))
 
-    def __enter__(self) -> int:
-        self.acquire()
-        every_seconds = self.terms.held_seconds / RENEWALS_PER_LEASE
-        self._renewal = Renewal(self.renew, every_seconds=every_seconds)
-        return self.token
+    def _exit(self, error: type[BaseException] | None, *_: object) -> Steps[None]:
+        was_held = yield from self._give_back(self._current(), is_exit=True)
+        if not was_held and error is None:
+            raise LockLostError(
+                "the lock was lost before the work was done: it could not be renewed in time, or "
+                "its key was deleted"
+            )
 
-    def __exit__(self, error: type[BaseException] | None, *_: object) -> None:
-        if self._renewal is not None:
-            self._renewal.stop()
-        is_lost = self.seconds_left <= 0
-        if self.grant is not None:
-            self.release()
-        self._raise_if_lost(error, is_lost=is_lost)
+    def _held(self, hold: Hold | None) -> Hold:
+        if hold is None:
+            raise LockLostError("the lock is not held: acquire it first")
+        if not self.leases.is_held(hold):
+            raise LockLostError("the lock was lost: its lease ran out, or its key was deleted")
+        return hold
 
-    def _fulfil(self, wish: Wish) -> object:
-        match wish:
-            case Read():
-                return self._value.get(*self._key)
-            case CompareAndSet(expected=expected, new=new):
-                return self._value.compare_and_set(*self._key, expected, new)
-            case Look():
-                return now_seconds()
-            case Sleep(seconds=seconds):
-                time.sleep(seconds)
-                return None
+    @override
+    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+        keys = (self.key, self._readers_key, self._token_key)
+        link, (text, listing, highest) = yield from execute("MGET", *keys, deadline=deadline)
+        if holder_in(text) is not None:
+            return Blocked(link, {self.key: text})
+        record = parse_record(text)
+        if record.owner is not None:
+            lease_seconds = self.leases.lease_seconds
+            timer = yield from wait_out(
+                self.key, text, lease_seconds=lease_seconds, deadline=deadline
+            )
+            return Blocked(link, {self.key: text, **timer.seen}) if timer.seen else timer
+        readers = yield from self._find_readers(listing, deadline)
+        if readers and not self.is_shared:
+            name, held = readers.popitem()
+            return Blocked(link, {f"{self._readers_key}/{name}": held})
+        hold, commands = self._as_reader(readers) if self.is_shared else self._as_writer(listing)
+        above = max(record.token, int(highest or 0))
+        if above >= link:
+            # The keys were copied from a longer chain. The record vanishes if the holder dies.
+            commands.append(("SET", self._token_key, str(above + 1)))
+        watched = dict(zip(keys, (text, listing, highest), strict=True))
+        found = yield from self._take(
+            hold, watched, *commands, above=above, ticket=ticket, deadline=deadline
+        )
+        if not self.is_shared:
+            hold.release = (("SET", self.key, LockRecord(token=hold.token).text),)
+        return found
+
+    def _find_readers(self, listing: str | None, deadline: Deadline) -> Steps[dict[str, str]]:
+        """Return the text of each reader in *listing* that still holds the lock."""
+        names = (listing or "").split()
+        if not names:
+            return {}
+        keys = [f"{self._readers_key}/{name}" for name in names]
+        _, texts = yield from execute("MGET", *keys, deadline=deadline)
+        return {name: text for name, text in zip(names, texts, strict=True) if text is not None}
+
+    def _as_reader(self, others: dict[str, str]) -> tuple[Hold, list[Command]]:
+        name = self.runner.new_id()
+        key, on_lost = f"{self._readers_key}/{name}", self.on_lost
+        hold = self.leases.new_hold(
+            key, is_kept=False, on_lost=on_lost and (lambda _: on_lost(self.key))
+        )
+        return hold, [("SET", self._readers_key, " ".join([*others, name]))]
+
+    def _as_writer(self, listing: str | None) -> tuple[Hold, list[Command]]:
+        hold = self.leases.new_hold(self.key, is_kept=False, on_lost=self.on_lost)
+        return hold, [] if listing is None else [("DEL", self._readers_key)]
 
 
-class AsyncLock(_Holding[AsyncText]):
-    """:class:`Lock` for asyncio; *value* comes from :func:`multipaxos.connect_async`."""
+class Lock(BaseLock):
+    """
+    A lock that one thread of all programs holds at a time; threads may share the object.
 
-    _renewal: AsyncRenewal | None = None
+    ``with`` renews it in the background, and raises LockLostError at the end if it was lost. After
+    :meth:`acquire`, call that again or :meth:`renew` within each lease, unless a session does.
+    """
 
-    async def holder(self) -> str | None:
-        """Return the last holder's name, even if its lease has expired; None if released."""
-        return _name_in(await self._value.get(*self._key))
+    holder = blocking(BaseLock._holder)
+    acquire = blocking(BaseLock._acquire)
+    renew = blocking(BaseLock._renew)
+    release = blocking(BaseLock._release)
+    __enter__ = blocking(BaseLock._enter)
+    __exit__ = blocking(BaseLock._exit)
 
-    async def acquire(self, *, timeout_seconds: float | None = None) -> bool:
-        """Wait until the lock is held, or renew it: see :meth:`Lock.acquire`."""
-        self.grant = await follow_async(self._acquiring(timeout_seconds), self._fulfil)
-        return self.grant is not None
 
-    async def renew(self) -> None:
-        """Start a new lease; raise LockLostError if the lock was lost."""
-        self._take(await follow_async(self._renewing(), self._fulfil))
+class AsyncLock(BaseLock):
+    """:class:`Lock` for asyncio; tasks may share the object."""
 
-    async def release(self) -> None:
-        """Release the lock. If that fails, it becomes free when the lease expires."""
-        await follow_async(self._releasing(), self._fulfil)
+    is_async = True
+    holder = awaiting(BaseLock._holder)
+    acquire = awaiting(BaseLock._acquire)
+    renew = awaiting(BaseLock._renew)
+    release = awaiting(BaseLock._release)
+    __aenter__ = awaiting(BaseLock._enter)
+    __aexit__ = awaiting(BaseLock._exit)
 
-    async def __aenter__(self) -> int:
-        await self.acquire()
-        every_seconds = self.terms.held_seconds / RENEWALS_PER_LEASE
-        self._renewal = AsyncRenewal(self.renew, every_seconds=every_seconds)
-        return self.token
 
-    async def __aexit__(self, error: type[BaseException] | None, *_: object) -> None:
-        if self._renewal is not None:
-            await self._renewal.stop()
-        is_lost = self.seconds_left <= 0
-        if self.grant is not None:
-            await self.release()
-        self._raise_if_lost(error, is_lost=is_lost)
+class ReadLock(Lock):
+    """A lock that many hold together, but nobody together with a :class:`Lock` of the same key."""
 
-    async def _fulfil(self, wish: Wish) -> object:
-        match wish:
-            case Read():
-                return await self._value.get(*self._key)
-            case CompareAndSet(expected=expected, new=new):
-                return await self._value.compare_and_set(*self._key, expected, new)
-            case Look():
-                return now_seconds()
-            case Sleep(seconds=seconds):
-                await asyncio.sleep(seconds)
-                return None
+    is_shared = True
+
+
+class AsyncReadLock(AsyncLock):
+    """:class:`ReadLock` for asyncio."""
+
+    is_shared = True
+
+
+WriteLock = Lock
+AsyncWriteLock = AsyncLock

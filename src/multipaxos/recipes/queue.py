@@ -1,27 +1,34 @@
 """
 A work queue: each item is processed at least once, by one worker at a time.
 
->>> with Session(value, name="worker-1") as session:
-...     queue = Queue(session, key="letters")
-...     number = queue.put("to Ada")
-...     item = queue.take()
-...     print("write a letter", item.text)
-...     queue.done(item)
-write a letter to Ada
-True
+>>> letters = Queue(store, key="letters")
+>>> number = letters.put("to Ada")
+>>> item = letters.take()
+>>> item.text, letters.length(), letters.done(item), letters.length()
+('to Ada', 1, True, 0)
+
+Item n is in ``<key>/item/<n>`` until it is done, and its worker holds ``<key>/worker/<n>``.
+``<key>/last`` has the newest number, and all items below ``<key>/first`` are done.
 """
+# ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
+from functools import partial
 
-from multipaxos.recipes.groups import OfSession, end_after
-from multipaxos.recipes.session import AnySession, AsyncSession, Hold, Session
-from multipaxos.recipes.wishes import Rule, Transact, ask, awaiting, blocking, transact
+from multipaxos.errors import MultipaxosError
+from multipaxos.recipes.leases import Hold
+from multipaxos.recipes.line import Blocked, Line
+from multipaxos.recipes.recipe import KeyedRecipe
+from multipaxos.recipes.runners import awaiting, blocking
+from multipaxos.recipes.steps import Deadline, Steps, execute, transact
 
-S = TypeVar("S", bound=AnySession)
-
-WINDOW = 50
-"""The number of items read per request."""
+READ_TOGETHER = 32
+"""The most items whose texts one request reads."""
+COUNTED_TOGETHER = 2048
+"""The most items whose existence one request checks."""
+SKIPPED_MAX = 8
+"""A worker that has to skip this many finished items at the front moves the front."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +36,9 @@ class Item:
     """
     An item that this worker has taken: its *number* in the queue, and its *text*.
 
-    The *token* is higher than any earlier worker's. Anything that the work changes should refuse a
-    token lower than one it has seen, because a paused worker does not know that another has taken
-    over. *hold* is this worker's claim on the item.
+    The *token* is higher than any earlier worker's on this item. Anything that the work changes
+    should refuse a token lower than one it has seen, because a paused worker does not know that
+    another has taken over. *hold* is this worker's claim on the item.
     """
 
     number: int
@@ -40,87 +47,145 @@ class Item:
     hold: Hold = field(repr=False)
 
 
-class _Queue(OfSession[S], Generic[S]):
-    """
-    Keeps items in order until a worker says that they are done.
+class BaseQueue(KeyedRecipe):
+    """Keeps items in order until a worker says that they are done."""
 
-    A worker holds an item through its session: if the worker dies, another one gets the item.
-    """
-
-    def putting(self, text: str) -> Rule[int]:
+    def _put(self, text: str) -> Steps[int]:
         """Append an item and return its number. Raises UnknownOutcomeError if in doubt."""
         last_key = f"{self.key}/last"
         while True:
-            last = yield from ask("GET", last_key)
+            _, last = yield from execute("GET", last_key)
             number = int(last or 0) + 1
-            item = ("SET", f"{self.key}/item/{number}", text)
-            # An unknown outcome propagates to the caller: a retry could add the item twice.
-            counted = ("SET", last_key, str(number))
-            if (yield Transact((counted, item), {last_key: last})) is not None:
+            item, counted = ("SET", self._item_key(number), text), ("SET", last_key, str(number))
+            # An unknown outcome is left to the caller: a retry could add the item twice.
+            if (yield from transact({last_key: last}, item, counted)).result is not None:
                 return number
 
-    def taking(self, *, timeout_seconds: float | None = None) -> Rule[Item | None]:
-        """Wait for an unclaimed item and take it; return None on timeout."""
-        give_up_at = yield from end_after(timeout_seconds)
-        while True:
-            item = yield from self._take_first()
-            if item is not None or not (yield from self._pause(give_up_at)):
-                return item
+    def _take(self, *, timeout_seconds: float | None = None) -> Steps[Item | None]:
+        """Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None."""
+        deadline = self._deadline(timeout_seconds)
+        return Line(self.leases, self.key, partial(self._attempt, deadline), deadline).wait()
 
-    def _take_first(self) -> Rule[Item | None]:
-        first, last = yield from self._bounds()
-        for begin in range(first, last + 1, WINDOW):
-            numbers = range(begin, min(begin + WINDOW, last + 1))
-            keys = [f"{self.key}/{what}/{n}" for what in ("item", "worker") for n in numbers]
-            found = (yield from ask("MGET", *keys)) or (None,) * len(keys)
-            texts, workers = found[: len(numbers)], found[len(numbers) :]
-            for number, text, worker in zip(numbers, texts, workers, strict=True):
-                if text is None or worker is not None:
-                    continue
-                more = (("GET", f"{self.key}/item/{number}"), ("INCR", f"{self.key}/token"))
-                taken = yield from self.session.taking(f"{self.key}/worker/{number}", *more)
-                if taken is None:
-                    continue
-                hold, (now, token) = taken
-                if now is not None:
-                    return Item(number, now, token, hold)
-                # Another worker finished it after our read.
-                yield from self.session.giving_back(hold)
-        return None
+    def _done(self, item: Item) -> Steps[bool]:
+        """
+        Mark *item* as done; return False if the claim was lost, so that it may be redone.
 
-    def _bounds(self) -> Rule[tuple[int, int]]:
-        """Return the numbers of the first item that is not done, and of the last one."""
-        first_key = f"{self.key}/first"
-        while True:
-            held = (yield from ask("MGET", first_key, f"{self.key}/last")) or (None, None)
-            first, last = int(held[0] or 1), int(held[1] or 0)
-            if first > last or (yield from ask("EXISTS", f"{self.key}/item/{first}")) != 0:
-                return first, last
-            yield from transact({first_key: held[0]}, ("SET", first_key, str(first + 1)))
+        In an outage this raises, and goes on trying in the background.
+        """
+        item.hold.release = (
+            ("DEL", item.hold.key, self._item_key(item.number)),
+            ("CAS", f"{self.key}/first", str(item.number), str(item.number + 1)),
+        )
+        return self.leases.release_now([item.hold])
 
-    def finishing(self, item: Item) -> Rule[bool]:
-        """Mark *item* as done; return False if the claim was lost, so that it may be redone."""
-        done = ("DEL", f"{self.key}/item/{item.number}")
-        return (yield from self.session.giving_back(item.hold, done))
+    def _give_back(self, item: Item) -> Steps[bool]:
+        """Return *item* to the queue for another worker; return False if the claim was lost."""
+        return self.leases.release(item.hold)
 
-    def returning(self, item: Item) -> Rule[bool]:
-        """Return *item* to the queue for another worker."""
-        return (yield from self.session.giving_back(item.hold))
+    def _length(self) -> Steps[int]:
+        """Return the number of items that are not done, including those being worked on."""
+        _, (first, last) = yield from execute("MGET", f"{self.key}/first", f"{self.key}/last")
+        numbers, length = range(int(first or 1), int(last or 0) + 1), 0
+        for at in range(0, len(numbers), COUNTED_TOGETHER):
+            keys = map(self._item_key, numbers[at : at + COUNTED_TOGETHER])
+            length += (yield from execute("EXISTS", *keys)).result
+        return length
+
+    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Item | Blocked]:
+        last_key = f"{self.key}/last"
+        link, (first, last) = yield from execute(
+            "MGET", f"{self.key}/first", last_key, deadline=deadline
+        )
+        numbers = range(int(first or 1), int(last or 0) + 1)
+        workers = yield from self._scan(numbers, deadline)
+        free = [number for number, worker in workers.items() if worker is None]
+        if not free:
+            seen = {self._worker_key(number): worker for number, worker in workers.items()}
+            return Blocked(link, {last_key: last, **seen})
+        item = yield from self._claim(free[0], ticket, deadline)
+        finished = range(numbers.start, min(workers))
+        if isinstance(item, Item) and (first is None or len(finished) >= SKIPPED_MAX):
+            try:
+                yield from self._move_front(finished[:COUNTED_TOGETHER], first, item, deadline)
+            except BaseException:
+                self.leases.abandon(item.hold)
+                raise
+        return item
+
+    def _scan(self, numbers: range, deadline: Deadline) -> Steps[dict[int, str | None]]:
+        """Return the worker's text of each item, up to a free one; it is None for a free item."""
+        workers: dict[int, str | None] = {}
+        size = 2
+        while numbers and None not in workers.values():
+            part = numbers[:size]
+            keys = list(map(self._item_key, part))
+            if size <= READ_TOGETHER:
+                keys += map(self._worker_key, part)
+                _, texts = yield from execute("MGET", *keys, deadline=deadline)
+                found = zip(part, texts, texts[len(part) :], strict=False)
+                workers |= {number: worker for number, text, worker in found if text is not None}
+            elif (yield from execute("EXISTS", *keys, deadline=deadline)).result:
+                size //= 2
+                continue
+            numbers, size = numbers[size:], min(2 * size, COUNTED_TOGETHER)
+        return workers
+
+    def _claim(self, number: int, ticket: Hold | None, deadline: Deadline) -> Steps[Item | Blocked]:
+        key = self._worker_key(number)
+        hold = self.leases.new_hold(key, is_kept=self.session is None, on_lost=self.on_lost)
+        # Older libraries count their tokens in this key.
+        commands = [("GET", self._item_key(number)), ("INCR", f"{self.key}/token")]
+        reply = yield from self.leases.take(
+            hold, {key: None}, *commands, ticket=ticket, deadline=deadline
+        )
+        if reply is None:
+            return Blocked()
+        text, counted = reply.result
+        if text is None:
+            self.leases.abandon(hold)  # Another worker finished the item after our read.
+            return Blocked()
+        return Item(number, text, max(reply.link, counted), hold)
+
+    def _move_front(
+        self, finished: range, first: str | None, item: Item, deadline: Deadline
+    ) -> Steps[None]:
+        # The claim on a later item proves that these numbers are in use, even after a restore.
+        watched = {f"{self.key}/first": first, item.hold.key: item.hold.text}
+        watched |= dict.fromkeys(map(self._item_key, finished))
+        moving = ("SET", f"{self.key}/first", str(finished.stop))
+        with suppress(MultipaxosError):  # The next worker tries again.
+            yield from transact(watched, moving, deadline=deadline)
+
+    def _item_key(self, number: int) -> str:
+        return f"{self.key}/item/{number}"
+
+    def _worker_key(self, number: int) -> str:
+        return f"{self.key}/worker/{number}"
 
 
-class Queue(_Queue[Session]):
-    """Keeps items in order until a worker says that they are done."""
+class Queue(BaseQueue):
+    """Keeps items in order until they are done. If a worker dies, another one gets its item."""
 
-    put = blocking(_Queue.putting)
-    take = blocking(_Queue.taking)
-    done = blocking(_Queue.finishing)
-    give_back = blocking(_Queue.returning)
+    put = blocking(BaseQueue._put)
+    take = blocking(BaseQueue._take)
+    done = blocking(BaseQueue._done)
+    give_back = blocking(BaseQueue._give_back)
+    length = blocking(BaseQueue._length)
+
+    def __len__(self) -> int:
+        return self.length()
+
+    def __bool__(self) -> bool:
+        """Return True: a test of the object sends no request."""
+        return True
 
 
-class AsyncQueue(_Queue[AsyncSession]):
+class AsyncQueue(BaseQueue):
     """:class:`Queue` for asyncio."""
 
-    put = awaiting(_Queue.putting)
-    take = awaiting(_Queue.taking)
-    done = awaiting(_Queue.finishing)
-    give_back = awaiting(_Queue.returning)
+    is_async = True
+    put = awaiting(BaseQueue._put)
+    take = awaiting(BaseQueue._take)
+    done = awaiting(BaseQueue._done)
+    give_back = awaiting(BaseQueue._give_back)
+    length = awaiting(BaseQueue._length)

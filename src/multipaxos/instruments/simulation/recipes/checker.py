@@ -1,0 +1,188 @@
+"""
+What the recipes promise, judged in true time from what the programs were told.
+
+FLUSHDB, a restore and a recovery can erase a hold. Its holder is then excused for one lease, in
+which it must notice; tokens must grow all the same.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from math import inf
+
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.recipes.feed import Feed
+from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.recipes.steps import GRACE_SECONDS
+
+EXCLUSION = "Exclusion"
+"""No more callers trust a hold at one instant than its recipe admits."""
+GROWING_TOKENS = "GrowingTokens"
+"""Each token is above all earlier ones of its lock, election or item."""
+FAIRNESS = "Fairness"
+"""Without faults, nobody overtakes a caller that was clearly waiting before."""
+HAND_OVER = "HandOver"
+"""Without faults, nobody waits for long for what is free, or whose dead holder's lease is over."""
+PATIENCE = "Patience"
+"""A call that waits keeps its deadline, and is not ended by an outage."""
+TRUTH = "Truth"
+"""Reads see acknowledged writes, views end equal to the store, and every item gets done."""
+
+PROMPT_SECONDS = 1.0
+"""Much longer than a few requests take without faults, and shorter than any lease."""
+LEASE_MARGIN = 1.05
+"""Clock errors make a lease last at most this much longer in the chain."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Claim:
+    """
+    One caller's claim on *resource*: it waits *since* a true time, and then holds a *token*.
+
+    *trusts* tells whether the caller would act on its hold now. *renewed_at* is the true time at
+    which it made the last call that confirmed the hold.
+    """
+
+    program: Program
+    resource: "Resource"
+    lease_seconds: float
+    is_shared: bool
+    since: float
+    renewed_at: float
+    highest_before: int
+    token: int | None = None
+    trusts: Callable[[], bool] | None = None
+
+    def __str__(self) -> str:
+        return self.program.name if self.token is None else f"{self.program.name} ({self.token})"
+
+
+@dataclass(eq=False)
+class Resource:
+    """What callers contend for. It may be taken until *busy_until*, as far as the checker knows."""
+
+    name: str
+    permits: int = 1
+    claims: list[Claim] = field(default_factory=list)
+    tokens: set[int] = field(default_factory=set)
+    busy_until: float = 0.0
+
+
+class Checker:
+    """
+    Hears of every call and its result, and raises InvariantViolation.
+
+    State: the *resources*; from when on the cluster is *calm*; the number of *grants*.
+    """
+
+    def __init__(self, feed: Feed) -> None:
+        """Begin without claims."""
+        self.feed = feed
+        self.resources: dict[str, Resource] = {}
+        self.calm_from = inf
+        self.grants = 0
+
+    @property
+    def now(self) -> float:
+        """The true time."""
+        return self.feed.cluster.time.now
+
+    def fail(self, name: str, explanation: str) -> None:
+        """Report that the promise *name* is broken."""
+        raise InvariantViolation(name, None, f"at {self.now:.3f} s, {explanation}")
+
+    def ask(
+        self,
+        program: Program,
+        name: str,
+        *,
+        lease_seconds: float,
+        permits: int = 1,
+        is_shared: bool = False,
+    ) -> Claim:
+        """Note that a caller in *program* begins to wait for the resource *name*."""
+        resource = self.resources.setdefault(name, Resource(name, permits))
+        claim = Claim(
+            program=program,
+            resource=resource,
+            lease_seconds=lease_seconds,
+            is_shared=is_shared,
+            since=self.now,
+            renewed_at=self.now,
+            highest_before=max(resource.tokens, default=0),
+        )
+        resource.claims.append(claim)
+        return claim
+
+    def grant(self, claim: Claim, token: int | None, trusts: Callable[[], bool]) -> None:
+        """Note that *claim* was granted, with a *token* if its recipe has them."""
+        self.grants += 1
+        claim.token, claim.trusts = token, trusts
+        if token is not None:
+            self._check_token(claim, token)
+        self._check_fairness(claim)
+        self._check_exclusion(claim.resource)
+
+    def end(self, claim: Claim) -> None:
+        """Note that the caller neither waits nor holds any more."""
+        claim.resource.claims.remove(claim)
+        if claim.program.is_dead:
+            until = self.now + claim.lease_seconds * LEASE_MARGIN
+            claim.resource.busy_until = max(claim.resource.busy_until, until)
+
+    def returned(self, program: Program, asked_at: float, timeout_seconds: float | None) -> None:
+        """Check that a call has kept its deadline, unless its *program* was paused."""
+        if timeout_seconds is not None and program.paused_until <= asked_at:
+            seconds = self.now - asked_at
+            if seconds > (timeout_seconds + GRACE_SECONDS) * LEASE_MARGIN:
+                what = f"a call of {program.name} with a timeout of {timeout_seconds} s"
+                self.fail(PATIENCE, f"{what} returned after {seconds:.3f} s")
+
+    def look(self) -> None:
+        """Check what must hold at every instant."""
+        for resource in self.resources.values():
+            self._check_exclusion(resource)
+            self._check_hand_over(resource)
+
+    def _check_exclusion(self, resource: Resource) -> None:
+        holders = [
+            claim
+            for claim in resource.claims
+            if claim.trusts is not None and claim.trusts() and not self._may_be_erased(claim)
+        ]
+        if len(holders) > resource.permits and not all(claim.is_shared for claim in holders):
+            self.fail(EXCLUSION, f"{' and '.join(map(str, holders))} hold {resource.name}")
+
+    def _may_be_erased(self, claim: Claim) -> bool:
+        erased_at = self.feed.erased_at
+        return claim.renewed_at <= erased_at > self.now - claim.lease_seconds * LEASE_MARGIN
+
+    def _check_token(self, claim: Claim, token: int) -> None:
+        resource = claim.resource
+        # The answer of an erased grant may arrive after that of a later one.
+        may_be_late = claim.since <= self.feed.erased_at
+        highest = claim.highest_before if may_be_late else max(resource.tokens, default=0)
+        if token <= highest or token in resource.tokens:
+            self.fail(GROWING_TOKENS, f"{claim} got {resource.name} after the token {highest}")
+        if not claim.is_shared:
+            resource.tokens.add(token)
+
+    def _check_fairness(self, granted: Claim) -> None:
+        for claim in self._calm_waiters(granted.resource):
+            is_overtaken = claim.since + PROMPT_SECONDS < granted.since
+            if is_overtaken and self._blocks(granted, claim):
+                self.fail(FAIRNESS, f"{granted} overtook {claim} at {granted.resource.name}")
+
+    def _blocks(self, holder: Claim, waiter: Claim) -> bool:
+        # If both can hold, their answers may arrive in either order.
+        return holder.resource.permits == 1 and not (holder.is_shared and waiter.is_shared)
+
+    def _check_hand_over(self, resource: Resource) -> None:
+        holders = [claim for claim in resource.claims if claim.trusts is not None]
+        if len(holders) >= resource.permits:
+            resource.busy_until = max(resource.busy_until, self.now)
+        for claim in self._calm_waiters(resource):
+            if self.now > max(claim.since, resource.busy_until) + PROMPT_SECONDS:
+                self.fail(HAND_OVER, f"{claim} still waits for {resource.name}, which is free")
+
+    def _calm_waiters(self, resource: Resource) -> list[Claim]:
+        return [c for c in resource.claims if c.trusts is None and c.since >= self.calm_from]

@@ -1,0 +1,77 @@
+"""The changes of the current chain, as the watches of simulated programs report them."""
+
+from bisect import bisect_left
+from collections.abc import Callable
+from itertools import pairwise
+from math import inf
+
+from immutables import Map
+
+from multipaxos.chain.links import Updates
+from multipaxos.client.watching import Change
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.machines.expiry import text_at
+from multipaxos.machines.state_machine import State
+
+
+class Feed:
+    """
+    Follows the checkers' own model of the chain. It must observe the cluster's saves.
+
+    State: all *changes*, with a gap where a successor begins; the listeners to wake at the next
+    one; the true time at which keys were last *erased*, by FLUSHDB, a restore or a recovery.
+    """
+
+    cluster: SimulatedCluster
+
+    def __init__(self) -> None:
+        """Begin without changes."""
+        self.changes: list[Change] = []
+        self.listeners: dict[Callable[[], None], None] = {}
+        self.erased_at = -inf
+        self._next_link = 0
+
+    @property
+    def texts(self) -> dict[str, str | None]:
+        """The value of each key after the newest chosen link."""
+        return _texts_of(self.cluster.invariants.applied.model.prefixes[-1].value)
+
+    def place_of(self, link: int) -> int:
+        """Return the place in *changes* of the first change from *link* on."""
+        return bisect_left(self.changes, link, key=lambda change: change.link)
+
+    def saved(self, _outbox: object) -> None:
+        """Look for new links once the checkers have seen this save."""
+        self.cluster.time.call_at(self.cluster.time.now, self._catch_up)
+
+    def _catch_up(self) -> None:
+        invariants, count = self.cluster.invariants, len(self.changes)
+        model = invariants.applied.model
+        if model.first > self._next_link:
+            self._next_link, self.erased_at = model.first, self.cluster.time.now
+            gap = Change(link=model.first - 1, index=0, key=None, value=None, missed=True)
+            self.changes.append(gap)
+        for number in range(self._next_link, model.length):
+            link, after = invariants.chosen[number].value, model.prefix(number + 1)
+            if isinstance(link, Updates):
+                if any(update.command[0] == "FLUSHDB" for update in link.updates):
+                    self.erased_at = self.cluster.time.now
+                for old, new in pairwise((*after.met, after.value)):
+                    self._record(number, old, new)
+        self._next_link = model.length
+        if len(self.changes) > count:
+            for wake in tuple(self.listeners):
+                wake()
+
+    def _record(self, link: int, old: State, new: State) -> None:
+        if old is not new:
+            before, after = _texts_of(old), _texts_of(new)
+            self.changes += [
+                Change(link=link, index=0, key=key, value=after.get(key))
+                for key in sorted(before.keys() | after.keys())
+                if before.get(key) != after.get(key)
+            ]
+
+
+def _texts_of(state: Map[str, State]) -> dict[str, str | None]:
+    return {key: text_at(0, entry) for key, entry in state.items()}

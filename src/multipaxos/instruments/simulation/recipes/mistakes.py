@@ -1,0 +1,146 @@
+"""Recipes that are wrong on purpose. Each shows that the checker finds its kind of mistake."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.client.errors import ClientError, UnknownOutcomeError
+from multipaxos.client.watching import Change
+from multipaxos.instruments.simulation.recipes import checker
+from multipaxos.instruments.simulation.recipes.workloads import Kit
+from multipaxos.recipes import AsyncConfiguration, AsyncCounter, AsyncElection, AsyncLock
+from multipaxos.recipes.leases import Hold
+from multipaxos.recipes.line import Blocked, Line
+from multipaxos.recipes.steps import Deadline, Steps, execute
+
+
+class WaitersLease(AsyncLock):
+    """A waiter gives the holder only as long as its own lease."""
+
+    @override
+    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+        found = yield from super()._attempt(deadline, ticket)
+        if isinstance(found, Blocked) and self.key in found.seen:
+            milliseconds = str(round(1000 * self.leases.lease_seconds))
+            yield from execute("PEXPIRE", self.key, milliseconds, "LT", deadline=deadline)
+        return found
+
+
+class ObjectOwnsLock(AsyncLock):
+    """A hold belongs to the lock object, and so to all tasks that share it."""
+
+    @override
+    def _enter(self) -> Steps[int]:
+        hold = next(reversed(self._owners), None)
+        if hold is not None and self.leases.is_held(hold):
+            return hold.token
+        return (yield from super()._enter())
+
+
+class EndlessLease(AsyncLock):
+    """The chain never ends a lease, so a brief attempt never gets a dead holder's lock."""
+
+    @override
+    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+        found = yield from super()._attempt(deadline, ticket)
+        if isinstance(found, Hold):
+            yield from execute("PERSIST", self.key)
+        return found
+
+
+class CountedTokens(AsyncLock):
+    """Tokens are counted in the lock's key, which FLUSHDB deletes and a restore sets back."""
+
+    @override
+    def _take(self, *arguments: Any, above: int, **options: Any) -> Steps[Hold | Blocked]:
+        found = yield from super()._take(*arguments, above=above, **options)
+        if isinstance(found, Hold):
+            found.token = above + 1
+        return found
+
+
+class ImpatientStandby(AsyncLock):
+    """An unanswered request ends the wait."""
+
+    @override
+    def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
+        try:
+            return (yield from super()._attempt(deadline, ticket))
+        except UnknownOutcomeError as error:
+            raise ClientError(str(error)) from error
+
+
+class SilentLoss(AsyncLock):
+    """The lock never calls *on_lost*."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Drop the callback."""
+        super().__init__(*arguments, **{**options, "on_lost": None})
+
+
+class NoLine(AsyncLock):
+    """Each waiter stands in a line of its own, so all race for the lock."""
+
+    @override
+    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
+        def attempt(ticket: Hold | None) -> Steps[Hold | Blocked]:
+            return self._attempt(deadline, ticket)
+
+        return Line(self.leases, self.runner.new_id(), attempt, deadline).wait()
+
+
+class PollWithoutRenewal(AsyncElection):
+    """A leader's poll answers from memory, and starts no new lease."""
+
+    @override
+    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[bool]:
+        yield from ()
+        return True
+
+
+class InventedAnswer(AsyncCounter):
+    """A read without an answer counts as an empty key."""
+
+    @override
+    def _read(self) -> Steps[int]:
+        try:
+            return (yield from super()._read())
+        except UnknownOutcomeError:
+            return 0
+
+
+class ReadCoversItsLink(AsyncConfiguration):
+    """The view drops a change that follows its read in the same link."""
+
+    @override
+    def _was_read(self, change: Change) -> bool:
+        return change.link <= self._read_in.get(change.key, 0)
+
+
+@dataclass(frozen=True)
+class Mistake:
+    """A *kit* with one wrong class, the *subject* that uses it, and the promise it *breaks*."""
+
+    kit: Kit
+    subject: str
+    breaks: str
+
+
+MISTAKES: Mapping[str, Mistake] = {
+    "waiters-lease": Mistake(Kit(lock=WaitersLease), "lock", checker.EXCLUSION),
+    "object-owns-lock": Mistake(Kit(lock=ObjectOwnsLock), "lock", checker.EXCLUSION),
+    "endless-lease": Mistake(Kit(lock=EndlessLease), "cron", checker.HAND_OVER),
+    "counted-tokens": Mistake(Kit(lock=CountedTokens), "lock", checker.GROWING_TOKENS),
+    "impatient-standby": Mistake(Kit(lock=ImpatientStandby), "lock", checker.PATIENCE),
+    "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),
+    "no-line": Mistake(Kit(lock=NoLine), "lock", checker.FAIRNESS),
+    "poll-without-renewal": Mistake(
+        Kit(election=PollWithoutRenewal), "election", checker.EXCLUSION
+    ),
+    "invented-answer": Mistake(Kit(counter=InventedAnswer), "counter", checker.TRUTH),
+    "read-covers-its-link": Mistake(
+        Kit(configuration=ReadCoversItsLink), "configuration", checker.TRUTH
+    ),
+}

@@ -1,0 +1,239 @@
+"""A simulated program: its clock, its tasks and its client, for the asyncio recipes."""
+
+from collections.abc import Callable, Coroutine, Generator
+from math import inf
+from random import Random
+from types import coroutine
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.client.calls import result_of
+from multipaxos.client.watching import Change
+from multipaxos.instruments.simulation.recipes.feed import Feed
+from multipaxos.recipes.runners import AsyncRunner
+from multipaxos.recipes.steps import Steps
+
+LATENCY_SECONDS = 0.003
+"""The longest time that a message between a program and a server takes."""
+PATIENCE_SECONDS = 0.4
+"""How long a request waits for one server before it tries another."""
+TICK_SECONDS = 1e-6
+"""The shortest wait, so that rounding cannot keep a clock from reaching a deadline."""
+
+
+class Ended(BaseException):
+    """Raised in a task that was stopped, or whose program has died."""
+
+
+@coroutine
+def _suspend() -> Generator[None, None, None]:
+    yield
+
+
+class Task:
+    """One coroutine of *program*. State: whether it was stopped or has returned."""
+
+    def __init__(self, program: "Program", work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run nothing yet."""
+        self.is_stopped = False
+        self._program = program
+        self._work = work
+        self._coroutine: Coroutine[Any, Any, None] | None = None
+
+    def start(self) -> None:
+        """Begin to run, unless the program is dead."""
+        if not self._program.is_dead:
+            self._coroutine = self._work()
+            self._program.tasks[self] = None
+            self.wake()
+
+    def stop(self) -> None:
+        """End the task where it waits."""
+        self.is_stopped = True
+        self.wake()
+
+    def wake(self) -> None:
+        """Let the task check what it waits for, as soon as its program runs."""
+        self._program.time.call_at(self._program.paused_until, self.resume)
+
+    def resume(self) -> None:
+        """Run until the next wait."""
+        program = self._program
+        if self._coroutine is None or self not in program.tasks:
+            return
+        if program.is_paused and not program.is_dead:
+            self.wake()
+            return
+        program.task = self
+        try:
+            self._coroutine.send(None)
+        except BaseException as end:
+            del program.tasks[self]
+            if not isinstance(end, StopIteration | Ended):
+                raise
+
+
+class Program(AsyncRunner):
+    """
+    A process whose clock has its own *rate*. It is the runner of its recipes, and their store.
+
+    State: its *tasks*, and the *task* that runs; until when it is paused, or cut off from the
+    servers; whether it is dead; the server that it asks; the request ids that are free.
+    """
+
+    def __init__(self, feed: Feed, name: str, *, rate: float, timeout_seconds: float) -> None:
+        """Begin without tasks."""
+        super().__init__(self)
+        self.name = name
+        self.feed = feed
+        self.time = feed.cluster.time
+        self.rng = Random(f"{feed.cluster.seed}/{name}")
+        self.timeout_seconds = timeout_seconds
+        self.tasks: dict[Task, None] = {}
+        self.task: Task | None = None
+        self.paused_until = self.cut_off_until = 0.0
+        self.is_dead = False
+        self._rate = rate
+        self._origin = self.rng.uniform(0, 1e4)
+        self._server = self.rng.choice(feed.cluster.uids)
+        self._free_ids: list[RequestID] = []
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the process does not run now; its clock goes on."""
+        return self.time.now < self.paused_until
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether no message passes between it and the servers now."""
+        return self.time.now < self.cut_off_until
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run *work* in a new task."""
+        Task(self, work).start()
+
+    def die(self) -> None:
+        """End all tasks. They send nothing more."""
+        self.is_dead = True
+        for task in tuple(self.tasks):
+            task.resume()
+
+    async def wait(self, is_ready: Callable[[], bool], seconds: float) -> None:
+        """Wait until *is_ready*, at most *seconds* on this clock. Others must wake the task."""
+        task, end = self.caller(), self.time.now + max(seconds, TICK_SECONDS) / self._rate
+        timer = None if end == inf else self.time.call_at(end, task.resume)
+        try:
+            while not (self.is_dead or task.is_stopped):
+                if is_ready() or self.time.now >= end:
+                    return
+                await _suspend()
+            raise Ended
+        finally:
+            if timer is not None:
+                timer.cancelled = True
+
+    async def travel(self) -> None:
+        """Wait as long as a message takes."""
+        await self.sleep(self.rng.uniform(0, LATENCY_SECONDS))
+
+    # -- as a runner -------------------------------------------------------------------------------
+
+    @override
+    def now(self) -> float:
+        return self._origin + self.time.now * self._rate
+
+    @override
+    def new_id(self) -> str:
+        return f"{self.rng.getrandbits(48):012x}"
+
+    @override
+    def caller(self) -> Task:
+        assert self.task is not None, "only tasks call recipes"
+        return self.task
+
+    @override
+    def job(self, steps: Steps[None]) -> Task:
+        return Task(self, lambda: self.run(steps))
+
+    @override
+    async def sleep(self, seconds: float) -> None:
+        await self.wait(lambda: False, seconds)
+
+    @override
+    async def next_change(self, watch: "SimulatedWatch", seconds: float) -> Change | None:
+        return await watch.next(seconds)
+
+    # -- as a store --------------------------------------------------------------------------------
+
+    async def execute(self, *command: str, timeout_seconds: float = inf) -> Outcome:
+        """Return the outcome of *command*; as the real client does, retry it under the same id."""
+        cluster, end = self.feed.cluster, self.now() + min(timeout_seconds, self.timeout_seconds)
+        await self.travel()
+        client, sequence = self._free_ids.pop() if self._free_ids else (self.new_id(), 0)
+        call = cluster.open_call(client, sequence + 1, command, on_return=self.caller().wake)
+        while not call.answered and (seconds := end - self.now()) > 0:
+            if cluster.servers[self._server].up and not self.is_cut_off:
+                cluster.retry(call, self._server)
+                await self.wait(lambda: call.answered, min(seconds, PATIENCE_SECONDS))
+            else:
+                await self.sleep(min(seconds, PATIENCE_SECONDS / 10))
+            if not isinstance(call.outcome, Chosen):
+                self._server = self.rng.choice(cluster.uids)
+        await self.travel()
+        self._free_ids.append(call.request_id)
+        is_final = not isinstance(call.outcome, Refused) or len(call.tried) == 1
+        if call.outcome is None or self.is_cut_off or not is_final:
+            return Unknown(reason="no server answered in time")
+        return call.outcome
+
+    async def keys(self, pattern: str) -> Any:
+        """Return the keys that match *pattern*."""
+        return result_of(await self.execute("KEYS", pattern))
+
+    def watch(self, key: str | None, *, prefix: str | None, from_link: int) -> "SimulatedWatch":
+        """Return a watch of *key*, or of the keys with *prefix*."""
+        if key is not None:
+            return SimulatedWatch(self, key.__eq__, from_link)
+        return SimulatedWatch(self, lambda each: each.startswith(prefix or ""), from_link)
+
+
+class SimulatedWatch:
+    """The changes of the keys that *match*, from *from_link* on. State: its place in the feed."""
+
+    def __init__(self, program: Program, matches: Callable[[str], object], from_link: int) -> None:
+        """Report nothing yet."""
+        self._program = program
+        self._matches = matches
+        self._from_link = from_link
+        self._place = program.feed.place_of(from_link)
+
+    async def next(self, seconds: float) -> Change | None:
+        """Return the next change, or None after *seconds*."""
+        program, end = self._program, self._program.now() + seconds
+        wake = program.caller().wake
+        program.feed.listeners[wake] = None
+        try:
+            await program.wait(self._has_change, seconds)
+        finally:
+            del program.feed.listeners[wake]
+        await program.travel()
+        while program.is_cut_off and program.now() < end:
+            await program.sleep(min(PATIENCE_SECONDS, end - program.now()))
+        if program.is_cut_off or not self._has_change():
+            return None
+        self._place += 1
+        return program.feed.changes[self._place - 1]
+
+    async def close(self) -> None:
+        """Do nothing: there is no connection."""
+
+    def _has_change(self) -> bool:
+        changes = self._program.feed.changes
+        while self._place < len(changes):
+            change = changes[self._place]
+            if change.link >= self._from_link and (change.missed or self._matches(change.key)):
+                return True
+            self._place += 1
+        return False

@@ -1,0 +1,178 @@
+"""
+A whole run of the recipes from one seed.
+
+First servers fail, an operator flushes, restores and recovers, and programs pause, are cut off and
+die. Then only programs die, and the checker also demands fairness and prompt hand-overs. At the
+end all work must be done, and every view must equal the store.
+"""
+
+from collections import Counter
+from random import Random
+
+from typing_extensions import override
+
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.instruments.simulation.recipes.checker import LEASE_MARGIN, TRUTH, Checker
+from multipaxos.instruments.simulation.recipes.feed import Feed
+from multipaxos.instruments.simulation.recipes.mistakes import Mistake
+from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.instruments.simulation.recipes.workloads import (
+    SETTINGS,
+    SUBJECTS,
+    Kit,
+    Workload,
+    World,
+)
+from multipaxos.instruments.simulation.runbook import Runbook
+from multipaxos.instruments.simulation.steps import Step, StepKind
+
+SECONDS = 25.0
+CALM_SECONDS = 12.0
+DRAIN_SECONDS_MAX = 120.0
+"""Much longer than the workers need for all items."""
+LOOK_SECONDS = 0.05
+LEASES = (1.5, 3.0, 8.0)
+TIMEOUTS = (0.5, 2.0, 5.0)
+"""The timeouts of the programs' clients."""
+CLOCK_ERROR = 0.01
+MISHAP_SECONDS = 2.5
+"""The average time from one mishap of a program to the next."""
+LEVELS = ("none", "calm", "rough", "rough")
+DISASTERS = (StepKind.BACK_UP, StepKind.RESTORE, StepKind.RECOVER, StepKind.RESTART)
+
+
+class RecipeRun(RandomRun):
+    """
+    A random run whose clients are programs that use one or two recipes, the *subjects*.
+
+    State: the *programs* that live, their *world*, and how often each *mishap* has happened.
+    """
+
+    def __init__(self, seed: int, mistake: Mistake | None = None) -> None:
+        """Draw the run of *seed*, in which the programs make *mistake*."""
+        rng = self._rng = Random(f"{seed}/recipes")
+        plan = RunPlan(
+            seed=seed,
+            seconds=SECONDS,
+            faults=rng.choice(LEVELS),
+            master=True,
+            # Without local reads, a read shares its link with writes.
+            without=rng.choice(((), ("reads",))),
+            state="dictionary",
+            founded=True,
+            kept_requests=(),
+            operations=True,
+        )
+        self._feed = Feed()
+        super().__init__(plan, observers=(self._feed,), audited=False)
+        self._feed.cluster = self.cluster
+        steps = [
+            Step(number=number, at=at, kind=rng.choice(DISASTERS), seed=rng.getrandbits(32))
+            for number, at in enumerate(sorted(self._moments(rng.choice((0, 2, 4)))))
+        ]
+        self.runbook = Runbook(self.cluster, steps, mischief=self.mischief, truce=self._truce)
+        drawn = rng.sample(sorted(SUBJECTS), rng.randint(1, 2))
+        self.subjects = drawn if mistake is None else [mistake.subject]
+        self.checker = Checker(self._feed)
+        self.world = World(checker=self.checker, kit=Kit() if mistake is None else mistake.kit)
+        self.programs: list[Program] = []
+        self.mishaps = Counter[str]()
+
+    @override
+    def _disturb(self) -> None:
+        for _ in range(self._rng.randint(2, 5)):
+            self._start_program()
+        for at in self._moments(self._rng.choice((0, 0, 2))):
+            self.cluster.time.call_at(at, self._flush)
+        for at in self._moments(round(SECONDS / MISHAP_SECONDS)):
+            self.cluster.time.call_at(
+                at, self._rng.choice((self._kill, self._pause, self._cut_off))
+            )
+        self._look()
+        super()._disturb()
+
+    @override
+    def _judge(self) -> None:
+        cluster = self.cluster
+        # What the faults have left behind must first expire.
+        ends = [max(each.paused_until, each.cut_off_until) for each in self.programs]
+        cluster.time.run_until(max(cluster.time.now, *ends) + LEASE_MARGIN * max(LEASES) + 1)
+        self.checker.calm_from = cluster.time.now
+        cluster.time.call_at(cluster.time.now + self._rng.uniform(0, 3), self._kill)
+        cluster.run_for(CALM_SECONDS)
+        self.world.begins = False
+        cluster.run_for(max(TIMEOUTS))
+        if not cluster.run_until(lambda: not self._open_items(), limit_seconds=DRAIN_SECONDS_MAX):
+            self.checker.fail(TRUTH, f"nobody has worked on the items {self._open_items()}")
+        self._check_views()
+
+    def close(self) -> None:
+        """End all programs, whose tasks would otherwise be left suspended."""
+        for program in self.programs:
+            program.die()
+
+    def _moments(self, count: int) -> list[float]:
+        return [self._rng.uniform(0, SECONDS) for _ in range(count)]
+
+    def _look(self) -> None:
+        self.checker.look()
+        self.cluster.time.call_at(self.cluster.time.now + LOOK_SECONDS, self._look)
+
+    def _open_items(self) -> list[str]:
+        world, erased_at = self.world, self._feed.erased_at
+        return [
+            text for text, at in world.items.items() if at > erased_at and text not in world.worked
+        ]
+
+    def _check_views(self) -> None:
+        texts = self._feed.texts
+        stored = {k.removeprefix(SETTINGS): texts[k] for k in texts if k.startswith(SETTINGS)}
+        for program, view in self.world.views:
+            wrong = dict(view.items() ^ stored.items())
+            if wrong and not program.is_dead:
+                what = f"a view of {program.name} differs from the store in {sorted(wrong)}"
+                self.checker.fail(TRUTH, what)
+
+    # -- mishaps -----------------------------------------------------------------------------------
+
+    def _start_program(self) -> None:
+        rng = self._rng
+        self.mishaps["programs"] += 1
+        program = Program(
+            self._feed,
+            f"program-{self.mishaps['programs']}",
+            rate=1 + rng.choice((-CLOCK_ERROR, 0, CLOCK_ERROR)),
+            timeout_seconds=rng.choice(TIMEOUTS),
+        )
+        self.programs.append(program)
+        workload = Workload(self.world, program, lease_seconds=rng.choice(LEASES))
+        for subject in self.subjects:
+            workload.start(subject)
+
+    def _kill(self) -> None:
+        self.mishaps["deaths"] += 1
+        self.programs.pop(self._rng.randrange(len(self.programs))).die()
+        self._start_program()
+
+    def _pause(self) -> None:
+        self.mishaps["pauses"] += 1
+        program = self._rng.choice(self.programs)
+        program.paused_until = max(program.paused_until, self._end_of_mishap())
+
+    def _cut_off(self) -> None:
+        self.mishaps["cut-offs"] += 1
+        program = self._rng.choice(self.programs)
+        program.cut_off_until = max(program.cut_off_until, self._end_of_mishap())
+
+    def _end_of_mishap(self) -> float:
+        return self.cluster.time.now + self._rng.uniform(0, 1.2) * self._rng.choice(LEASES)
+
+    def _flush(self) -> None:
+        self.mishaps["flushes"] += 1
+        program = self._rng.choice(self.programs)
+
+        async def flush() -> None:
+            await program.execute("FLUSHDB")
+
+        program.start(flush)

@@ -1,0 +1,297 @@
+"""What simulated programs do with the recipes. They call them as users do, and tell the checker."""
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+from multipaxos.errors import MultipaxosError
+from multipaxos.instruments.simulation.recipes.checker import PATIENCE, TRUTH, Checker, Claim
+from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.recipes import (
+    AsyncConfiguration,
+    AsyncCounter,
+    AsyncElection,
+    AsyncLock,
+    AsyncQueue,
+    AsyncReadLock,
+    AsyncSemaphore,
+    AsyncSession,
+    LockLostError,
+)
+from multipaxos.recipes.leases import Hold
+from multipaxos.recipes.ownership import Owned
+
+TIMEOUTS = (0.0, 0.3, 1.5, 5.0, None)
+POLLED_SHARE = 0.97
+"""The share of its lease for which a poller acts on a true answer, counted from the call."""
+PERMITS = 2
+SETTINGS = "config/"
+
+
+@dataclass(frozen=True, kw_only=True)
+class Kit:
+    """The classes that programs use; a mistake replaces one."""
+
+    lock: type[AsyncLock] = AsyncLock
+    election: type[AsyncElection] = AsyncElection
+    counter: type[AsyncCounter] = AsyncCounter
+    configuration: type[AsyncConfiguration] = AsyncConfiguration
+
+
+@dataclass(kw_only=True)
+class World:
+    """
+    What all programs share: the *checker* and the *kit*.
+
+    State: whether programs still *begin* new work; the true times at which the acknowledged
+    *additions* and *items* were requested; the items that were *worked* on; the open *views*.
+    """
+
+    checker: Checker
+    kit: Kit
+    begins: bool = True
+    additions: list[float] = field(default_factory=list)
+    items: dict[str, float] = field(default_factory=dict)
+    worked: set[str] = field(default_factory=set)
+    views: list[tuple[Program, AsyncConfiguration]] = field(default_factory=list)
+
+
+class Workload:
+    """
+    The work of one *program*, with leases of its own length, through a session or without one.
+
+    State: the holds of which it was *told* that they are lost, and those that it *uses*.
+    """
+
+    def __init__(self, world: World, program: Program, *, lease_seconds: float) -> None:
+        """Start no task yet."""
+        self._world = world
+        self._checker = world.checker
+        self._program = program
+        self._rng = program.rng
+        self._lease_seconds = lease_seconds
+        self._told: set[Hold] = set()
+        self._used: dict[Hold, Owned | AsyncQueue] = {}
+        self._options: dict[str, Any] = {"name": program.name, "lease_seconds": lease_seconds}
+        self._session = AsyncSession(program, **self._options)
+        if self._rng.random() < 1 / 2:
+            self._session.start()
+
+    def start(self, subject: str) -> None:
+        """Start the tasks that use the recipe *subject*."""
+        for turn in SUBJECTS[subject](self):
+            self._program.start(partial(self._repeat, turn))
+
+    # -- the subjects ------------------------------------------------------------------------------
+
+    def lock(self) -> list["Turn"]:
+        """Return tasks that share a lock object, and perhaps a reader."""
+        lock = self._make(self._world.kit.lock, key="lock")
+        reader = self._make(AsyncReadLock, key="lock")
+        turns = [
+            partial(self._hold_in_block, lock),
+            partial(self._hold_in_block, lock),
+            partial(self._poll_lock, lock),
+            partial(self._hold_in_block, reader),
+        ]
+        return self._rng.sample(turns, self._rng.randint(1, 2))
+
+    def cron(self) -> list["Turn"]:
+        """Return a job that starts afresh each time, and tries only briefly."""
+
+        async def turn() -> None:
+            await self._poll_lock(self._make(self._world.kit.lock, key="cron"), timeout_seconds=1.2)
+            await self._program.sleep(self._rng.uniform(1, 4))
+
+        return [turn]
+
+    def election(self) -> list["Turn"]:
+        """Return a candidate that polls, or one that waits in a block."""
+        election = self._make(self._world.kit.election, key="leader")
+
+        def campaign(timeout_seconds: float | None) -> Awaitable[int | None]:
+            return election.campaign(timeout_seconds=timeout_seconds)
+
+        poll = partial(self._poll, "leader", campaign, election.resign)
+        return [self._rng.choice((poll, partial(self._hold_in_block, election)))]
+
+    def semaphore(self) -> list["Turn"]:
+        """Return tasks that share a semaphore object."""
+        semaphore = self._make(AsyncSemaphore, key="permits", permits=PERMITS)
+        return [partial(self._hold_in_block, semaphore)] * self._rng.randint(1, 2)
+
+    def queue(self) -> list["Turn"]:
+        """Return a producer, and start a worker that goes on to the end."""
+        queue = self._make(AsyncQueue, key="queue")
+
+        async def work_for_ever() -> None:
+            while True:
+                await self._work(queue)
+
+        self._program.start(work_for_ever)
+        return [partial(self._put, queue)]
+
+    def counter(self) -> list["Turn"]:
+        """Return a task that adds and reads."""
+        return [partial(self._count, self._world.kit.counter(self._program, key="count"))]
+
+    def configuration(self) -> list["Turn"]:
+        """Return a task that changes settings, and one that opens views of them."""
+        return [self._configure, self._view]
+
+    # -- holding -----------------------------------------------------------------------------------
+
+    def _make(self, recipe: Callable[..., Any], **arguments: object) -> Any:
+        if self._session.leases.keeps_all:
+            return recipe(self._session, on_lost=self._hear_of_loss, **arguments)
+        return recipe(self._program, on_lost=self._hear_of_loss, **self._options, **arguments)
+
+    def _hear_of_loss(self, _key: str) -> None:
+        self._told |= {hold for hold, by in self._used.items() if not by.leases.is_held(hold)}
+
+    @contextmanager
+    def _using(self, claim: Claim, by: Any, hold: Hold, token: int | None) -> Iterator[None]:
+        """Trust a kept *hold* until told of its loss. In a pause, only the lease protects it."""
+
+        def trusts() -> bool:
+            could_be_told = self._checker.now > self._program.paused_until
+            return by.leases.is_held(hold) or (could_be_told and hold not in self._told)
+
+        self._used[hold] = by
+        self._checker.grant(claim, token, trusts)
+        try:
+            yield
+        finally:
+            claim.trusts = lambda: False
+            self._used.pop(hold, None)
+
+    @contextmanager
+    def _claim(self, name: str, **options: Any) -> Iterator[Claim]:
+        claim = self._checker.ask(self._program, name, lease_seconds=self._lease_seconds, **options)
+        try:
+            yield claim
+        except MultipaxosError as error:
+            self._checker.fail(PATIENCE, f"a call of {claim} for {name} raised {error!r}")
+        finally:
+            self._checker.end(claim)
+
+    async def _repeat(self, turn: "Turn") -> None:
+        while self._world.begins:
+            await self._program.sleep(self._rng.expovariate(1.0))
+            await turn()
+
+    async def _hold_in_block(self, recipe: Any) -> None:
+        permits, is_shared = getattr(recipe, "permits", 1), getattr(recipe, "is_shared", False)
+        claiming = self._claim(recipe.key, permits=permits, is_shared=is_shared)
+        with claiming as claim, suppress(LockLostError):
+            async with recipe as token:
+                with self._using(claim, recipe, recipe._current(), token):  # noqa: SLF001
+                    await self._program.sleep(self._work_seconds())
+
+    async def _poll_lock(self, lock: AsyncLock, **options: float) -> None:
+        async def acquire(timeout_seconds: float | None) -> int | None:
+            return lock.token if await lock.acquire(timeout_seconds=timeout_seconds) else None
+
+        await self._poll(lock.key, acquire, lock.release, **options)
+
+    async def _poll(
+        self,
+        name: str,
+        acquire: Callable[[float | None], Awaitable[int | None]],
+        release: Callable[[], Awaitable[object]],
+        **options: float,
+    ) -> None:
+        """Lead while polls return a token, as the manual says: for a lease after each one."""
+        program, checker = self._program, self._checker
+        timeout_seconds = options.get("timeout_seconds", self._rng.choice(TIMEOUTS))
+        until = 0.0
+        with self._claim(name) as claim:
+            for _ in range(self._rng.choice((1, 1, 2, 3))):
+                asked_at, true_asked_at = program.now(), checker.now
+                token = await acquire(timeout_seconds if claim.token is None else 0.0)
+                checker.returned(program, true_asked_at, timeout_seconds)
+                if token is None or claim.token not in (None, token):
+                    break
+                until, claim.renewed_at = (
+                    asked_at + POLLED_SHARE * self._lease_seconds,
+                    true_asked_at,
+                )
+                if claim.token is None:
+                    checker.grant(claim, token, lambda: self._is_promised(until))  # noqa: B023
+                await program.sleep(min(self._work_seconds(), 0.6 * self._lease_seconds))
+            if token is not None or claim.token is not None:
+                claim.trusts = lambda: False
+                await release()
+
+    def _is_promised(self, until: float) -> bool:
+        return self._program.now() < until
+
+    def _work_seconds(self) -> float:
+        return self._rng.choice((0.0, 0.05, 0.3, 0.6 * self._lease_seconds, self._lease_seconds))
+
+    # -- queues, counters and settings -------------------------------------------------------------
+
+    async def _put(self, queue: AsyncQueue) -> None:
+        text, asked_at = self._program.new_id(), self._checker.now
+        with suppress(MultipaxosError):
+            await queue.put(text)
+            self._world.items[text] = asked_at
+        await self._program.sleep(self._rng.uniform(0, 3))
+
+    async def _work(self, queue: AsyncQueue) -> None:
+        timeout_seconds, asked_at = self._rng.choice(TIMEOUTS[2:]), self._checker.now
+        item = await queue.take(timeout_seconds=timeout_seconds)
+        self._checker.returned(self._program, asked_at, timeout_seconds)
+        if item is None:
+            return
+        with self._claim(f"item {item.text}") as claim:
+            claim.since = claim.renewed_at = asked_at
+            claim.highest_before = 0
+            with self._using(claim, queue, item.hold, item.token):
+                await self._program.sleep(self._work_seconds() / 4)
+            if self._rng.random() < 1 / 8:
+                await queue.give_back(item)
+                return
+            self._world.worked.add(item.text)
+            with suppress(MultipaxosError):
+                await queue.done(item)
+
+    async def _count(self, counter: AsyncCounter) -> None:
+        additions, asked_at = self._world.additions, self._checker.now
+        with suppress(MultipaxosError):
+            await counter.add()
+            additions.append(asked_at)
+        acknowledged = list(additions)
+        with suppress(MultipaxosError):
+            total = await counter.read()
+            least = sum(at > self._checker.feed.erased_at for at in acknowledged)
+            if total < least:
+                self._checker.fail(TRUTH, f"{self._program.name} read {total} after {least} adds")
+
+    async def _configure(self) -> None:
+        for _ in range(self._rng.randint(1, 8)):
+            key, text = f"{SETTINGS}{self._rng.randrange(40)}", self._program.new_id()
+            await self._program.execute(
+                *self._rng.choice([("SET", key, text)] * 5 + [("DEL", key)])
+            )
+
+    async def _view(self) -> None:
+        """Open a view, and keep it to the end."""
+        view = self._world.kit.configuration(self._program, prefix=SETTINGS)
+        with suppress(MultipaxosError):
+            self._world.views.append((self._program, await view.__aenter__()))
+        await self._program.sleep(self._rng.uniform(0, 2))
+
+
+Turn = Callable[[], Coroutine[Any, Any, None]]
+"""One round of a task's work."""
+
+SUBJECTS: dict[str, Callable[[Workload], list[Turn]]] = {
+    each.__name__: each
+    for each in (
+        *(Workload.lock, Workload.cron, Workload.election, Workload.semaphore),
+        *(Workload.queue, Workload.counter, Workload.configuration),
+    )
+}

@@ -1,0 +1,367 @@
+"""
+Keys that are held under a lease: how they are taken, renewed and released.
+
+A held key has a text that is unique to the hold, and expires in the chain one lease after its
+holder last renewed it. So only the chain decides when a lease is over, and others simply see the
+key vanish. Every later write of the holder is conditional on that text.
+
+The holder trusts a lease from *before it asked*, on its own clock, and for a little less than the
+lease. The chain's time never runs faster than true time, so the holder stops trusting the lease
+before anyone else can take the key. (C. Gray and D. Cheriton, Leases, 1989)
+"""
+
+import json
+import logging
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+from math import ceil, inf
+from typing import Any, TypeAlias
+
+from multipaxos.errors import MultipaxosError
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.runners import Job, Runner
+from multipaxos.recipes.steps import (
+    NO_DEADLINE,
+    RETRY_SECONDS,
+    Deadline,
+    Reply,
+    Sleep,
+    Steps,
+    execute,
+    is_outage,
+    persist,
+    transact,
+)
+from multipaxos.runtime.forking import tell_after_fork
+
+RENEWALS_PER_LEASE = 4
+"""A hold is renewed after a quarter of its lease, and given up when only a quarter is left."""
+HOLDS_PER_REQUEST = 1000
+"""The most holds that one transaction renews or releases; a request has a limit on its words."""
+
+OnLost: TypeAlias = Callable[[str], object]
+OnDoubt: TypeAlias = Callable[[bool], object]
+
+_log = logging.getLogger("multipaxos.recipes")
+
+
+@dataclass(eq=False, slots=True)
+class Hold:
+    """
+    A claim on *key*, valid while the key has *text*, and trusted *until* a local time.
+
+    *release* holds the commands that give it up. *is_kept* is true if it is renewed in the
+    background. *on_lost* is called with the key if it is lost. *token* is its fencing token.
+    """
+
+    key: str
+    text: str
+    release: tuple[Command, ...]
+    is_kept: bool = False
+    on_lost: OnLost | None = None
+    until: float = -inf
+    token: int = 0
+
+
+def holder_in(text: str | None) -> str | None:
+    """Return the holder's name in a held key's *text*; None if it is no such text."""
+    with suppress(ValueError):
+        match json.loads(text or "null"):
+            case {"holder": str(name), "hold": str()}:
+                return name
+    return None
+
+
+@contextmanager
+def logging_errors() -> Iterator[None]:
+    """Log an exception of a user's callback, which must not end the work in the background."""
+    try:
+        yield
+    except Exception:  # noqa: BLE001 - a callback may raise anything
+        _log.exception("a callback raised an exception")
+
+
+class Leases:
+    """
+    The holds of one holder, whose *name* others see. Threads may share it.
+
+    State: the holds by key; the *keeper*, a job that renews them and reports their loss; whether
+    it *keeps all* holds; whether the last renewal went unanswered (*is_in_doubt*).
+    """
+
+    def __init__(
+        self,
+        runner: Runner,
+        *,
+        name: str = "",
+        lease_seconds: float = 10.0,
+        clock_rate_error: float = 0.01,
+        on_doubt: OnDoubt | None = None,
+        clock: Callable[[], float] | None = None,
+    ) -> None:
+        """Hold nothing yet. Raises ValueError for an invalid lease."""
+        if not 0 < lease_seconds < inf:
+            raise ValueError(f"lease_seconds must be above 0, not {lease_seconds!r}")
+        if not 0 <= clock_rate_error < 1:
+            raise ValueError(
+                f"clock_rate_error must be from 0 to below 1, not {clock_rate_error!r}"
+            )
+        self.runner = runner
+        self.name = name
+        self.lease_seconds = lease_seconds
+        self.trusted_seconds = lease_seconds * (1 - clock_rate_error) / (1 + clock_rate_error)
+        self.now = clock or runner.now
+        self.keeps_all = False
+        self._on_doubt = on_doubt
+        self._milliseconds = str(ceil(lease_seconds * 1000))
+        self._renewal_seconds = self.trusted_seconds / RENEWALS_PER_LEASE
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget all holds: they belong to the parent."""
+        self.id = self.runner.new_id()
+        self.is_in_doubt = False
+        self._holds: dict[str, Hold] = {}
+        self._keeper: Job | None = None
+        # Nothing waits while it holds this lock, so it also suits asyncio and gevent.
+        self._lock = threading.Lock()
+
+    def is_held(self, hold: Hold | None) -> bool:
+        """Tell whether *hold* can be trusted now. Once it cannot, it never can again."""
+        return hold is not None and self._holds.get(hold.key) is hold and self.now() < hold.until
+
+    def find(self, key: str) -> Hold | None:
+        """Return the hold on *key*, if it can be trusted now."""
+        hold = self._holds.get(key)
+        return hold if self.is_held(hold) else None
+
+    @property
+    def holds(self) -> list[Hold]:
+        """All holds that were neither released nor found to be lost."""
+        return list(self._holds.values())
+
+    # -- taking ------------------------------------------------------------------------------------
+
+    def new_hold(self, key: str, *, is_kept: bool, on_lost: OnLost | None) -> Hold:
+        """Return a hold on *key* that is not taken yet."""
+        text = json.dumps({"holder": self.name, "hold": self.runner.new_id()}, ensure_ascii=False)
+        return Hold(key, text, (("DEL", key),), is_kept=is_kept, on_lost=on_lost)
+
+    def take(
+        self,
+        hold: Hold,
+        watched: Mapping[str, str | None],
+        *commands: Command,
+        ticket: Hold | None = None,
+        deadline: Deadline = NO_DEADLINE,
+    ) -> Steps[Reply | None]:
+        """
+        Take *hold* and run *commands*, if the *watched* keys have these values.
+
+        The same transaction releases the *ticket*. Return its link and the results of *commands*,
+        or None if the hold was not taken.
+        """
+        taking = [("SET", hold.key, hold.text, "PX", self._milliseconds), *commands]
+        if ticket is not None:
+            watched = {**watched, ticket.key: ticket.text}
+            taking += ticket.release
+        hold.until = self.now() + self.trusted_seconds
+        try:
+            link, results = yield from transact(watched, *taking, deadline=deadline)
+            if results is None:
+                return None
+            if self.now() >= self._renewal_time(hold):
+                # The answer was slow, and the caller must not start with a lease that is ending.
+                yield from self._renew_unlisted(hold, deadline)
+        except BaseException:
+            self.abandon(hold)  # The transaction may have been applied.
+            raise
+        if self.now() >= hold.until:
+            self.abandon(hold)
+            return None
+        self._add(hold)
+        if ticket is not None:
+            self._remove([ticket])
+        return Reply(link, results[1 : 1 + len(commands)])
+
+    def _renew_unlisted(self, hold: Hold, deadline: Deadline) -> Steps[None]:
+        asked_at = self.now()
+        if asked_at < hold.until:
+            found = yield from self._apply([hold], self._renewal_of, deadline)
+            hold.until = asked_at + self.trusted_seconds if found else -inf
+
+    def _add(self, hold: Hold) -> None:
+        with self._lock:
+            replaced = self._holds.get(hold.key)
+            self._holds[hold.key] = hold
+        if replaced is not None:
+            self._report_lost([replaced])  # The key was free, so that hold had ended.
+        if hold.is_kept or hold.on_lost is not None or self.keeps_all:
+            self.start_keeper()
+
+    def _remove(self, holds: Sequence[Hold]) -> list[Hold]:
+        """Stop trusting *holds*; return those that were listed."""
+        keeper = None
+        with self._lock:
+            removed = [self._holds.pop(h.key) for h in holds if self._holds.get(h.key) is h]
+            if not self._holds:
+                keeper, self._keeper = self._keeper, None
+        if keeper is not None:
+            keeper.stop()
+        return removed
+
+    # -- renewing ----------------------------------------------------------------------------------
+
+    def renew(self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE) -> Steps[None]:
+        """Start a new lease for all *holds*, in one transaction; report those that are lost."""
+        for batch in _batches(holds):
+            asked_at = self.now()
+            try:
+                trusted = [hold for hold in batch if self.is_held(hold)]
+                found = yield from self._apply(trusted, self._renewal_of, deadline)
+            except MultipaxosError:
+                self._set_doubt(is_in_doubt=True)
+                raise
+            renewed = set(filter(self.is_held, found))
+            for hold in renewed:
+                hold.until = max(hold.until, asked_at + self.trusted_seconds)
+            if trusted:
+                self._set_doubt(is_in_doubt=False)
+            self._lose([hold for hold in batch if hold not in renewed])
+
+    def _renewal_of(self, hold: Hold) -> Sequence[Command]:
+        return [("PEXPIRE", hold.key, self._milliseconds)]
+
+    def start_keeper(self) -> None:
+        """Make sure that the keeper runs for as long as anything is held."""
+        with self._lock:
+            if self._keeper is not None or not self._holds:
+                return
+            keeper = self._keeper = self.runner.job(self._keep())
+        keeper.start()
+
+    def _keep(self) -> Steps[None]:
+        """Renew the kept holds when the first is due, and give up those that are running out."""
+        while True:
+            now = self.now()
+            self._lose([hold for hold in self.holds if self._loss_time(hold) <= now])
+            kept = list(filter(self._is_kept, self.holds))
+            renewal_at = min(map(self._renewal_time, kept), default=inf)
+            # A hold that is taken from now on needs nothing for this long, so nobody must wake us.
+            look_at = min([now + self._renewal_seconds, *map(self._loss_time, self.holds)])
+            if now < renewal_at:
+                yield Sleep(min(renewal_at, look_at) - now)
+                continue
+            try:
+                yield from self.renew(kept, Deadline(self.now, look_at))
+            except MultipaxosError:
+                yield Sleep(min(RETRY_SECONDS, max(0.0, look_at - self.now())))
+
+    def _is_kept(self, hold: Hold) -> bool:
+        return hold.is_kept or self.keeps_all
+
+    def _renewal_time(self, hold: Hold) -> float:
+        return hold.until - self.trusted_seconds + self._renewal_seconds
+
+    def _loss_time(self, hold: Hold) -> float:
+        """Return when to give up *hold*: early, unless its holder may still renew it by hand."""
+        return hold.until - self._renewal_seconds * self._is_kept(hold)
+
+    def _lose(self, holds: Sequence[Hold]) -> None:
+        # Their keys are left to expire, which gives the holder time to stop its work.
+        self._report_lost(self._remove(holds))
+
+    def _report_lost(self, holds: Sequence[Hold]) -> None:
+        calls = [partial(hold.on_lost, hold.key) for hold in holds if hold.on_lost is not None]
+        if calls:
+            # A job of their own, so that a slow callback delays no renewal.
+            self.runner.job(_call_all(calls)).start()
+
+    def _set_doubt(self, *, is_in_doubt: bool) -> None:
+        was_in_doubt, self.is_in_doubt = self.is_in_doubt, is_in_doubt
+        if self._on_doubt is not None and is_in_doubt != was_in_doubt:
+            with logging_errors():
+                self._on_doubt(is_in_doubt)
+
+    # -- releasing ---------------------------------------------------------------------------------
+
+    def release(self, *holds: Hold, deadline: Deadline = NO_DEADLINE) -> Steps[bool]:
+        """
+        Release *holds*; return whether all were held until now.
+
+        They are no longer trusted from this call on. In an outage, a job finishes the release.
+        """
+        trusted = list(filter(self.is_held, holds))
+        self.abandon(*set(holds).difference(trusted))
+        try:
+            return (yield from self.release_now(trusted, deadline)) and len(trusted) == len(holds)
+        except MultipaxosError as error:
+            if not is_outage(error):
+                raise
+            return len(trusted) == len(holds)
+
+    def release_now(self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE) -> Steps[bool]:
+        """Release *holds*; return whether the chain had them all. Raises in an outage."""
+        self._remove(holds)
+        try:
+            return (yield from self._release_all(holds, deadline))
+        except BaseException:
+            self.abandon(*holds)
+            raise
+
+    def abandon(self, *holds: Hold) -> None:
+        """Release *holds* in the background, if that succeeds before they expire anyway."""
+        self._remove(holds)
+        if holds:
+            with suppress(RuntimeError):  # The program or its event loop is ending.
+                self.runner.job(self._release_eventually(holds)).start()
+
+    def _release_eventually(self, holds: Sequence[Hold]) -> Steps[None]:
+        deadline = Deadline.after(self.runner.now, self.lease_seconds)
+        with suppress(MultipaxosError):
+            yield from persist(lambda: self._release_all(holds, deadline), deadline)
+
+    def _release_all(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[bool]:
+        released: list[Hold] = []
+        for batch in _batches(holds):
+            released += yield from self._apply(batch, lambda hold: hold.release, deadline)
+        return len(released) == len(holds)
+
+    # -- many holds at once ------------------------------------------------------------------------
+
+    def _apply(
+        self,
+        holds: Sequence[Hold],
+        commands_of: Callable[[Hold], Sequence[Command]],
+        deadline: Deadline,
+    ) -> Steps[list[Hold]]:
+        """Run the commands of those *holds* that the chain still has; return these holds."""
+        if not holds:
+            return []
+        commands = [command for hold in holds for command in commands_of(hold)]
+        reply = yield from transact({h.key: h.text for h in holds}, *commands, deadline=deadline)
+        if reply.result is not None:
+            return list(holds)
+        if len(holds) == 1:
+            return []
+        _, texts = yield from execute("MGET", *(hold.key for hold in holds), deadline=deadline)
+        left = [hold for hold, text in zip(holds, texts, strict=True) if text == hold.text]
+        # In halves, so that a stream of releases cannot make every attempt fail.
+        middle = len(left) // 2
+        first = yield from self._apply(left[:middle], commands_of, deadline)
+        return first + (yield from self._apply(left[middle:], commands_of, deadline))
+
+
+def _batches(holds: Sequence[Hold]) -> Iterator[Sequence[Hold]]:
+    return (holds[at : at + HOLDS_PER_REQUEST] for at in range(0, len(holds), HOLDS_PER_REQUEST))
+
+
+def _call_all(calls: Sequence[Callable[[], Any]]) -> Steps[None]:
+    yield from ()
+    for call in calls:
+        with logging_errors():
+            call()

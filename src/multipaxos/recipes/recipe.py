@@ -1,0 +1,128 @@
+"""What all recipes have in common: each takes a store or a session, and the same options."""
+
+from collections.abc import Callable
+from inspect import iscoroutinefunction
+from typing import Any, ClassVar, TypeAlias, TypedDict, Unpack
+
+from multipaxos.client.async_methods import AsyncMethods
+from multipaxos.client.blocking_methods import BlockingMethods
+from multipaxos.client.calls import as_texts
+from multipaxos.recipes.leases import Hold, Leases, OnDoubt, OnLost
+from multipaxos.recipes.runners import AsyncRunner, Runner, ThreadRunner
+from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps
+
+Source: TypeAlias = "BlockingMethods | AsyncMethods | Runner | Recipe"
+"""What a recipe is built on: a store or a session. The simulator passes a runner."""
+
+
+class Options(TypedDict, total=False):
+    """
+    The options of a session, and of a recipe that is given a store instead.
+
+    *name* is what others see. *lease_seconds* is how long holds outlast their holder (default: 10).
+    *clock_rate_error* is the tolerated error of *clock*'s rate (default: 0.01). *on_lost* is called
+    with a key that is no longer held. *on_doubt* is called with True when a renewal goes
+    unanswered, and with False when one is answered again.
+    """
+
+    name: str | None
+    lease_seconds: float | None
+    clock_rate_error: float | None
+    on_lost: OnLost | None
+    on_doubt: OnDoubt | None
+    clock: Callable[[], float] | None
+
+
+class Recipe:
+    """
+    The base class of recipes and sessions.
+
+    *value* is the store. *leases* holds the keys: it is the session's, or the recipe's own.
+    """
+
+    is_async: ClassVar = False
+
+    def __init__(
+        self,
+        value: Source,
+        *,
+        name: str | None = None,
+        lease_seconds: float | None = None,
+        clock_rate_error: float | None = None,
+        on_lost: OnLost | None = None,
+        on_doubt: OnDoubt | None = None,
+        clock: Callable[[], float] | None = None,
+    ) -> None:
+        """Build on the store or session *value*; see :class:`Options` for the rest."""
+        options: dict[str, Any] = {
+            "name": name,
+            "lease_seconds": lease_seconds,
+            "clock_rate_error": clock_rate_error,
+            "on_doubt": on_doubt,
+            "clock": clock,
+        }
+        given = {option: each for option, each in options.items() if each is not None}
+        self.session = value if isinstance(value, Recipe) else None
+        if self.session is not None and given:
+            raise TypeError(f"{min(given)} belongs to the session: pass it there")
+        self.leases: Leases = (
+            self.session.leases if self.session else Leases(_runner_of(value), **given)
+        )
+        self.on_lost: OnLost | None = on_lost or (self.session.on_lost if self.session else None)
+        self.runner: Any = self.leases.runner
+        self.value = self.runner.store
+        if isinstance(self.runner, AsyncRunner) != self.is_async:
+            own = type(self).__name__
+            other = own.removeprefix("Async") if self.is_async else f"Async{own}"
+            kind = "blocks" if self.is_async else "is for asyncio"
+            raise TypeError(f"this store {kind}: use {other} instead of {own}")
+
+    @property
+    def name(self) -> str:
+        """The name that others see."""
+        return self.leases.name
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the last renewal went unanswered, so that what is held may soon be lost."""
+        return self.leases.is_in_doubt
+
+    def _deadline(self, timeout_seconds: float | None) -> Deadline:
+        return Deadline.after(self.runner.now, timeout_seconds)
+
+    def _hold_key(
+        self, key: str, *, is_kept: bool, deadline: Deadline = NO_DEADLINE
+    ) -> Steps[Hold | None]:
+        """Take *key* if it is free, or renew it if it is held; return the hold, if any."""
+        hold = self.leases.find(key)
+        if hold is not None and not (hold.is_kept or self.leases.keeps_all):
+            yield from self.leases.renew([hold], deadline)
+        if self.leases.is_held(hold):
+            return hold
+        hold = self.leases.new_hold(key, is_kept=is_kept, on_lost=self.on_lost)
+        yield from self.leases.take(hold, {key: None}, deadline=deadline)
+        return self.leases.find(key)
+
+    def _release_key(self, key: str) -> Steps[bool]:
+        """Release *key*; return whether it was held."""
+        hold = self.leases.find(key)
+        return hold is not None and (yield from self.leases.release(hold))
+
+
+class KeyedRecipe(Recipe):
+    """A recipe whose keys all start with *key*."""
+
+    def __init__(self, session: Source, *, key: str, **options: Unpack[Options]) -> None:
+        """Build on a store or a *session*; nothing is written yet."""
+        super().__init__(session, **options)
+        (self.key,) = as_texts([key])
+        if not isinstance(self.key, str):
+            raise TypeError(f"key must be a text, not {key!r}")
+
+
+def _runner_of(store: object) -> Runner:
+    if isinstance(store, Runner):
+        return store
+    if not hasattr(store, "execute"):
+        raise TypeError(f"a recipe needs a connected store or a session, not {store!r}")
+    return AsyncRunner(store) if iscoroutinefunction(store.execute) else ThreadRunner(store)

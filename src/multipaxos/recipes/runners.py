@@ -1,0 +1,300 @@
+"""The runners, which perform the steps of recipes: one in threads, and one under asyncio."""
+
+import asyncio
+import os
+import secrets
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine
+from contextlib import closing, suppress
+from functools import partial
+from inspect import signature
+from math import inf
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+
+from typing_extensions import override
+
+from multipaxos.client.errors import ClosedError
+from multipaxos.client.following import follow, follow_async
+from multipaxos.client.watching import Change
+from multipaxos.machines.patterns import literal
+from multipaxos.recipes.steps import Execute, ListKeys, NextChange, Sleep, Step, Steps, Watch
+from multipaxos.runtime.clock import boot_seconds
+
+A = TypeVar("A")
+P = ParamSpec("P")
+M = TypeVar("M")
+
+
+class Job(Protocol):
+    """Steps that run in the background."""
+
+    def start(self) -> None:
+        """Begin to run."""
+
+    def stop(self) -> None:
+        """Perform no further step; do not wait for the current one."""
+
+
+class Runner(ABC):
+    """What recipes need from their surroundings, apart from steps. *store* is the client."""
+
+    def __init__(self, store: Any) -> None:
+        """Send requests to *store*."""
+        self.store = store
+
+    def now(self) -> float:
+        """Return the boot time, so that a holder sees its lease end while its machine sleeps."""
+        return boot_seconds()
+
+    def new_id(self) -> str:
+        """Return a text that nobody else will ever draw."""
+        return secrets.token_hex(8)
+
+    @abstractmethod
+    def caller(self) -> object:
+        """Return the thread or task that is running."""
+
+    @abstractmethod
+    def job(self, steps: Steps[None]) -> Job:
+        """Return a job for *steps* that has not started yet."""
+
+    def _timeout_of(self, step: Execute) -> dict[str, float]:
+        is_shorter = step.timeout_seconds < self.store.timeout_seconds
+        return {"timeout_seconds": step.timeout_seconds} if is_shorter else {}
+
+
+# ------------------------------------------------------------------------------------------ threads
+
+
+class ThreadRunner(Runner):
+    """Performs steps in the calling thread, and jobs in threads of their own."""
+
+    @override
+    def caller(self) -> object:
+        return threading.current_thread()
+
+    @override
+    def job(self, steps: Steps[None]) -> "ThreadJob":
+        return ThreadJob(self, steps)
+
+    def execute(self, step: Execute) -> Any:
+        """Return the outcome of the command in *step*."""
+        return self.store.execute(*step.command, **self._timeout_of(step))
+
+
+class _Stopped(BaseException):
+    """Ends the thread of a job that was stopped."""
+
+
+class ThreadJob:
+    """
+    One run of *steps*, in the calling thread or in a new one.
+
+    State: its *watch*, if any, and whether it was stopped.
+    """
+
+    def __init__(self, runner: ThreadRunner, steps: Steps[Any]) -> None:
+        """Perform nothing yet."""
+        self._runner = runner
+        self._steps = steps
+        self._watch: Any = None
+        # gevent may replace this class after the import, so it is looked up only now.
+        self._is_stopped = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def run(self) -> Any:
+        """Perform the steps in this thread, and return their result."""
+        try:
+            with closing(self._steps):
+                return follow(self._steps, self._perform)
+        finally:
+            self._end_watch()
+
+    def start(self) -> None:
+        """Perform the steps in a new thread."""
+        self._thread = threading.Thread(target=self._run, name="multipaxos recipe", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Perform no further step; do not wait for the current one."""
+        self._is_stopped.set()
+        self._end_watch()
+
+    def join(self) -> None:
+        """Wait for the job's thread, unless called from it."""
+        if self._thread not in (None, threading.current_thread()):
+            assert self._thread is not None, "it was started"
+            self._thread.join()
+
+    def _run(self) -> None:
+        with suppress(_Stopped):
+            self.run()
+
+    def _perform(self, step: Step) -> Any:
+        if self._is_stopped.is_set():
+            raise _Stopped
+        match step:
+            case Execute():
+                return self._runner.execute(step)
+            case ListKeys(prefix=prefix):
+                return self._runner.store.keys(f"{literal(prefix)}*")
+            case Watch(key=key, prefix=prefix, from_link=link):
+                self._end_watch()
+                self._watch = self._runner.store.watch(key, prefix=prefix, from_link=link)
+                return None
+            case NextChange(timeout_seconds=seconds):
+                return self._watch.next(None if seconds == inf else seconds)
+            case Sleep(seconds=seconds):
+                if self._is_stopped.wait(min(seconds, threading.TIMEOUT_MAX)):
+                    raise _Stopped
+                return None
+
+    def _end_watch(self) -> None:
+        if self._watch is not None:
+            self._watch.close()
+
+
+_restarts: dict[Job, Callable[[], None]] = {}
+
+
+def restart_after_fork(job: Job, restart: Callable[[], None] | None) -> None:
+    """Call *restart* for *job* in each forked process, after clients are reset; None ends that."""
+    if restart is None:
+        _restarts.pop(job, None)
+    else:
+        _restarts[job] = restart
+
+
+def _restart_all() -> None:
+    for restart in tuple(_restarts.values()):
+        restart()
+
+
+if hasattr(os, "register_at_fork"):
+    # Hooks run in this order, and that of the clients was registered when they were imported.
+    os.register_at_fork(after_in_child=_restart_all)
+
+
+# ------------------------------------------------------------------------------------------ asyncio
+
+
+class AsyncRunner(Runner):
+    """Performs steps in the calling task, and jobs in tasks of their own."""
+
+    @override
+    def caller(self) -> object:
+        try:
+            return asyncio.current_task() or self
+        except RuntimeError:
+            return self  # Twisted drives this coroutine, and has no tasks.
+
+    @override
+    def job(self, steps: Steps[None]) -> Job:
+        return _AsyncJob(partial(self.run, steps))
+
+    async def run(self, steps: Steps[A]) -> A:
+        """Perform *steps*, and return their result."""
+        watches: list[Any] = []
+        try:
+            with closing(steps):
+                return await follow_async(steps, partial(self._perform, watches))
+        finally:
+            for watch in watches:
+                await watch.close()
+
+    async def sleep(self, seconds: float) -> None:
+        """Wait *seconds*."""
+        await asyncio.sleep(seconds)
+
+    async def next_change(self, watch: Any, seconds: float) -> Change | None:
+        """Return the next change of *watch*, or None after *seconds*."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == inf else seconds):
+                change: Change | None = await anext(watch, None)
+                if change is None:
+                    raise ClosedError("this client is closed")
+                return change
+        return None
+
+    async def _perform(self, watches: list[Any], step: Step) -> Any:
+        match step:
+            case Execute(command=command):
+                return await self.store.execute(*command, **self._timeout_of(step))
+            case ListKeys(prefix=prefix):
+                return await self.store.keys(f"{literal(prefix)}*")
+            case Watch(key=key, prefix=prefix, from_link=link):
+                while watches:
+                    await watches.pop().close()
+                return watches.append(self.store.watch(key, prefix=prefix, from_link=link))
+            case NextChange(timeout_seconds=seconds):
+                return await self.next_change(watches[0], seconds)
+            case Sleep(seconds=seconds):
+                return await self.sleep(seconds)
+
+
+_tasks: set[asyncio.Task[None]] = set()
+"""The running jobs: an event loop refers to its tasks only weakly."""
+
+
+class _AsyncJob:
+    def __init__(self, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._run = run
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._run())
+        _tasks.add(self._task)
+        self._task.add_done_callback(_tasks.discard)
+
+    def stop(self) -> None:
+        if self._task is not None and not self._task.get_loop().is_closed():
+            self._task.cancel()
+
+
+# ------------------------------------------------------------------------------------------ methods
+
+
+class HasRunner(Protocol):
+    """A recipe, as its methods need it."""
+
+    @property
+    def runner(self) -> Any:
+        """The runner of its steps."""
+
+
+R = TypeVar("R", bound=HasRunner)
+
+
+def blocking(steps_of: Callable[Concatenate[R, P], Steps[A]]) -> Callable[Concatenate[R, P], A]:
+    """Turn a method that returns steps into one that blocks."""
+
+    def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
+        result: A = self.runner.job(_own(steps_of, self)(*arguments, **options)).run()
+        return result
+
+    return _described(method, steps_of)
+
+
+def awaiting(
+    steps_of: Callable[Concatenate[R, P], Steps[A]],
+) -> Callable[Concatenate[R, P], Coroutine[Any, Any, A]]:
+    """Turn a method that returns steps into a coroutine method."""
+
+    async def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
+        result: A = await self.runner.run(_own(steps_of, self)(*arguments, **options))
+        return result
+
+    return _described(method, steps_of)
+
+
+def _own(method: Callable[..., object], recipe: object) -> Any:
+    """Return *method* as *recipe* has it: a subclass may override it."""
+    return getattr(recipe, method.__name__)
+
+
+def _described(method: M, steps_of: Callable[..., object]) -> M:
+    method.__doc__ = steps_of.__doc__
+    shown = signature(steps_of)
+    vars(method)["__signature__"] = shown.replace(return_annotation=shown.empty)
+    return method

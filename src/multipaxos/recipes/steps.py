@@ -1,0 +1,155 @@
+"""
+The steps that a recipe asks a runner to perform, and the requests that are built from them.
+
+A recipe decides but never waits. Its methods are generators that yield steps, so the same code
+runs in threads, under asyncio and in the simulator.
+"""
+
+from collections.abc import Callable, Generator, Mapping
+from dataclasses import dataclass
+from math import inf, isnan
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from multipaxos.chain.links import Chosen
+from multipaxos.client.calls import result_of
+from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
+from multipaxos.client.fate import BUSY, SENT_AWAY
+from multipaxos.errors import MultipaxosError
+from multipaxos.machines.pipelines import pack_transaction
+from multipaxos.machines.state_machine import Command
+
+A = TypeVar("A")
+
+GRACE_SECONDS = 1.0
+"""How long requests may go on after a deadline, so that a timeout of 0 still makes one attempt."""
+RETRY_SECONDS = 0.1
+"""The pause before a failed request is repeated."""
+
+
+@dataclass(frozen=True, slots=True)
+class Execute:
+    """Return the outcome of *command*, within *timeout_seconds* and the store's own timeout."""
+
+    command: Command
+    timeout_seconds: float = inf
+
+
+@dataclass(frozen=True, slots=True)
+class ListKeys:
+    """Return the keys that start with *prefix*."""
+
+    prefix: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Watch:
+    """
+    Watch *key*, or all keys that start with *prefix*, in the links from *from_link* on.
+
+    The watch replaces any earlier one of this call, and ends with the call.
+    """
+
+    from_link: int
+    key: str | None = None
+    prefix: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class NextChange:
+    """Return the watch's next change, or None after *timeout_seconds*. May raise ClosedError."""
+
+    timeout_seconds: float = inf
+
+
+@dataclass(frozen=True, slots=True)
+class Sleep:
+    """Wait *seconds*."""
+
+    seconds: float
+
+
+Step: TypeAlias = Execute | ListKeys | Watch | NextChange | Sleep
+
+Steps: TypeAlias = Generator[Step, Any, A]
+"""
+Steps that return a value; each ``yield`` gives the step's answer, or raises its error.
+
+If the caller is cancelled or interrupted, the generator is closed. So ``finally`` runs, but it
+must not yield.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Deadline:
+    """The reading *at* which a call gives up on *clock*; requests get *grace_seconds* more."""
+
+    clock: Callable[[], float]
+    at: float
+    grace_seconds: float = 0.0
+
+    @classmethod
+    def after(cls, clock: Callable[[], float], timeout_seconds: float | None) -> "Deadline":
+        """Return the deadline of a call that waits *timeout_seconds*; None means for ever."""
+        if timeout_seconds is not None and isnan(timeout_seconds):
+            raise ValueError("timeout_seconds must be a number of seconds or None, not nan")
+        seconds = inf if timeout_seconds is None else max(0.0, timeout_seconds)
+        return cls(clock, clock() + seconds, GRACE_SECONDS)
+
+    @property
+    def seconds_left(self) -> float:
+        """The time until the deadline; negative after it."""
+        return self.at - self.clock()
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the deadline has passed."""
+        return self.seconds_left <= 0
+
+
+NO_DEADLINE = Deadline(lambda: 0.0, inf)
+"""A request without a deadline still ends after the store's timeout."""
+
+
+class Reply(NamedTuple):
+    """A command's *result*, and the *link* that holds it or as of which it was read."""
+
+    link: int
+    result: Any
+
+
+def execute(*command: str, deadline: Deadline = NO_DEADLINE) -> Steps[Reply]:
+    """Return the reply to *command*, or raise as the store's methods do."""
+    seconds = deadline.seconds_left + deadline.grace_seconds
+    if seconds <= 0:
+        raise NotReachableError("there was no time left to ask a server")
+    outcome = yield Execute(command, seconds)
+    result = result_of(outcome)
+    assert isinstance(outcome, Chosen), "only a chosen update has a result"
+    return Reply(outcome.link, result)
+
+
+def transact(
+    watched: Mapping[str, str | None], *commands: Command, deadline: Deadline = NO_DEADLINE
+) -> Steps[Reply]:
+    """Run *commands* atomically if the *watched* keys have these values; else give None."""
+    return execute(*pack_transaction(watched, commands), deadline=deadline)
+
+
+def is_outage(error: MultipaxosError) -> bool:
+    """Tell whether *error* means only that the cluster did not serve in time."""
+    if isinstance(error, RefusedError):
+        return str(error).startswith(BUSY) or SENT_AWAY in str(error)
+    return isinstance(error, NotReachableError | UnknownOutcomeError)
+
+
+def persist(attempt: Callable[[], Steps[A]], deadline: Deadline) -> Steps[A | None]:
+    """Return the result of *attempt*, repeating it through outages; None after the *deadline*."""
+    while True:
+        try:
+            return (yield from attempt())
+        except MultipaxosError as error:
+            if not is_outage(error):
+                raise
+        if deadline.is_over:
+            return None
+        yield Sleep(max(0.0, min(RETRY_SECONDS, deadline.seconds_left)))

@@ -1,0 +1,228 @@
+"""The recipes on real servers: beside an older library, under asyncio and gevent, after a fork."""
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from queue import SimpleQueue
+
+import pytest
+from tests.client.forked import CAN_FORK, in_child
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, keeping
+from tests.live.test_upgrade import BEFORE_QUOTA, program_of
+
+from multipaxos import BlockingReplicatedValue, Value, connect, connect_async
+from multipaxos.client import ClosedError
+from multipaxos.instruments.cli.processes import loopback_servers
+from multipaxos.recipes import (
+    AsyncConfiguration,
+    AsyncLock,
+    Configuration,
+    Election,
+    Lock,
+    Party,
+    Queue,
+    Semaphore,
+    Session,
+)
+from multipaxos.runtime.config import Config
+
+pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked"), *CAN_FORK]
+
+LONG = 3600.0
+"""A lease that no busy machine outlasts."""
+
+OLDER_PROGRAM = """
+import sys
+sys.path.insert(0, sys.argv[1])
+from multipaxos import connect
+from multipaxos.recipes import *
+from multipaxos.recipes import wishes  # Only that library has this module.
+store = connect(sys.argv[2], timeout_seconds=60)
+session = Session(store, name="old", lease_seconds=3600)
+lock, hasty = Lock(store, key="job", name="old"), Lock(store, key="job", lease_seconds=0.01)
+election, queue = Election(session, key="leader"), Queue(session, key="queue")
+semaphore, party = Semaphore(session, key="room", permits=1), Party(session, key="party")
+for line in sys.stdin:
+    try:
+        print(repr(eval(line)), flush=True)
+    except ValueError:
+        print("'refused'", flush=True)
+"""
+
+LATE_PATCH = """
+import sys, threading
+from multipaxos import connect
+from multipaxos.recipes import Configuration, Lock
+
+class Patched:
+    '''Stands in for a class that gevent replaces: the original must not be used any more.'''
+    def __init__(self, *arguments, **options):
+        raise SystemExit("a class from before the patch is in use")
+
+for name in ("Event", "Thread"):
+    original = getattr(threading, name)
+    body = {key: value for key, value in vars(original).items() if key != "__dict__"}
+    setattr(threading, name, type(name, (original,), {"__init__": body["__init__"]}))
+    original.__init__ = Patched.__init__
+store = connect(sys.argv[1], timeout_seconds=60)
+with Lock(store, key="patched", lease_seconds=3600), Configuration(store, prefix="c/"):
+    pass
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
+    """Yield three servers."""
+    with keeping(tmp_path_factory.mktemp("recipes"), "dictionary") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def store(cluster: LiveCluster) -> Iterator[Value]:
+    """Yield a client."""
+    with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        yield store
+
+
+class Older:
+    """A program with the library of the second release, which evaluates what it is sent."""
+
+    def __init__(self, process: "subprocess.Popen[str]") -> None:
+        """Talk to *process*."""
+        self._process = process
+
+    def __call__(self, expression: str) -> object:
+        """Return the value of *expression* there."""
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        print(expression, file=self._process.stdin, flush=True)
+        return eval(self._process.stdout.readline())  # noqa: S307 - our own program's answer
+
+
+@pytest.fixture(scope="module")
+def older(cluster: LiveCluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Older]:
+    """Yield that program."""
+    directory = tmp_path_factory.mktemp("older")
+    program_of(BEFORE_QUOTA, directory)
+    words = [sys.executable, "-c", OLDER_PROGRAM, str(directory / "old" / "src"), cluster.addresses]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
+        yield Older(child)
+
+
+def test_an_older_and_a_newer_library_never_hold_a_lock_together(
+    store: Value, older: Older
+) -> None:
+    """Not even if the older one has a much shorter lease. The tokens grow in both directions."""
+    lock = Lock(store, key="job", lease_seconds=LONG)
+    assert older("lock.acquire(), lock.token") == (True, 1)
+    assert not lock.acquire(timeout_seconds=0)
+    assert lock.holder() == "old"
+    older("lock.renew(), lock.release()")
+
+    with lock as token:
+        assert token > 1
+        assert older("hasty.acquire(timeout_seconds=1)") == "refused"
+
+    assert older("lock.acquire(), lock.token, lock.release()") == (True, token + 1, None)
+    with lock as later:
+        assert later > token + 1
+
+
+def test_both_libraries_share_the_other_recipes(store: Value, older: Older) -> None:
+    """Each respects what the other holds, and reads what it stored."""
+    older("election.campaign(), semaphore.acquire(), party.join(), queue.put('a'), queue.put('b')")
+    assert older("queue.take().text") == "a"
+
+    with Session(store, name="new", lease_seconds=LONG) as session:
+        election, queue = Election(session, key="leader"), Queue(session, key="queue")
+        semaphore = Semaphore(session, key="room", permits=1)
+        assert (election.campaign(timeout_seconds=0), election.leader()) == (None, "old")
+        assert not semaphore.acquire(timeout_seconds=0)
+        assert Party(session, key="party").join()
+        assert older("party.members()") == ["new", "old"]
+        item = queue.take()
+        assert item is not None
+        assert (item.text, len(queue)) == ("b", 2)
+        older("election.resign(), semaphore.release()")
+        with election as term, semaphore:
+            attempts = (
+                f"{each}(timeout_seconds=0)" for each in ("election.campaign", "queue.take")
+            )
+            assert older(", ".join(attempts)) == (None, None)
+            assert older("semaphore.acquire(timeout_seconds=0), election.leader()") == (
+                False,
+                "new",
+            )
+
+    assert older("election.campaign(), queue.take().text") == (term + 1, "b")
+
+
+def test_tasks_take_turns_and_a_cancelled_one_leaves_the_line(cluster: LiveCluster) -> None:
+    """No lease ends here, so only watches can wake them."""
+
+    async def main() -> None:
+        async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+            lock, steps = AsyncLock(store, key="tasks", lease_seconds=LONG), list[int]()
+
+            async def work() -> None:
+                async with lock as token:
+                    steps.append(token)
+                    await store.get("anything")
+                    steps.append(token)
+
+            async with lock, store.watch("tasks#line") as arrivals:
+                cancelled = asyncio.create_task(work())
+                await anext(arrivals)
+                others = asyncio.gather(*(work() for _ in range(5)))
+                cancelled.cancel()
+            await others
+            assert (steps, len(set(steps))) == (sorted(steps), 5)
+
+    asyncio.run(main())
+
+
+def test_a_forked_process_follows_settings_without_being_asked(store: Value) -> None:
+    """Its callback runs there, and so does its view."""
+    told: SimpleQueue[object] = SimpleQueue()
+
+    def check() -> None:
+        store.set("forked/mode", "on")
+        assert told.get(timeout=WAIT_SECONDS_MAX) == ("mode", "on")
+        assert settings["mode"] == "on"
+
+    with Configuration(store, prefix="forked/", on_change=lambda *news: told.put(news)) as settings:
+        in_child(check)
+
+
+def test_an_asyncio_view_raises_in_a_forked_process(cluster: LiveCluster) -> None:
+    """Its event loop does not run there."""
+
+    def check(settings: AsyncConfiguration) -> None:
+        with pytest.raises(ClosedError, match="forked from"):
+            settings.get("mode")
+
+    async def main() -> None:
+        async with (
+            connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store,
+            AsyncConfiguration(store, prefix="forked/") as settings,
+        ):
+            in_child(lambda: check(settings))
+
+    asyncio.run(main())
+
+
+def test_threading_may_be_patched_after_the_import(cluster: LiveCluster) -> None:
+    """A server with gevent and preloading does that."""
+    subprocess.run([sys.executable, "-c", LATE_PATCH, cluster.addresses], check=True)
+
+
+def test_a_blocking_embedded_server_is_a_store(tmp_path: Path) -> None:
+    """A waiter can time out there, too."""
+    config = Config(cluster="embedded", servers=loopback_servers(("A",)))
+    with (
+        BlockingReplicatedValue("A", config, directory=tmp_path, timeout_seconds=60) as store,
+        Lock(store, key="job", lease_seconds=LONG),
+    ):
+        assert not Lock(store, key="job").acquire(timeout_seconds=0.2)

@@ -1,0 +1,99 @@
+"""Three simulated servers, and programs that a test scripts one call at a time."""
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from multipaxos.client.calls import result_of
+from multipaxos.composition import strategy_names
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.recipes.feed import Feed
+from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.instruments.simulation.weather import NONE
+from multipaxos.machines import find_machine
+
+
+@dataclass
+class Call:
+    """A call in a task of its own; its *result*, once it has *returned at* a true time."""
+
+    result: Any = None
+    returned_at: float | None = None
+
+
+class Stage:
+    """A calm cluster in virtual time, and its *programs*."""
+
+    def __init__(self) -> None:
+        """Start the servers, and wait for their master."""
+        self.feed = Feed()
+        self.cluster = self.feed.cluster = SimulatedCluster(
+            strategies=strategy_names(master=True),
+            founded=True,
+            weather=NONE,
+            traced=False,
+            machine=find_machine("dictionary"),
+            observers=[self.feed],
+        )
+        self.programs: list[Program] = []
+        self.cluster.start()
+        self.wait(2)
+        self._operator = self.program()
+
+    @property
+    def now(self) -> float:
+        """The true time."""
+        return self.cluster.time.now
+
+    def program(self) -> Program:
+        """Return a new program, whose requests time out after two seconds."""
+        program = Program(self.feed, f"program-{len(self.programs)}", rate=1, timeout_seconds=2)
+        self.programs.append(program)
+        return program
+
+    def start(self, program: Program, work: Callable[[], Awaitable[Any]]) -> Call:
+        """Start *work* in a new task of *program*."""
+        call = Call()
+
+        async def task() -> None:
+            call.result = await work()
+            call.returned_at = self.now
+
+        program.start(task)
+        return call
+
+    def run(self, program: Program, work: Callable[[], Awaitable[Any]]) -> Any:
+        """Return the result of *work*, which runs in a new task of *program*."""
+        return self.finish(self.start(program, work))
+
+    def finish(self, call: Call) -> Any:
+        """Return the result of *call*, once there is one."""
+        assert self.cluster.run_until(lambda: call.returned_at is not None, limit_seconds=300)
+        return call.result
+
+    def call(self, *command: str) -> Any:
+        """Return the result of another client's *command*."""
+        return result_of(self.run(self._operator, lambda: self._operator.execute(*command)))
+
+    def wait(self, seconds: float) -> None:
+        """Let time pass."""
+        self.cluster.run_for(seconds)
+
+    @contextmanager
+    def outage(self) -> Iterator[None]:
+        """Pause a majority of the servers."""
+        for uid in "AB":
+            self.cluster.pause(uid)
+        self.wait(1.5)
+        yield
+        for uid in "AB":
+            self.cluster.resume(uid)
+
+    @contextmanager
+    def counting(self) -> Iterator[list[str]]:
+        """Collect the names of the commands that programs send."""
+        names: list[str] = []
+        before = len(self.cluster.calls)
+        yield names
+        names += [call.command[0] for call in list(self.cluster.calls.values())[before:]]

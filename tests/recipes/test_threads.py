@@ -1,0 +1,179 @@
+"""The blocking recipes: their arguments and examples, threads, and forks."""
+
+import doctest
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from queue import SimpleQueue
+from types import ModuleType
+from typing import Any
+
+import pytest
+from tests.client.cluster import SocketCluster
+from tests.client.forked import CAN_FORK, in_child
+
+from multipaxos import Value, connect, recipes
+from multipaxos.client import ClosedError
+from multipaxos.recipes import (
+    AsyncLock,
+    Barrier,
+    Configuration,
+    Counter,
+    Election,
+    Lock,
+    LockLostError,
+    Queue,
+    Semaphore,
+    Session,
+    configuration,
+    counter,
+    election,
+    groups,
+    lock,
+    queue,
+    session,
+)
+
+pytestmark = CAN_FORK
+
+LONG = 3600.0
+"""A lease or a wait that no busy machine reaches."""
+
+
+@pytest.fixture
+def store() -> Iterator[Value]:
+    """Yield a blocking client of a server in which no time passes."""
+    endpoint = ("10.0.0.1", 7001)
+    cluster = SocketCluster(endpoint)
+    cluster.name_members(endpoint)
+    with connect("10.0.0.1:7001", open_socket=cluster.connect, timeout_seconds=600) as store:
+        yield store
+    cluster.end()
+
+
+@pytest.mark.parametrize("module", [configuration, counter, election, groups, lock, queue, session])
+def test_the_examples_hold(module: ModuleType, store: Value) -> None:
+    """Each is run as it stands."""
+    failed, tried = doctest.testmod(module, extraglobs={**vars(recipes), "store": store})
+
+    assert (failed, tried > 0) == (0, True)
+
+
+@pytest.mark.parametrize(
+    "make, complaint",
+    [
+        (lambda store: Lock(store, lease_seconds=0), "lease_seconds must be above 0"),
+        (lambda store: Session(store, lease_seconds=float("inf")), "lease_seconds must be above"),
+        (lambda store: Lock(store, clock_rate_error=-0.5), "clock_rate_error must be from 0"),
+        (lambda store: Lock(store).acquire(timeout_seconds=float("nan")), "must be a number"),
+        (lambda store: Lock(Session(store), lease_seconds=5), "lease_seconds belongs to the sess"),
+        (lambda store: Semaphore(store, key="k", permits=0), "permits must be at least 1"),
+        (lambda store: Barrier(store, key="k", parties=0), "parties must be at least 1"),
+        (lambda store: Counter(store, key="k", window_seconds=0), "window_seconds must be above"),
+        (lambda _: Lock("localhost:7001"), "needs a connected store"),  # type: ignore[arg-type]
+        (AsyncLock, "this store blocks: use Lock instead of AsyncLock"),
+    ],
+)
+def test_a_bad_argument_is_named(
+    store: Value, make: Callable[[Value], Any], complaint: str
+) -> None:
+    """Nothing is written."""
+    with pytest.raises((TypeError, ValueError), match=complaint):
+        make(store)
+
+    assert store.size() == 0
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda store: Lock(store, key="job", lease_seconds=LONG),
+        lambda store: Lock(store, lease_seconds=LONG),
+        lambda store: Election(Session(store, lease_seconds=LONG), key="job"),
+    ],
+)
+def test_threads_that_share_an_object_enter_one_at_a_time(
+    store: Value, make: Callable[[Value], Any]
+) -> None:
+    """Watches wake them, for no lease ends here. No thread is left over."""
+    shared, steps, before = make(store), list[int](), set(threading.enumerate())
+
+    def work(_: int) -> None:
+        with shared as token:
+            steps.append(token)
+            store.get("anything")
+            steps.append(token)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(work, range(12)))
+
+    assert steps == sorted(steps)
+    assert len(set(steps)) == 12
+    for thread in set(threading.enumerate()) - before:
+        if thread.name == "multipaxos recipe":
+            thread.join()
+
+
+def test_a_waiter_gives_up_after_its_timeout(store: Value) -> None:
+    """Nothing changes meanwhile."""
+    with Lock(store, key="job", lease_seconds=LONG):
+        assert not Lock(store, key="job", lease_seconds=LONG).acquire(timeout_seconds=0.05)
+
+
+def test_a_thread_renews_and_reports_a_loss(store: Value) -> None:
+    """By the session's clock, the lease never runs out, however busy the machine is."""
+    lost: SimpleQueue[str] = SimpleQueue()
+    now = [0.0]
+    held = Lock(store, key="job", lease_seconds=0.04, on_lost=lost.put, clock=lambda: now[0])
+
+    with pytest.raises(LockLostError), held:  # noqa: PT012 - the end of the block raises
+        store.delete("job")
+        now[0] = 0.02
+        assert lost.get(timeout=LONG) == "job"
+
+
+def test_a_lost_lock_does_not_hide_an_error_of_the_work(store: Value) -> None:
+    """That error is more urgent."""
+    with pytest.raises(KeyError), Lock(store, key="job"):  # noqa: PT012 - two things go wrong
+        store.delete("job")
+        raise KeyError
+
+
+def test_a_queue_has_a_length_but_is_always_true(store: Value) -> None:
+    """Programs test the object itself to see whether they have one."""
+    letters = Queue(store, key="letters")
+    assert letters
+
+    letters.put("to Ada")
+
+    assert len(letters) == 1
+
+
+def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> None:
+    """Nor does it release it."""
+    held = Lock(store, key="job", lease_seconds=LONG)
+
+    def check() -> None:
+        assert held.seconds_left == 0
+        assert not held.release()
+
+    with held:
+        in_child(check)
+
+
+def test_a_view_raises_once_its_store_is_closed(store: Value) -> None:
+    """One that was closed itself keeps its values."""
+    store.set("c/a", "1")
+    with Configuration(store, prefix="c/") as closed:
+        pass
+    before = set(threading.enumerate())
+    view = Configuration(store, prefix="c/")
+
+    store.close()
+    for thread in set(threading.enumerate()) - before:
+        thread.join()
+
+    assert dict(closed) == {"a": "1"}
+    with pytest.raises(ClosedError, match="no longer follows changes"):
+        view.get("a")
+    view.close()
