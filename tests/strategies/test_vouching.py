@@ -214,6 +214,27 @@ def test_intact_server_that_was_far_behind_keeps_its_vote(master: bool) -> None:
     assert result_of(call) is True
 
 
+@pytest.mark.parametrize("is_told_first", [True, False])
+@pytest.mark.parametrize("link, stays", [(7, True), (10, False)], ids=["earlier life", "this life"])
+def test_only_votes_after_its_admission_count_against_a_life(
+    link: int, stays: bool, is_told_first: bool
+) -> None:
+    """Link 9 admitted it, and it restarted before it had saved that."""
+    a, *others = CHARTER.members
+    before = replace(CHARTER, members=(replace(a, birth="earlier"), *others))
+    after = replace(CHARTER, members=(replace(a, birth="new"), *others), since=9)
+    state = stored(birth="new", instance=5, snapshot=Snapshot(charter=before))
+    hand = Hand(compose(("vouching", "rejoin", "sync")), state=state)
+    hand.start()
+
+    if is_told_first:
+        tell(hand, "B", (link, LOWEST_B))
+    hand.catch_up(10, Snapshot(charter=after))
+    tell(hand, "C", None if is_told_first else (link, LOWEST_B))
+
+    assert hand.value.is_member is stays
+
+
 def test_a_copy_from_before_the_server_was_named_is_found_out() -> None:
     """It learns the links since then, one of which names the life whose votes it forgot."""
     a, *others = CHARTER.members
@@ -401,7 +422,7 @@ def test_one_that_was_never_a_member_has_forgotten_nothing() -> None:
 
     outbox = tell(hand, "B", (90, ProposalID(1, "A")))
 
-    assert hand.value.birth != "newcomer"
+    assert hand.value.birth == "newcomer"
     assert outbox.warning is None
 
 

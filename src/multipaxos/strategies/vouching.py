@@ -31,10 +31,13 @@ class Vouching(BaseReplicatedValue):
     it, or if all who did are down or were restarted since. No protocol can do better, so never
     restore the state of a single server.
 
+    Peers know votes by the voter's name, not by its life. So a life that is not a member yet keeps
+    their *evidence* until it is admitted; only a vote after that link can be its own.
+
     State: the newest vote *heard* from each peer, and each peer's last Accept, which implies its
     own vote; who has *vouched* for this server; whether it still *waits*; whether a quorum is
-    enough by now; the newest vote that it remembered at its start; and the newest link that it
-    has *reported* to a peer while it waited.
+    enough by now; the newest vote that it remembered at its start; the newest link that it has
+    *reported* to a peer while it waited; the evidence; and the link that *admitted* it since.
     """
 
     strategy = Strategy("vouching", is_plain=False, is_explored=False)
@@ -51,6 +54,8 @@ class Vouching(BaseReplicatedValue):
         self._has_waited = False
         self._remembered = (self.instance, self.paxos.state.promised_id)
         self._reported = self.instance
+        self._evidence: dict[PeerID, tuple[int, ProposalID]] = {}
+        self._admitted = -1
 
     @override
     def start(self) -> None:
@@ -71,6 +76,10 @@ class Vouching(BaseReplicatedValue):
 
     @override
     def charter_changed(self) -> None:
+        charter = self.snapshot.charter
+        if charter is not None and self.is_member and not self.was_member:
+            self._admitted = charter.since
+            self._judge_evidence()
         super().charter_changed()
         # A peer that this server waited for may have been removed. It must not propose yet: the
         # instance has not begun, and a lease may keep it from promising its own number.
@@ -103,6 +112,7 @@ class Vouching(BaseReplicatedValue):
 
     @override
     def go_on_alone(self) -> None:
+        self._evidence.clear()
         # The others will return without their state, perhaps behind where they were.
         self.heard.clear()
         self._asked.clear()
@@ -178,11 +188,20 @@ class Vouching(BaseReplicatedValue):
         if self.waits and message.asked_in == self.birth and not is_other_chain:
             heard = message.heard
             if heard is not None and heard > self._remembered and not self._is_own_echo(heard):
-                self._begin_anew(envelope.sender, heard)
-            elif message.founding == self.founding:
+                self._evidence[envelope.sender] = heard
+                self._judge_evidence()
+            if self.waits and message.founding == self.founding:
                 self.vouched.add(envelope.sender)
                 self._consider_state()
         super().receive_i_am_at(envelope, message)
+
+    def _judge_evidence(self) -> None:
+        """Begin anew if a peer knows of a forgotten vote that this life may have cast."""
+        if self._evidence and (self.is_member or self.was_member):
+            witness, heard = max(self._evidence.items(), key=lambda item: item[1])
+            self._evidence.clear()
+            if heard[0] > self._admitted:
+                self._begin_anew(witness, heard)
 
     def _begin_anew(self, witness: PeerID, heard: tuple[int, ProposalID]) -> None:
         self.note(
