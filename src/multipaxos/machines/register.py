@@ -124,7 +124,7 @@ class Register(StateMachine):
         self, state: State, commands: Iterable[Command]
     ) -> tuple[State, tuple[Result, ...]]:
         """Apply *commands* in order."""
-        after, results = self._by_key.apply_all(by_key(state), map(with_key, commands))
+        after, results = self._by_key.apply_all(by_key(state), _with_keys(commands))
         return _as_kept(after), results
 
     @override
@@ -135,7 +135,7 @@ class Register(StateMachine):
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
-        return self._by_key.keys_of_all(map(with_key, commands))
+        return self._by_key.keys_of_all(_with_keys(commands))
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
@@ -180,6 +180,11 @@ def with_key(command: Command) -> Command:
     if name == "CAS" and len(arguments) == 1:
         return ("SET", "", *arguments, "NX")
     return (name, "", *arguments)
+
+
+def _with_keys(commands: Iterable[Command]) -> list[Command]:
+    # Most have a key, and a call for each would cost more than the rest of the work.
+    return [one if len(one) > _BARE.get(one[0], 0) else with_key(one) for one in commands]
 
 
 def by_key(state: State) -> Texts:
