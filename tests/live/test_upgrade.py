@@ -27,7 +27,8 @@ FAR_FUTURE = 4_000_000_000_123
 OLD_PROGRAM = """
 import sys
 sys.path.insert(0, {source!r})
-sys.argv.remove("--end-with-stdin")  # It did not know that option.
+# The first release did not know this option.
+sys.argv = [word for word in sys.argv if word != "--end-with-stdin"]
 from multipaxos.cli import main
 main()
 """
@@ -117,6 +118,11 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
             cluster.wait(uid, lambda status: status["rules"]["quota_mib"] == 2048)
 
         transact(clients["C"])
+        with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+            assert store.rules()["quota_mib"] == 2048
+        # The client of the second release still works with the rules.
+        setting = ["rules", "set", "sessions_max", "99", "--config", str(cluster.config_path)]
+        subprocess.run([*old_program, *setting], check=True)
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
             store.set_rule("quota_mib", 1, force=True)
         with pytest.raises(redis.OutOfMemoryError, match="quota of 1 MiB"):

@@ -91,7 +91,7 @@ def read_roster(reply: Any) -> Roster:
             link=told["link"],
             since=told["charter_since"],
             members=None if members is None else tuple(Member(**member) for member in members),
-            rules=told["rules"],
+            rules=told["rules"] and {**told["rules"], **told.get("later_rules", {})},
         )
     except (KeyError, TypeError, ValueError) as error:
         raise ProtocolError(f"the server answered {reply!r} to MULTIPAXOS MEMBERS") from error

@@ -119,6 +119,9 @@ def members(
         uid = member["uid"]
         member["link"] = link_at(replica, uid)
         member["silent_seconds"] = silence.get(uid)
+    if told["rules"] is not None:
+        # The client library of the second release fails on a rule that it does not know.
+        told["later_rules"] = {"quota_mib": told["rules"].pop("quota_mib")}
     founding = replica.founding
     about = {
         "uid": replica.uid,
