@@ -154,8 +154,8 @@ def test_program_with_a_server_inside_sees_and_changes_the_members(tmp_path: Pat
     async def main() -> None:
         options = {"directory": tmp_path, "timeout_seconds": WAIT_SECONDS_MAX}
         async with ReplicatedValue("A", config, **options) as value:  # type: ignore[arg-type]
-            await value.set("x")
             assert [member.uid for member in await value.members()] == ["A"]
+            await value.set("x")
             await value.add_member("B", peer=peer, client=client)
             assert [member.votes for member in await value.members()] == [True, False]
             with pytest.raises(CommandError, match="the peer address must be"):

@@ -163,6 +163,9 @@ class ReplicatedValue(AsyncMethods):
             self.server = None
             server.stop()
             raise
+        opened = surroundings.promise()
+        server.when_open(lambda: opened.keep(None))
+        await opened
 
     async def wait_until_ready(self) -> None:
         """
