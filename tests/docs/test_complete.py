@@ -17,6 +17,7 @@ from tests.docs.wire import links, messages
 from composable_paxos import LOWEST
 from multipaxos.chain.events import Reason
 from multipaxos.chain.links import DurableState
+from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import (
     MASTER_ONLY,
@@ -37,7 +38,6 @@ from multipaxos.runtime.config_keys import keys_under
 from multipaxos.runtime.messenger.arrivals import Refusal as DatagramRefusal
 from multipaxos.runtime.monitoring.metrics import OUTCOMES
 from multipaxos.runtime.tls.files import KEYS
-from multipaxos.speed.quick import QuickValue
 from multipaxos.trace import KINDS, VERSION
 from multipaxos.trace.schema import DISK_FAULTS, ENGINES, REFUSAL_DATA, STATUSES
 
@@ -176,7 +176,7 @@ def test_what_strategies_may_call_is_there() -> None:
 
     assert "take_later" in offered
     for name in offered:
-        assert hasattr(QuickValue, name) or name == "rng"
+        assert hasattr(BaseReplicatedValue, name) or name == "rng"
 
 
 # -------------------------------------------------------------------------------------------- trace

@@ -3,13 +3,15 @@
 import copy
 import pickle
 
+import pytest
 from tests.chain.support import LOWEST_B, Hand, sent, timers
 from tests.strategies.own import LATER, Unhurried
 
-from composable_paxos import Prepare, Promise
+from composable_paxos import Accept, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Timer
-from multipaxos.composition import compose
-from multipaxos.speed.quick import QuickValue
+from multipaxos.chain.links import Nothing
+from multipaxos.chain.strategy import StrategyError
+from multipaxos.composition import SHORTCUTS, compose, strategy_names
 
 
 def test_it_may_have_timers_of_its_own() -> None:
@@ -41,11 +43,29 @@ def test_a_timer_is_known_by_its_name() -> None:
 
 
 def test_it_may_take_a_message_later_in_the_same_event() -> None:
-    """As if this server had sent it to itself."""
-    value = Hand(QuickValue).value
-    assert isinstance(value, QuickValue)
+    """As if this server had sent it to itself; a plain server can, too."""
+    value = Hand(compose(strategy_names(master=False, without=[SHORTCUTS]))).value
 
     value.take_later(Prepare(proposal_id=LOWEST_B))
 
     (reply,) = sent(value.take_outbox(), Promise)
     assert reply[0] == "B"
+
+
+def test_a_server_that_may_not_propose_refuses_to_start_a_round() -> None:
+    """Nothing is sent, because its own promise would not be saved."""
+    hand = Hand(compose(()))
+    hand.value.become_stranger()
+
+    with pytest.raises(StrategyError, match=r"start_round\(\) was called while may_propose"):
+        hand.value.start_round()
+
+    assert sent(hand.value.take_outbox()) == []
+
+
+def test_a_server_refuses_to_send_an_accept_under_a_foreign_number() -> None:
+    """That number may already stand for another value."""
+    accept = Accept(proposal_id=ProposalID(2, "B"), value=Nothing())
+
+    with pytest.raises(StrategyError, match=r"a foreign proposal, 2\.B"):
+        Hand(compose(())).value.send_accept(accept)

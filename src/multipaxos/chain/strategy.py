@@ -2,6 +2,12 @@
 
 from dataclasses import KW_ONLY, dataclass
 
+from multipaxos.errors import MultipaxosError
+
+
+class StrategyError(MultipaxosError):
+    """A strategy broke a rule of the base class; the message says which."""
+
 
 @dataclass(frozen=True, slots=True)
 class Strategy:

@@ -61,10 +61,6 @@ class QuickValue(BaseReplicatedValue):
             outbox.answers = () if answers else outbox.answers
         return save
 
-    def take_later(self, message: Message) -> None:
-        """Handle *message*, about the instance in progress, before this event ends."""
-        self.send(self.uid, message)
-
     # -- shorter messages --------------------------------------------------------------------------
 
     def speaks_plainly(self, uid: PeerID) -> bool:  # noqa: ARG002 - for strategies

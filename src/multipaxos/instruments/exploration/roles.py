@@ -10,7 +10,7 @@ order and any number of times. That covers loss (never delivered), delay, reorde
 duplication. No message is forged or altered.
 
 **Messages to oneself** are delivered at once, as in the real
-:class:`~multipaxos.chain.replicated_value.ChainPosition`. Paxos allows any delay, including none.
+:class:`~multipaxos.chain.position.ChainPosition`. Paxos allows any delay, including none.
 
 **Saving** happens at the end of each event, before anything is sent. A crash during an event
 therefore equals a crash before it. Being down equals receiving nothing for a while, so a crash and

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from composable_paxos import AcceptorState, PaxosInstance, PeerID, Quorums
-from multipaxos.chain.replicated_value import LOWEST_ORDINARY_NUMBER
+from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
 from multipaxos.instruments.exploration.role_bounds import SERVERS, RoleBounds

@@ -62,8 +62,7 @@ def _code(function: str, mark: str) -> Code:
     found = resolve_name(function)
     if isinstance(found, property):
         found = found.fget
-    module = function.partition(":")[0]
-    file = f"{module.replace('.', '/')}.py"
+    file = f"{found.__module__.replace('.', '/')}.py"
     try:
         lines, first = getsourcelines(unwrap(found))
     except OSError:

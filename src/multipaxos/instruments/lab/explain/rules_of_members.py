@@ -20,7 +20,7 @@ RULES_OF_MEMBERS = (
         "from the link after it.",
         invariant=QUORUMS_INTERSECT,
         paper="Paxos Made Simple, 3: the set of servers is part of the state",
-        function="multipaxos.chain.replicated_value:ChainPosition._take_place",
+        function="multipaxos.chain.position:ChainPosition._take_place",
         mark="self.voters = charter.voters",
     ),
     Rule(
@@ -40,7 +40,7 @@ RULES_OF_MEMBERS = (
         text="Link 0 needs the votes of all configured servers. If a majority were enough, "
         "one of them could lose its memory and found another chain with the rest.",
         invariant=AGREEMENT,
-        function="multipaxos.chain.replicated_value:ChainPosition._take_place",
+        function="multipaxos.chain.position:ChainPosition._take_place",
         mark="everybody = len(self.voters)",
     ),
     Rule(

@@ -19,7 +19,7 @@ RULES_OF_PROCESSES = (
         "must ask before it votes again.",
         invariant=PROMISE_KEPT,
         paper="Paxos Made Simple, 2.5: stable storage",
-        function="multipaxos.chain.replicated_value:ChainPosition.__init__",
+        function="multipaxos.chain.position:ChainPosition.__init__",
         mark="self.memoryless = state.is_blank",
     ),
     Rule(

@@ -149,7 +149,7 @@ RULES_OF_VOTES = (
         "stops.",
         invariant=SAVED_BEFORE_SENT,
         paper="Paxos Made Simple, 2.5: stable storage",
-        function="multipaxos.chain.replicated_value:ChainPosition.take_save",
+        function="multipaxos.chain.position:ChainPosition.take_save",
         mark="self.saved",
     ),
     Rule(

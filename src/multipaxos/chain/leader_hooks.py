@@ -1,0 +1,99 @@
+"""The hooks for clusters in which one server proposes for all."""
+
+from typing import Any
+
+from composable_paxos import (
+    PeerID,
+)
+from multipaxos.chain.effects import LocalRead, Timer
+from multipaxos.chain.links import (
+    Chosen,
+)
+from multipaxos.chain.messages import (
+    Answered,
+    Envelope,
+    Forward,
+)
+from multipaxos.chain.request_queue import RequestQueue
+from multipaxos.machines.charter import (
+    named_by,
+)
+
+
+class LeaderHooks(RequestQueue):
+    """
+    What the strategies ``master``, ``lease``, ``reads`` and ``forwarding`` share.
+
+    *lease*: the timer that runs while this server may answer reads alone; None if it may not.
+    """
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self.lease: Timer | None = None
+
+    def leader(self) -> PeerID | None:
+        """
+        Return the server that proposes for all clients: the master, or whose turn it is.
+
+        None: each server proposes for its own clients.
+        """
+        return self.master or (None if self.founding is None else self.whose_turn())
+
+    def whose_turn(self) -> PeerID | None:
+        """Return who proposes for all while there is no master; None: every server may."""
+        return None
+
+    def takes_part(self, uid: PeerID) -> bool:
+        """
+        Tell whether *uid* may vote and propose in this instance, as far as this server knows.
+
+        A server that lost its memory may not while its request to be readmitted is pending.
+        """
+        if uid == self.uid:
+            return not self.memoryless and self.is_member and self.instance >= self.votes_from
+        asks = (update.command for update in self.queue.values())
+        return uid in self.voters and not any(named_by(command) == uid for command in asks)
+
+    # -- forwarding --------------------------------------------------------------------------------
+
+    def receive_forward(self, envelope: Envelope, message: Forward) -> None:
+        """Take updates of another server's clients."""
+        for update in message.updates:
+            self.take_update(update, origin=envelope.sender)
+        self.propose_next()
+
+    def receive_answered(self, message: Answered) -> None:
+        """Take the result of a read that was forwarded."""
+        self.queue.pop(message.request_id, None)
+        self.answer(message.request_id, Chosen(link=message.link, result=message.result))
+
+    def ways_to(self, uid: PeerID) -> tuple[PeerID, ...]:
+        """Return the servers that relay forwarded updates to *uid*: itself, by default."""
+        return (uid,)
+
+    def leader_is_late(self, uid: PeerID) -> None:
+        """Note that the leader *uid* has not put forwarded updates into the chain in time."""
+
+    # -- leases and local reads --------------------------------------------------------------------
+
+    def foreign_lease_ended(self) -> None:
+        """Handle the end of another server's lease: propose what waits, by default."""
+        self.propose_next()
+
+    def time_to_read_at(self) -> int:
+        """Return the chain's time for a read made now: by default that of the newest link."""
+        return self.snapshot.time
+
+    def release_read(self, read: LocalRead) -> None:
+        """Answer *read*: the lease still ran after its value was read."""
+        request_id, outcome = read.update.request_id, read.outcome
+        if read.origin == self.uid:
+            self.answer(request_id, outcome)
+        elif isinstance(outcome, Chosen):
+            answered = Answered(request_id=request_id, link=outcome.link, result=outcome.result)
+            self.send(read.origin, answered)
+
+    def retry_read(self, read: LocalRead) -> None:
+        """Start *read* over: the lease ended before the read could be answered."""
+        self.take_update(read.update, origin=read.origin)
+        self.propose_next()

@@ -1,0 +1,319 @@
+"""A server's state, and the effects that it can ask its driver for."""
+
+from collections import deque
+from collections.abc import Sequence
+from random import Random
+from typing import assert_never
+
+from composable_paxos import (
+    LOWEST,
+    Accept,
+    Accepted,
+    AcceptorState,
+    Message,
+    Nack,
+    PaxosInstance,
+    PeerID,
+    Prepare,
+    Promise,
+    ProposalID,
+    Quorums,
+    Resolution,
+)
+from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
+from multipaxos.chain.events import Event, EventKind, Reason, Refusal, literally, name_of
+from multipaxos.chain.links import (
+    DecidedLink,
+    DurableState,
+    Founders,
+    Founding,
+    Outcome,
+    RequestID,
+    Snapshot,
+)
+from multipaxos.chain.messages import (
+    ChainMessage,
+    Envelope,
+)
+from multipaxos.chain.settings import Membership, Settings
+from multipaxos.machines.charter import (
+    Rules,
+    quorums_of,
+    version_of_machine,
+)
+from multipaxos.machines.state_machine import (
+    StateMachine,
+)
+
+LOWEST_ORDINARY_NUMBER = 2
+"""Rounds begin at this proposal number; the one below it belongs to the master."""
+
+
+class ChainPosition:
+    """
+    One server's place in the chain, and the outbox of the event in progress.
+
+    Durable state, which is saved whenever it changes (see :class:`DurableState`): *birth*,
+    *founders*, *founding*, *instance*, *votes_from*, *snapshot*, and the acceptor in *paxos*.
+
+    Derived from that:
+
+    - *voters*, *quorums*: who votes on this link, and how many of them it takes.
+    - *memoryless*: true until this server votes or learns the chain. It may have lost a state.
+    - *is_member*: true if the chain lists this server with its present birth. Only members vote.
+    - *is_outsider*: true if the chain does not even list its uid.
+    - *sessions_max*, *queue_max*: how many clients the chain remembers, and updates may wait here.
+
+    The driver sets *now*, the time on this server's clock at which the event began, and
+    *is_watched*, which is false if nobody reads the trace events.
+    """
+
+    roles: type[PaxosInstance] = PaxosInstance
+    """The class that runs one instance: single-decree Paxos, or a variant."""
+
+    def __init__(
+        self,
+        *,
+        membership: Membership,
+        settings: Settings,
+        machine: StateMachine,
+        state: DurableState | None,
+        rng: Random,
+    ) -> None:
+        """Resume from *state*, or begin without memory (None). All randomness is from *rng*."""
+        self.membership = membership
+        self.settings = settings
+        self.newest_machine = self.machine = machine
+        self.rng = rng
+        self.uid = membership.uid
+        self.saved = state
+        self.now = 0.0
+        if state is None:
+            empty = Snapshot(value=machine.initial())
+            state = DurableState(birth=self.draw_name(), snapshot=empty)
+        self.memoryless = state.is_blank
+        self._durable = state
+        self.birth = state.birth
+        self.founders: Founders = state.founders
+        self.founding: Founding | None = state.founding
+        self.instance = state.instance
+        self.votes_from = state.votes_from
+        self.snapshot = state.snapshot
+        self._take_place()
+        self.paxos = self._new_paxos(state.acceptor)
+        self.is_watched = True
+        self.decided_by: ProposalID | None = None
+        self.unsaved_links: list[DecidedLink] = []
+        self.outbox = Outbox()
+        self._waiting: set[RequestID] = set()
+        self._to_self: deque[tuple[int, Message]] = deque()
+
+    @property
+    def durable(self) -> DurableState:
+        """What must survive a crash, as of now: the same object as long as nothing changes."""
+        state = DurableState(
+            birth=self.birth,
+            founders=self.founders,
+            founding=self.founding,
+            instance=self.instance,
+            votes_from=self.votes_from,
+            acceptor=self.paxos.state,
+            snapshot=self.snapshot,
+        )
+        if state != self._durable:
+            self._durable = state
+        return self._durable
+
+    @property
+    def chain_id(self) -> str:
+        """The chain's name; empty until link 0 is known."""
+        return "" if self.founding is None else self.founding.chain_id
+
+    @property
+    def master(self) -> PeerID | None:
+        """The master that the links before this instance name; None if they name none."""
+        return None if self.snapshot.master is None else self.snapshot.master.uid
+
+    @property
+    def peers(self) -> tuple[PeerID, ...]:
+        """The other voters."""
+        return tuple(uid for uid in self.voters if uid != self.uid)
+
+    @property
+    def was_member(self) -> bool:
+        """Whether the chain has ever named this server in its present life."""
+        return self.votes_from > 0 or (
+            self.founding is not None and (self.uid, self.birth) in self.founding.founders
+        )
+
+    @property
+    def is_untouched(self) -> bool:
+        """Whether this server has neither proposed nor promised anything in this instance."""
+        return self.paxos.proposal_id == LOWEST and self.paxos.state.promised_id == LOWEST
+
+    @property
+    def usual_quorums(self) -> Quorums:
+        """The voters' quorums on every link but the first."""
+        charter = self.snapshot.charter
+        return self.choose_quorums(self.voters, None if charter is None else charter.rules)
+
+    def choose_quorums(self, voters: Sequence[PeerID], rules: Rules | None) -> Quorums:
+        """Return the quorums of *voters*: majorities, unless the chain's *rules* say otherwise."""
+        return Quorums.majority(voters) if rules is None else quorums_of(voters, rules)
+
+    def draw_name(self) -> str:
+        """Draw a unique name: 64 random bits."""
+        return f"{self.rng.getrandbits(64):016x}"
+
+    def become_stranger(self) -> None:
+        """Take a new birth, because this server no longer knows how it voted."""
+        self.birth = self.draw_name()
+        self.votes_from = 0
+        self.founders = ()
+        self._take_place()
+        self.paxos = self._new_paxos(AcceptorState())
+
+    def _take_place(self) -> None:
+        """Derive the voters, quorums and limits from the durable state."""
+        charter = self.snapshot.charter
+        if self.founding is not None:
+            self.machine = self.newest_machine.of_version(version_of_machine(charter))
+        if charter is not None:
+            self.voters = charter.voters
+            self.is_member = charter.names(self.uid, self.birth)
+            self.is_outsider = charter.member(self.uid) is None
+            self.sessions_max = charter.rules.sessions_max
+        else:
+            self.voters = self.membership.servers
+            self.is_member = self.founding is None or self.was_member
+            self.is_outsider = False
+            self.sessions_max = self.settings.sessions_max
+        # A request must not be forgotten while it waits.
+        self.queue_max = min(self.settings.queue_max, max(1, self.sessions_max - 1))
+        self.quorums = self.usual_quorums
+        if self.instance == 0:
+            # Link 0 takes every server. A majority could lose one member's memory, and found a
+            # second chain with the others.
+            everybody = len(self.voters)
+            self.quorums = Quorums(
+                acceptors=frozenset(self.voters), promise_size=everybody, accept_size=everybody
+            )
+
+    def _new_paxos(self, acceptor: AcceptorState) -> PaxosInstance:
+        return self.roles(self.uid, self.quorums, acceptor, lowest_number=LOWEST_ORDINARY_NUMBER)
+
+    # -- effects -----------------------------------------------------------------------------------
+
+    def send(self, receiver: PeerID, message: Message | ChainMessage) -> None:
+        """Send *message* about the instance in progress; to oneself, at the end of this event."""
+        if receiver == self.uid:
+            assert isinstance(message, Message), "only Paxos messages go to oneself"
+            self._to_self.append((self.instance, message))
+            return
+        envelope = Envelope(
+            cluster=self.membership.cluster,
+            chain_id=self.chain_id,
+            instance=self.instance,
+            sender=self.uid,
+            receiver=receiver,
+            message=message,
+            decided_by=self.decided_by,
+        )
+        self.outbox.send += (envelope,)
+
+    def broadcast(self, message: Message) -> None:
+        """Send *message* to all voters, this server included."""
+        for uid in self.voters:
+            self.send(uid, message)
+
+    def take_later(self, message: Message) -> None:
+        """Handle *message*, about the instance in progress, before this event ends."""
+        self.send(self.uid, message)
+
+    def set_timer(self, timer: Timer, seconds: float) -> None:
+        """Let *timer* fire in *seconds*, counted from this event; restart it if it runs."""
+        self.outbox.timers[timer] = seconds
+
+    def cancel_timer(self, timer: Timer) -> None:
+        """Stop *timer*, if it runs."""
+        self.outbox.timers[timer] = None
+
+    def answer(self, request_id: RequestID, outcome: Outcome) -> None:
+        """Tell the client of *request_id*, if it waits here."""
+        if request_id in self._waiting:
+            self._waiting.remove(request_id)
+            self.outbox.answers += (Answer(request_id=request_id, outcome=outcome),)
+
+    def read_locally(self, read: LocalRead) -> None:
+        """Have the driver answer *read* if the lease still runs."""
+        self.outbox.reads += (read,)
+
+    def tell_charter(self) -> None:
+        """Report the members and their addresses to the driver and the trace."""
+        charter = self.outbox.charter = self.snapshot.charter
+        if charter is not None:
+            self.note(EventKind.MEMBERS, literally(charter.in_words()), charter=charter)
+
+    def warn(self, sentence: str) -> None:
+        """Warn the operator with a *sentence* that says what to do."""
+        self.outbox.warning = sentence
+
+    def halt(self, reason: str) -> None:
+        """Stop this server for good. The *reason* says what to do."""
+        self.outbox.halt = reason
+
+    def take_save(self) -> Save | None:
+        """Return the save of this event; there is one whenever the durable state changed."""
+        state = self.durable
+        if state is self.saved:
+            return None
+        self.saved = state
+        decided, self.unsaved_links = tuple(self.unsaved_links), []
+        return Save(state=state, decided=decided)
+
+    # -- the trace ---------------------------------------------------------------------------------
+
+    def note(self, kind: EventKind, template: str, **details: object) -> None:
+        """Record an :class:`Event` for the trace."""
+        if self.is_watched:
+            details = {"instance": self.instance, **details}
+            self.outbox.events += (Event(kind=kind, template=template, details=details),)
+
+    def note_refusal(
+        self, message: Message | ChainMessage, refusal: Refusal, *, sender: PeerID
+    ) -> None:
+        """Record that *message* from *sender* was refused, and why."""
+        self.note(
+            EventKind.REFUSED,
+            literally(f"refused {name_of(message)}: {refusal.words}"),
+            message=message,
+            sender=sender,
+            reason=refusal.reason,
+            **refusal.details,
+        )
+
+    def _note_vote(self, message: Prepare | Accept, reply: Promise | Accepted | Nack) -> None:
+        number = reply.proposal_id
+        match reply:
+            case Promise(accepted_id=last):
+                text = "promised {proposal_id}"
+                self.note(EventKind.PROMISED, text, proposal_id=number, accepted_id=last)
+            case Accepted(value=value):
+                text = "accepted {proposal_id}"
+                self.note(EventKind.ACCEPTED, text, proposal_id=number, value=value)
+            case Nack(promised_id=promised):
+                refusal = Refusal(
+                    Reason.PROMISED, f"promised {promised}", {"promised_id": promised}
+                )
+                self.note_refusal(message, refusal, sender=number.uid)
+            case _:
+                assert_never(reply)
+
+    def _note_resolution(self, resolution: Resolution) -> None:
+        self.note(
+            EventKind.RESOLVED,
+            "link {instance} is decided",
+            link=resolution.value,
+            proposal_id=resolution.proposal_id,
+            acceptors=tuple(sorted(resolution.acceptors)),
+        )

@@ -1,0 +1,115 @@
+"""Clients' requests, from their arrival until they are in the chain."""
+
+from abc import abstractmethod
+from collections.abc import Iterable
+from typing import Any, ClassVar
+
+from composable_paxos import (
+    PeerID,
+)
+from multipaxos.chain.ledger import outcome_so_far
+from multipaxos.chain.links import (
+    FORGOTTEN,
+    LINK_BYTES_MAX,
+    NOT_PROPOSED,
+    UPDATE_BYTES_MAX,
+    Refused,
+    RequestID,
+    Snapshot,
+    Update,
+    Updates,
+)
+from multipaxos.chain.position import ChainPosition
+from multipaxos.machines.sizes import fits_message
+from multipaxos.machines.state_machine import (
+    Command,
+)
+
+
+class RequestQueue(ChainPosition):
+    """
+    Queues clients' updates, and answers those that need no link.
+
+    *queue*: the updates that are in no decided link yet, oldest first.
+    """
+
+    link_bytes_max: ClassVar = LINK_BYTES_MAX
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self.queue: dict[RequestID, Update] = {}
+
+    def propose_update(
+        self, request_id: RequestID, command: Command, since: int | None = None
+    ) -> None:
+        """
+        Take a request of a client of this server. Its outcome comes as an Answer.
+
+        *since* is the newest link that the client knew when it first asked, if it says so.
+        """
+        self.propose_updates(((request_id, command, since),))
+
+    def propose_updates(self, requests: Iterable[tuple[RequestID, Command, int | None]]) -> None:
+        """Take requests that came in together, each as :meth:`propose_update` takes one."""
+        for request_id, command, since in requests:
+            self._waiting.add(request_id)
+            first_asked = self.instance if since is None else since
+            update = Update(request_id=request_id, command=command, since=first_asked)
+            self.take_update(update, origin=self.uid)
+        self.propose_next()
+
+    def withdraw_update(self, request_id: RequestID) -> None:
+        """Stop proposing an update whose client is gone, unless it is proposed already."""
+        self._waiting.discard(request_id)
+        link = self.paxos.wish
+        proposed = link.updates if isinstance(link, Updates) else ()
+        if all(update.request_id != request_id for update in proposed):
+            self.queue.pop(request_id, None)
+
+    def prepare_to_stop(self) -> None:
+        """Propose what a stop would lose. The server runs on briefly while updates are queued."""
+
+    def take_update(self, update: Update, *, origin: PeerID) -> None:  # noqa: ARG002 - for strategies
+        """
+        Queue *update*, unless the chain has it already; the caller then calls propose_next.
+
+        *origin* is the server whose client asked.
+        """
+        request_id = update.request_id
+        if self.is_outsider:
+            members = " or ".join(self.voters)
+            reason = f"{self.uid} is not a member of the cluster: ask {members}"
+            self.answer(request_id, Refused(reason=reason))
+        elif self.settle(update, self.snapshot):
+            return
+        elif not self.fits_link(update):
+            reason = f"the request is too large: a link holds at most {self.link_bytes_max} bytes"
+            self.answer(request_id, Refused(reason=reason))
+        elif request_id not in self.queue and len(self.queue) >= self.queue_max:
+            self.answer(request_id, Refused(reason=f"busy: {len(self.queue)} updates wait already"))
+        else:
+            self.queue[request_id] = update
+
+    def fits_link(self, update: Update) -> bool:
+        """
+        Tell whether a link with *update* can be sent; no other is queued.
+
+        An acceptor reports its vote to every later proposer, so one vote that fits no message would
+        silence it for good.
+        """
+        return fits_message(update.command, self.link_bytes_max - UPDATE_BYTES_MAX)
+
+    def settle(self, update: Update, snapshot: Snapshot) -> bool:
+        """Answer *update*, and drop it, if the links of *snapshot* tell its outcome."""
+        outcome = outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
+        if outcome is None or self.machine.is_read(update.command):
+            return False
+        was_queued = self.queue.pop(update.request_id, None) is not None
+        if outcome == FORGOTTEN and not was_queued:
+            outcome = NOT_PROPOSED
+        self.answer(update.request_id, outcome)
+        return True
+
+    @abstractmethod
+    def propose_next(self) -> None:
+        """Propose what is queued; see :class:`BaseReplicatedValue`."""
