@@ -217,7 +217,8 @@ def strings() -> str:
     by_arguments = defaultdict(list)
     for form in Dictionary.forms.values():
         name, _, arguments = form.usage.partition(" ")
-        by_arguments[arguments].append(name)
+        if name != "EVALSHA":  # The machine has it only for old links.
+            by_arguments[arguments].append(name)
     return _table(
         ("commands", "arguments"),
         [(_names(names), f"`{each}`" if each else "") for each, names in by_arguments.items()],

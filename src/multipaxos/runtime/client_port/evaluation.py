@@ -11,6 +11,7 @@ from multipaxos.machines.texts import text_of
 from multipaxos.runtime.client_port import resp
 from multipaxos.runtime.client_port.actions import Evaluate, Propose, Session
 from multipaxos.runtime.client_port.replies import not_done
+from multipaxos.runtime.client_port.transactions import size_in_transaction
 from multipaxos.runtime.scripting.lane import Job
 from multipaxos.runtime.scripting.messages import Apply, Call, Compile, Task
 from multipaxos.runtime.scripting.scripts import announcement
@@ -22,11 +23,11 @@ if TYPE_CHECKING:
 def job_of(actions: Sequence[Evaluate | Propose], session: Session) -> Job:
     """Return the job that performs *actions* atomically, unless a watched key has changed."""
     task = Task([], list((session.watched or {}).values()), session.encoding.version)
-    job = Job(task)
+    job = Job(task, size=sum(map(size_in_transaction, task.conditions)))
     for action in actions:
         if isinstance(action, Propose):
             task.steps.append(Apply(with_key(action.command)))
-            job.size += sum(map(len, action.command))
+            job.size += size_in_transaction(action.command)
             continue
         step, source = action
         task.steps.append(step)

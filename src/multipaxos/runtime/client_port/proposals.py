@@ -139,7 +139,7 @@ class Proposals:
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:
-            asked.job.on_outcome = None
+            self._port.service.scripts.withdraw(asked.job)
             return
         self._port.service.forget(asked.request_id, self._answer)
         if asked.proposes[0].request_id is None:

@@ -1,32 +1,41 @@
--- Makes the library cmsgpack. Python packs and unpacks the numbers.
+-- Makes the library cmsgpack. Python packs and unpacks fractions, and negative or huge numbers.
 
 local pack_number, unpack_number = ...
 
 local DEPTH_MAX = 16
 local NIL, FALSE, TRUE = 0xc0, 0xc2, 0xc3
 
--- For each kind: its first byte when it is short, the length at which it is no longer short, and
--- its first byte by the size of its length.
+-- The kinds that begin with a count. A count below `limit` is added to the byte `short`; any other
+-- follows the byte that `long` has for its size. An unsigned integer is just its count.
+local UNSIGNED = { short = 0x00, limit = 128, long = { [1] = 0xcc, [2] = 0xcd, [4] = 0xce } }
 local STRING = { short = 0xa0, limit = 32, long = { [1] = 0xd9, [2] = 0xda, [4] = 0xdb } }
 local ARRAY = { short = 0x90, limit = 16, long = { [2] = 0xdc, [4] = 0xdd } }
 local MAP = { short = 0x80, limit = 16, long = { [2] = 0xde, [4] = 0xdf } }
 
--- The size of a number after its first byte.
-local NUMBER_SIZES = { [0xca] = 4, [0xcb] = 8 }
-for power = 0, 3 do
-  NUMBER_SIZES[0xcc + power], NUMBER_SIZES[0xd0 + power] = 2 ^ power, 2 ^ power
+-- By first byte: the kind, and how many bytes follow with a count or with another number.
+local KINDS = {}
+local SIZES = { [0xca] = 4, [0xcb] = 8, [0xcf] = 8, [0xd0] = 1, [0xd1] = 2, [0xd2] = 4, [0xd3] = 8 }
+for _, kind in ipairs({ UNSIGNED, STRING, ARRAY, MAP }) do
+  for first = kind.short, kind.short + kind.limit - 1 do
+    KINDS[first] = kind
+  end
+  for size, first in pairs(kind.long) do
+    KINDS[first], SIZES[first] = kind, size
+  end
 end
 
-local function header(kind, length)
-  if length < kind.limit then
-    return string.char(kind.short + length)
+local byte, char = string.byte, string.char
+
+local function header(kind, count)
+  -- `char` drops the fractions.
+  if count < kind.limit then
+    return char(kind.short + count)
+  elseif count < 2 ^ 8 and kind.long[1] then
+    return char(kind.long[1], count)
+  elseif count < 2 ^ 16 then
+    return char(kind.long[2], count / 2 ^ 8, count % 256)
   end
-  local size = length < 2 ^ 8 and kind.long[1] and 1 or length < 2 ^ 16 and 2 or 4
-  local bytes = string.char(kind.long[size])
-  for place = size - 1, 0, -1 do
-    bytes = bytes .. string.char(math.floor(length / 256 ^ place) % 256)
-  end
-  return bytes
+  return char(kind.long[4], count / 2 ^ 24, count / 2 ^ 16 % 256, count / 2 ^ 8 % 256, count % 256)
 end
 
 local function pack(value, depth)
@@ -34,11 +43,12 @@ local function pack(value, depth)
   if kind == "string" then
     return header(STRING, #value) .. value
   elseif kind == "number" then
-    return pack_number(value)
+    local is_count = value >= 0 and value < 2 ^ 32 and value % 1 == 0
+    return is_count and header(UNSIGNED, value) or pack_number(value)
   elseif kind == "boolean" then
-    return string.char(value and TRUE or FALSE)
+    return char(value and TRUE or FALSE)
   elseif kind ~= "table" or depth > DEPTH_MAX then
-    return string.char(NIL)
+    return char(NIL)
   end
   local count, is_array, items = 0, true, {}
   for _ in next, value do
@@ -57,48 +67,44 @@ local function pack(value, depth)
   return header(is_array and ARRAY or MAP, count) .. table.concat(items)
 end
 
+-- Consumes `size` bytes, and returns the places of the first and the last.
 local function take(input, size)
-  if input.offset + size > #input.text then
+  local offset = input.offset
+  if offset + size > #input.text then
     error("Missing bytes in input.", 0)
   end
-  input.offset = input.offset + size
-  return input.text:sub(input.offset - size + 1, input.offset)
+  input.offset = offset + size
+  return offset + 1, offset + size
 end
 
--- Returns the kind and the length of what begins with the byte `first`.
-local function read_header(input, first)
-  for _, kind in ipairs({ STRING, ARRAY, MAP }) do
-    if first >= kind.short and first < kind.short + kind.limit then
-      return kind, first - kind.short
-    end
-    for size, byte in pairs(kind.long) do
-      if first == byte then
-        local length = 0
-        for _ = 1, size do
-          length = length * 256 + take(input, 1):byte()
-        end
-        return kind, length
-      end
-    end
+local function read_count(input, first)
+  if not SIZES[first] then
+    return first - KINDS[first].short
   end
-  error("Bad data format in input.", 0)
+  local a, b, c, d = byte(input.text, take(input, SIZES[first]))
+  return d and ((a * 256 + b) * 256 + c) * 256 + d or b and a * 256 + b or a
 end
 
 local function read(input)
-  local first = take(input, 1):byte()
-  if first < 0x80 or first >= 0xe0 or NUMBER_SIZES[first] then
-    return unpack_number(string.char(first) .. take(input, NUMBER_SIZES[first] or 0))
-  elseif first == NIL then
+  local first = byte(input.text, take(input, 1))
+  local kind = KINDS[first]
+  if first == NIL then
     return nil
   elseif first == TRUE or first == FALSE then
     return first == TRUE
+  elseif not (kind or SIZES[first] or first >= 0xe0) then
+    error("Bad data format in input.", 0)
+  elseif not kind then
+    return unpack_number(char(first) .. input.text:sub(take(input, SIZES[first] or 0)))
   end
-  local kind, length = read_header(input, first)
-  if kind == STRING then
-    return take(input, length)
+  local count = read_count(input, first)
+  if kind == UNSIGNED then
+    return count
+  elseif kind == STRING then
+    return input.text:sub(take(input, count))
   end
   local items = {}
-  for place = 1, length do
+  for place = 1, count do
     local key = kind == ARRAY and place or read(input)
     items[key] = read(input)
   end

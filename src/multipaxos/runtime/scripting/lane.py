@@ -15,6 +15,7 @@ from multipaxos.machines.state_machine import Failure
 from multipaxos.runtime.client_port.backups import LOOK
 from multipaxos.runtime.scripting.messages import (
     DATA_BYTES_MAX,
+    LISTED_CHARACTERS_MAX,
     LISTED_KEYS_MAX,
     MEMORY_BYTES_MAX,
     SECONDS_MAX,
@@ -153,11 +154,14 @@ class Lane:
             self._is_planned = True
             self._server.reactor.callLater(0, self.advance)
 
+    def drop(self, job: Job) -> None:
+        """Forget *job*, if it waits here."""
+        if job in self._waiting:
+            self._waiting.remove(job)
+
     def advance(self) -> None:
         """Begin the next batch, if it is time."""
         self._is_planned = False
-        while self._waiting and self._waiting[0].on_outcome is None:
-            self._waiting.popleft()
         if self._attempt is None and not self._server.driver.halted and self._may_begin():
             self._begin(self._next_jobs())
 
@@ -187,9 +191,7 @@ class Lane:
             room -= job.size
             if room <= 0 or job.is_alone or (jobs[0].is_current and not job.is_current):
                 break
-            self._waiting.popleft()
-            if job.on_outcome is not None:
-                jobs.append(job)
+            jobs.append(self._waiting.popleft())
         return jobs
 
     def _begin(self, jobs: list[Job]) -> None:
@@ -241,8 +243,7 @@ class Lane:
             case Fetch(keys=keys):
                 worker.send(_some_entries(attempt.entries, keys))
             case ListKeys():
-                is_few = len(attempt.entries) <= LISTED_KEYS_MAX
-                worker.send(list(attempt.entries) if is_few else None)
+                worker.send(_all_keys(attempt.entries))
             case Stopped(index=index, reason=reason):
                 self._on_stop(attempt.jobs.pop(min(index, len(attempt.jobs) - 1)), reason)
                 self._has_run(attempt)
@@ -260,7 +261,7 @@ class Lane:
     # -- what becomes of it ------------------------------------------------------------------------
 
     def _submit(self, attempt: Attempt, done: Done) -> None:
-        self._waiting.extendleft(reversed(attempt.jobs[len(done.replies) :]))
+        self._put_back(attempt.jobs[len(done.replies) :])
         del attempt.jobs[len(done.replies) :]
         attempt.has_run, attempt.touched = True, done.keys
         for job, replies in zip(attempt.jobs, done.replies, strict=True):
@@ -324,8 +325,11 @@ class Lane:
                 job.refuse(CONTESTED)
         self._retry(attempt.jobs)
 
+    def _put_back(self, jobs: list[Job]) -> None:
+        self._waiting.extendleft(job for job in reversed(jobs) if job.on_outcome is not None)
+
     def _retry(self, jobs: list[Job]) -> None:
-        self._waiting.extendleft(reversed(jobs))
+        self._put_back(jobs)
         self._attempt = None
         self.advance()
 
@@ -344,6 +348,12 @@ def _is_applied(outcome: Outcome) -> TypeGuard[Chosen]:
 
 def _live(time: int, entry: Entry) -> Entry:
     return None if text_at(time, entry) is None else entry
+
+
+def _all_keys(entries: Entries) -> list[str] | None:
+    """Return the keys; None if they are too many or too long."""
+    is_few = len(entries) <= LISTED_KEYS_MAX and sum(map(len, entries)) <= LISTED_CHARACTERS_MAX
+    return list(entries) if is_few else None
 
 
 def _some_entries(entries: Entries, keys: Iterable[str]) -> dict[str, Entry]:

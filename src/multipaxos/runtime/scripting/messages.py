@@ -18,7 +18,8 @@ The limit on what a script reads, writes and returns.
 All servers check its reads and apply its writes, so this bounds how long it can delay them.
 """
 LISTED_KEYS_MAX = 100_000
-"""A script can look at all keys only while there are at most this many."""
+LISTED_CHARACTERS_MAX = 10_000_000
+"""A script can look at all keys only while there are at most that many, this long in total."""
 
 
 class Stop(IntEnum):

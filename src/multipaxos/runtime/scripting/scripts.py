@@ -84,7 +84,7 @@ class QuickLane(Lane):
 
     @override
     def _on_stop(self, job: Job, reason: Stop) -> None:
-        if reason is Stop.SLOW and job.may_be_slow:
+        if reason is Stop.SLOW and job.may_be_slow and job.on_outcome is not None:
             self._slow.add(job)
         else:
             super()._on_stop(job, reason)
@@ -107,6 +107,12 @@ class Scripts:
             job.refuse(STOPPED[Stop.DATA])
         else:
             self._quick.add(job)
+
+    def withdraw(self, job: Job) -> None:
+        """Stop waiting for *job*. If it has begun, its writes may still be applied."""
+        job.on_outcome = None
+        self._quick.drop(job)
+        self._slow.drop(job)
 
     def learn(self, link: Link) -> None:
         """Take the tickets and the scripts from a *link* of the chain."""

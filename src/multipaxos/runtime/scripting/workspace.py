@@ -13,16 +13,25 @@ from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.strings import CLEARING
 from multipaxos.machines.walks import WALKING
-from multipaxos.runtime.scripting.messages import DATA_BYTES_MAX, LISTED_KEYS_MAX, Batch, Stop
+from multipaxos.runtime.scripting.messages import (
+    DATA_BYTES_MAX,
+    LISTED_CHARACTERS_MAX,
+    LISTED_KEYS_MAX,
+    Batch,
+    Stop,
+)
 
 OVERHEAD_BYTES = 512
 """What each key that is read or written counts towards the limit beside its own size."""
+FETCHED_TOGETHER = 1000
+"""The most keys in one question to the server."""
 
 LISTING = WALKING | {"DBSIZE"}
 """The commands whose results depend on which keys exist."""
 
 TOO_MANY_KEYS = Failure(
-    f"ERR a script cannot look at all keys while there are more than {LISTED_KEYS_MAX}"
+    f"ERR a script cannot look at all keys while there are more than {LISTED_KEYS_MAX}, or they "
+    f"have more than {LISTED_CHARACTERS_MAX} characters"
 )
 NOT_UPGRADED = Failure("ERR a script cannot look at all keys until all servers are upgraded")
 
@@ -166,7 +175,7 @@ class Workspace:
         missing = [key for key in keys if key not in self._found]
         for place, key in enumerate(missing):
             if key not in self._at_hand:
-                self._at_hand.update(self._server.fetch(missing[place:]))
+                self._at_hand.update(self._server.fetch(missing[place : place + FETCHED_TOGETHER]))
             entry = self._at_hand[key]
             self._found[key] = entry = tuple(entry) if isinstance(entry, list) else entry
             self._count(_size_in_message(key, entry))

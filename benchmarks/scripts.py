@@ -1,0 +1,128 @@
+"""
+A limiter's script on a hot key, beside plain INCR: ``python benchmarks/scripts.py``.
+
+Clients on three servers all count on one key, in alternating rounds with INCR and with the script.
+The exit code is 1 if a count was lost or returned twice.
+"""
+
+import argparse
+import selectors
+import socket
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from itertools import chain, cycle, islice
+from pathlib import Path
+from typing import NamedTuple, cast
+
+import hiredis
+from redis import Redis
+from rich.console import Console
+
+from multipaxos import connect
+from multipaxos.instruments.cli.processes import (
+    ServerProcess,
+    end_all,
+    loopback_servers,
+    write_config,
+)
+from multipaxos.runtime.config import Config
+
+LIMITER = """
+local count = redis.call('incr', KEYS[1])
+if count == 1 then redis.call('expire', KEYS[1], ARGV[1]) end
+return count
+"""
+WARM_UP_SECONDS = 1.0
+
+CONSOLE = Console(file=sys.stdout, highlight=False, soft_wrap=True)
+
+
+class Round(NamedTuple):
+    """The requests *per second*; the *fewest* and the *most* of one client; the longest wait."""
+
+    per_second: float
+    fewest: int
+    most: int
+    wait_seconds: float
+
+    def __str__(self) -> str:
+        return (
+            f"{self.per_second:,.0f} a second, {self.fewest} to {self.most} for each client, "
+            f"longest wait {self.wait_seconds:.2f} s"
+        )
+
+
+def count_on(ports: Sequence[int], words: tuple[str, ...], seconds: float) -> Round:
+    """Repeat the command *words* on one connection for each of *ports*, and check the counts."""
+    request = hiredis.pack_command(words)
+    counts: dict[socket.socket, list[int]] = {}
+    asked_at, wait_seconds = {}, 0.0
+    with selectors.DefaultSelector() as selector, ExitStack() as connections:
+        for port in ports:
+            client = connections.enter_context(socket.create_connection(("127.0.0.1", port)))
+            selector.register(client, selectors.EVENT_READ)
+            counts[client] = []
+        began = time.monotonic()
+        for client in counts:
+            client.sendall(request)
+            asked_at[client] = began
+        while asked_at:
+            for key, _ in selector.select():
+                client = cast("socket.socket", key.fileobj)
+                counts[client].append(int(client.recv(256).removeprefix(b":")))
+                now = time.monotonic()
+                wait_seconds = max(wait_seconds, now - asked_at.pop(client))
+                if now < began + seconds:
+                    client.sendall(request)
+                    asked_at[client] = now
+        taken_seconds = time.monotonic() - began
+    seen = sorted(chain.from_iterable(counts.values()))
+    if seen != list(range(1, len(seen) + 1)):
+        sys.exit("A count was lost or returned twice.")
+    shares = list(map(len, counts.values()))
+    return Round(len(seen) / taken_seconds, min(shares), max(shares), wait_seconds)
+
+
+def compare(ports: Sequence[int], options: argparse.Namespace) -> None:
+    """Print the rounds, and the median of their ratios."""
+    with Redis(port=ports[0]) as client:
+        digest = str(client.script_load(LIMITER))
+    places = list(islice(cycle(ports), options.clients))
+    count_on(places, ("EVALSHA", digest, "1", "warm-up", "3600"), WARM_UP_SECONDS)
+    ratios = []
+    for number in range(options.rounds):
+        plain = count_on(places, ("INCR", f"plain-{number}"), options.seconds)
+        script = count_on(places, ("EVALSHA", digest, "1", f"{number}", "3600"), options.seconds)
+        ratios.append(script.per_second / plain.per_second)
+        CONSOLE.print(f"INCR:   {plain}\nscript: {script}")
+    CONSOLE.print(f"The script runs at {statistics.median(ratios):.2f} of the rate of INCR.")
+
+
+def main() -> None:
+    """Start three servers, and compare."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--clients", type=int, default=64)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=3.0, help="the length of a round")
+    options = parser.parse_args()
+    servers = loopback_servers("ABC")
+    with tempfile.TemporaryDirectory() as directory:
+        config = Path(directory, "cluster.toml")
+        write_config(config, Config(cluster="scripts", servers=servers))
+        arguments = ["--config", str(config), "--state-dir", directory, "--elect-master", "--quiet"]
+        processes = [ServerProcess(uid, arguments) for uid in servers]
+        try:
+            for server in servers.values():
+                with connect(str(server.client), timeout_seconds=60) as store:
+                    store.set("ready", "yes")
+            compare([server.client.port for server in servers.values()], options)
+        finally:
+            end_all(processes)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,110 @@
+"""Subscribed connections answer as in Redis, and hear of a new master."""
+
+from typing import Any
+
+import hiredis
+import pytest
+from tests.runtime.clients import Service, request
+
+from multipaxos.runtime.address import Address
+from multipaxos.runtime.client_port.connection import IDLE_SECONDS_MAX
+from multipaxos.runtime.client_port.subscriptions import SUBSCRIPTIONS_MAX
+
+NEW_MASTER = Address(host="10.0.0.2", port=7002)
+
+
+class Subscriber:
+    """A client of a server that has no master at first."""
+
+    def __init__(self, *commands: str) -> None:
+        """Connect, and send *commands*."""
+        self.service = Service()
+        self.connection, self.transport = self.service.connect()
+        self.ask(*commands)
+
+    def ask(self, *commands: str) -> list[Any]:
+        """Send *commands*, and return all that has arrived; an error as its text."""
+        self.connection.dataReceived(b"".join(request(*each.split()) for each in commands))
+        reader = hiredis.Reader(encoding="utf-8", replyError=str)
+        reader.feed(self.transport.take())
+        return list(iter(reader.gets, False))
+
+    def hear_of_new_master(self) -> list[Any]:
+        """Change the master, and return what arrives."""
+        self.service.master = NEW_MASTER
+        self.service.clock.pump([0.1] * 5)
+        return self.ask()
+
+
+def test_each_change_of_a_subscription_is_confirmed() -> None:
+    """With the number of channels and patterns that remain."""
+    replies = Subscriber().ask(
+        "SUBSCRIBE a b a", "PSUBSCRIBE x*", "UNSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE x*", "PING"
+    )
+
+    assert replies == [
+        *(["subscribe", "a", 1], ["subscribe", "b", 2], ["subscribe", "a", 2]),
+        ["psubscribe", "x*", 3],
+        *(["unsubscribe", "a", 2], ["unsubscribe", "b", 1], ["unsubscribe", None, 1]),
+        ["punsubscribe", "x*", 0],
+        "PONG",
+    ]
+
+
+def test_in_resp2_a_subscriber_may_send_little_else() -> None:
+    """It could not tell a reply from a message."""
+    pong, get, unknown = Subscriber("SUBSCRIBE a").ask("PING", "GET k", "BOGUS")
+
+    assert pong == ["pong", ""]
+    assert get.startswith("ERR Can't execute 'get': only (P|S)SUBSCRIBE")
+    assert unknown.startswith("ERR unknown command")
+
+
+def test_in_resp3_a_subscriber_may_send_anything() -> None:
+    """Messages have a type of their own."""
+    client = Subscriber("HELLO 3")
+
+    client.connection.dataReceived(b"SUBSCRIBE a\r\nPING\r\nGET k\r\n")
+
+    assert client.transport.take() == b">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n+PONG\r\n"
+    assert client.service.commands() == [("GET", "k")]
+
+
+def test_a_subscriber_hears_of_a_new_master_once() -> None:
+    """On Sentinel's channels, in its words. node-redis listens to these patterns."""
+    client = Subscriber("SUBSCRIBE +switch-master", "PSUBSCRIBE switch-master [-+]sdown +slave")
+
+    assert client.hear_of_new_master() == [
+        ["message", "+switch-master", "main 127.0.0.1 7001 10.0.0.2 7002"],
+        [
+            "pmessage",
+            "+slave",
+            "+slave",
+            "slave 127.0.0.1:7001 127.0.0.1 7001 @ main 10.0.0.2 7002",
+        ],
+    ]
+
+
+@pytest.mark.parametrize("command", ["PUNSUBSCRIBE", "RESET", "QUIT"])
+def test_nothing_is_announced_after_a_subscription_ends(command: str) -> None:
+    """However it ends."""
+    assert Subscriber("PSUBSCRIBE *", command).hear_of_new_master() == []
+
+
+def test_a_silent_subscriber_stays_connected() -> None:
+    """It has no reason to send anything."""
+    client = Subscriber("SUBSCRIBE a")
+
+    client.service.clock.pump([IDLE_SECONDS_MAX] * 3)
+
+    assert client.transport.is_open()
+
+
+def test_subscriptions_are_bounded() -> None:
+    """A command that would exceed the limit changes nothing."""
+    client = Subscriber(*(f"SUBSCRIBE {number}" for number in range(SUBSCRIPTIONS_MAX - 1)))
+
+    refused, last = client.ask("PSUBSCRIBE a b", "PSUBSCRIBE c")
+
+    assert refused.startswith("REFUSED")
+    assert last == ["psubscribe", "c", SUBSCRIPTIONS_MAX]
