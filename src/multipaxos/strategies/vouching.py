@@ -190,7 +190,7 @@ class Vouching(BaseReplicatedValue):
             if heard is not None and heard > self._remembered and not self._is_own_echo(heard):
                 self._evidence[envelope.sender] = heard
                 self._judge_evidence()
-            if self.waits and message.founding == self.founding:
+            if message.founding == self.founding:
                 self.vouched.add(envelope.sender)
                 self._consider_state()
         super().receive_i_am_at(envelope, message)
