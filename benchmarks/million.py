@@ -25,9 +25,9 @@ import hiredis
 import msgspec
 from rich.console import Console
 
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.config import Config, ServerConfig
 from multipaxos.instruments.cli.processes import ServerProcess, end_all, wait_until, write_config
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.config import Config, ServerConfig
 
 UIDS = "ABC"
 TOGETHER = 100

@@ -24,7 +24,7 @@ from multipaxos.instruments.simulation.campaign import COMBINATIONS, CampaignPla
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.search import Search
 from multipaxos.machines.charter import Charter
-from multipaxos.runtime.messenger.address_book import AddressBook
+from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
 from multipaxos.speed.parts import Partitioning

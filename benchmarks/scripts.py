@@ -23,13 +23,13 @@ from redis import Redis
 from rich.console import Console
 
 from multipaxos import connect
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
     end_all,
     loopback_servers,
     write_config,
 )
-from multipaxos.runtime.config import Config
 
 LIMITER = """
 local count = redis.call('incr', KEYS[1])

@@ -12,8 +12,8 @@ import pytest
 
 from multipaxos import text_file
 from multipaxos.cli.parameters import FilePath
-from multipaxos.runtime.config import load_config
-from multipaxos.runtime.tls.files import TlsFiles
+from multipaxos.configuration.config import load_config
+from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.text_file import STANDARD_INPUT, TextFileError, read_lines, read_text, user_path
 
 TEXT = "# größer 値\npropose A x\n"

@@ -9,13 +9,13 @@ from typing import ClassVar
 from benchmarks.rivals.system import System
 from typing_extensions import override
 
+from multipaxos.configuration.cluster_key import make_key, written
 from multipaxos.instruments.bench.asking import Asker
 from multipaxos.instruments.bench.driving import LoadProcess
 from multipaxos.instruments.bench.measuring import Target
 from multipaxos.instruments.bench.plan import Content, LoadPlan
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
-from multipaxos.runtime.cluster_key import make_key, written
 
 
 class Ours(System):

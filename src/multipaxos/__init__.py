@@ -34,10 +34,10 @@ if TYPE_CHECKING:
         connect,
         connect_async,
     )
+    from multipaxos.configuration.config import Config, ConfigError
     from multipaxos.embedding import BlockingReplicatedValue, NotRunningError, ReplicatedValue
     from multipaxos.errors import MultipaxosError
     from multipaxos.machines.state_machine import CommandForm, Failure, StateMachine
-    from multipaxos.runtime.config import Config, ConfigError
     from multipaxos.runtime.options import NotStartedError
     from multipaxos.runtime.ports import StorageError
 
@@ -81,10 +81,10 @@ find_moved_modules()
 
 _HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
     "BlockingReplicatedValue": "multipaxos.embedding",
-    "Config": "multipaxos.runtime.config",
+    "Config": "multipaxos.configuration.config",
     "CommandForm": "multipaxos.machines.state_machine",
     "Failure": "multipaxos.machines.state_machine",
-    "ConfigError": "multipaxos.runtime.config",
+    "ConfigError": "multipaxos.configuration.config",
     "StorageError": "multipaxos.runtime.ports",
     "NotStartedError": "multipaxos.runtime.options",
     "NotRunningError": "multipaxos.embedding",

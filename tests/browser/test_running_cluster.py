@@ -8,8 +8,8 @@ from selenium import webdriver
 from tests.browser.page import Page
 from tests.browser.running import running_cluster
 
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
-from multipaxos.runtime.config import Config
 
 CARD = '.live-card[data-server="{}"]'
 

@@ -30,7 +30,7 @@ from multipaxos.chain.messages import (
     Sync,
     WhereAreYou,
 )
-from multipaxos.runtime.majority import link_at
+from multipaxos.runtime.node.majority import link_at
 
 B2 = ProposalID(2, "B")
 PREPARE = Prepare(proposal_id=B2)

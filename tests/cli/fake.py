@@ -8,11 +8,11 @@ from pathlib import Path
 from tests.client.cluster import FakeConnection, FakeServer, SocketCluster
 from typing_extensions import override
 
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.config import Config, ServerConfig
 from multipaxos.instruments.cli.processes import write_config
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.config import Config, ServerConfig
 
 UIDS = ("A", "B", "C")
 

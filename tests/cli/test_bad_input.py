@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
-from multipaxos.runtime.config import Config
 
 
 @pytest.fixture(scope="module")

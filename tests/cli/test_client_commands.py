@@ -18,7 +18,7 @@ from multipaxos.cli.failures import failure_of
 from multipaxos.client import AuthenticationError
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.machines.register import Register
-from multipaxos.runtime.client_port import resp
+from multipaxos.runtime.redis.commands import resp
 
 WAIT_SECONDS_MAX = 15.0
 SHORT = ("--timeout", "0.3")

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from tests.cli.fake import LoopbackCluster
 
 from multipaxos.cli import main
-from multipaxos.runtime.cluster_key import ClusterKey, Keys, names_of, read_keys, written
+from multipaxos.configuration.cluster_key import ClusterKey, Keys, names_of, read_keys, written
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 

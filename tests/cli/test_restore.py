@@ -7,8 +7,8 @@ from click.testing import CliRunner, Result
 from tests.runtime.test_backup_file import SMALL, backup_of
 
 from multipaxos.cli import main
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
-from multipaxos.runtime.config import Config
 
 
 @pytest.fixture

@@ -41,7 +41,7 @@ def _import_without_posix(name: str, globals: Any = None, *more: Any, **named: A
 
 if __name__ == "__main__":
     vars(builtins)["__import__"] = _import_without_posix
-    from multipaxos.runtime import systems
+    from multipaxos.system import platforms as systems
 
     vars(systems)["find_spec"] = lambda _: None
     exec(sys.argv.pop(1))  # noqa: S102 - the test's own code

@@ -48,11 +48,11 @@ from multipaxos.machines.pipelines import TOGETHER, Pipelining
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine, changes_of
 from multipaxos.machines.texts import bytes_of, text_of
-from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import RefusedError, Rules
-from multipaxos.runtime.client_port.commands import documentation
-from multipaxos.runtime.client_port.own_commands import shared_pipeline, within_bounds
-from multipaxos.runtime.client_port.request_reader import RequestReader
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import RefusedError, Rules
+from multipaxos.runtime.redis.commands.interpreter import documentation
+from multipaxos.runtime.redis.commands.own_commands import shared_pipeline, within_bounds
+from multipaxos.runtime.redis.commands.request_reader import RequestReader
 
 T = TypeVar("T")
 

@@ -25,8 +25,8 @@ from multipaxos.client.asynchronous import Streams
 from multipaxos.client.opening import find_cluster
 from multipaxos.client.servers import Identity
 from multipaxos.client.steps import Endpoint
+from multipaxos.configuration.config import built_in_config
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.runtime.config import built_in_config
 
 ENDPOINTS = [("127.0.0.1", port) for port in (7001, 7002, 7003)]
 ADDRESSES = [f"{host}:{port}" for host, port in ENDPOINTS]

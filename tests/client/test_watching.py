@@ -28,7 +28,7 @@ from multipaxos.client.watching import (
 )
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, CommandForm, StateMachine
-from multipaxos.runtime.change_log import END_OF_LINK
+from multipaxos.runtime.node.change_log import END_OF_LINK
 
 
 class Scene:

@@ -9,8 +9,8 @@ from twisted.internet.task import Clock
 
 from composable_paxos import Accept, Prepare, Promise
 from multipaxos.chain.settings import Settings
-from multipaxos.runtime.clock import BootTimeClock
-from multipaxos.runtime.config import ConfigError, load_config
+from multipaxos.configuration.config import ConfigError, load_config
+from multipaxos.runtime.loop.timers import BootTimeClock
 
 
 def test_a_lost_accept_is_repeated_after_a_second() -> None:

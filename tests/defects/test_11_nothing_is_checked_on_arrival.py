@@ -15,12 +15,12 @@ from composable_paxos import Accept, Accepted, Nack, Prepare, Promise, ProposalI
 from multipaxos.chain.links import Founding, Nothing, Snapshot
 from multipaxos.chain.messages import CatchUp, Envelope, OtherChain, Sync
 from multipaxos.chain.settings import Settings
+from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN
 from multipaxos.machines.charter import Rules
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.config import built_in_config
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.messenger import PeerMessenger
 
 CONFIG = built_in_config(3, cluster=CLUSTER)
 ADDRESS = {uid: (server.peer.host, server.peer.port) for uid, server in CONFIG.servers.items()}

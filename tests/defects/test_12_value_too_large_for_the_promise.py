@@ -23,10 +23,6 @@ from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.machines.charter import UID_LENGTH_MAX
 from multipaxos.machines.register import Register
-from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import Propose, Rules, Say
-from multipaxos.runtime.client_port.actions import Session as ClientSession
-from multipaxos.runtime.client_port.commands import interpret
 from multipaxos.runtime.codec import (
     VALUE_BYTES_DEFAULT,
     decode_envelope,
@@ -34,7 +30,11 @@ from multipaxos.runtime.codec import (
     value_bytes,
     wire,
 )
-from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import Propose, Rules, Say
+from multipaxos.runtime.redis.commands.actions import Session as ClientSession
+from multipaxos.runtime.redis.commands.interpreter import interpret
 
 SESSIONS_MAX = Settings().sessions_max
 LARGEST = VALUE_BYTES_DEFAULT

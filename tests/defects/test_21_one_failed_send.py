@@ -9,10 +9,10 @@ from composable_paxos import Accept, PeerID, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import RequestID, Update, Updates
 from multipaxos.chain.messages import Envelope
+from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN
-from multipaxos.runtime.config import built_in_config
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.messenger import PeerMessenger
 
 CONFIG = built_in_config(3, cluster=CLUSTER)
 

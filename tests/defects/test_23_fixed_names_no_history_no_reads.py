@@ -25,8 +25,8 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.composition import compose
+from multipaxos.configuration.config import ConfigError, load_config
 from multipaxos.machines.register import Register
-from multipaxos.runtime.config import ConfigError, load_config
 from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 
 NAMES = ("north-1", "Z", "a_b", "7", "db-3", "eu", "us-west", "_", "the-ninth")

@@ -15,10 +15,11 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "Characters in a server's uid: <machines.charter.UID_LENGTH_MAX>; in a cluster name: "
             "<runtime.codec.wire.CLUSTER_LENGTH_MAX>; in a host name: "
-            "<runtime.address.HOST_LENGTH_MAX> (<machines.charter.ADDRESS_LENGTH_MAX> with the "
+            "<configuration.address.HOST_LENGTH_MAX> (<machines.charter.ADDRESS_LENGTH_MAX> "
+            "with the "
             "port)."
         ),
-        "Any time setting: <runtime.toml_values.SECONDS_MAX> s.",
+        "Any time setting: <configuration.toml_values.SECONDS_MAX> s.",
     ],
     "Values and commands": [
         (
@@ -29,14 +30,14 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "All arguments of a command or a transaction, as JSON: "
             "<machines.sizes.COMMAND_BYTES_MAX> bytes. Each command of a transaction counts "
-            "<runtime.client_port.transactions.COMMAND_OVERHEAD_BYTES> bytes more."
+            "<runtime.redis.commands.transactions.COMMAND_OVERHEAD_BYTES> bytes more."
         ),
         (
             "The reply to an `MGET`, or to a transaction that is longer than a pipeline: "
             "<machines.sizes.REPLY_CHARACTERS_MAX> characters."
         ),
         (
-            "Watched keys per connection: <runtime.client_port.transactions.WATCHED_KEYS_MAX>, "
+            "Watched keys per connection: <runtime.redis.commands.transactions.WATCHED_KEYS_MAX>, "
             "whose values have <machines.expiry.FINGERPRINTED_CHARACTERS_MAX> characters."
         ),
         (
@@ -54,13 +55,13 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "Nesting depth of a result: <machines.state_machine.RESULT_DEPTH_MAX>; of a state: "
             "<machines.guard.STATE_DEPTH_MAX>."
         ),
-        "A line of a backup: <runtime.backup_file.LINE_BYTES_MAX> bytes.",
+        "A line of a backup: <runtime.storage.backup_file.LINE_BYTES_MAX> bytes.",
         "A compressed input file, unpacked: <text_file.UNPACKED_MAX> characters.",
     ],
     "Client and metrics ports": [
         (
-            "Client connections: <runtime.client_port.port.CONNECTIONS_MAX>, if the open-file "
-            "limit allows. Idle ones close after <runtime.client_port.connection.IDLE_SECONDS_MAX> "
+            "Client connections: <runtime.redis.port.port.CONNECTIONS_MAX>, if the open-file "
+            "limit allows. Idle ones close after <runtime.redis.port.connection.IDLE_SECONDS_MAX> "
             "s."
         ),
         (
@@ -68,43 +69,46 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "after <runtime.monitoring.http_port.IDLE_SECONDS_MAX> s."
         ),
         (
-            "A request: <runtime.client_port.request_reader.ARGUMENTS_MAX> arguments. Each may "
+            "A request: <runtime.redis.commands.request_reader.ARGUMENTS_MAX> arguments. Each may "
             "reach the value limit (at least "
-            "<runtime.client_port.request_reader.ARGUMENT_BYTES_MAX> bytes), and all together 1 "
-            "MiB more (at least <runtime.client_port.request_reader.REQUEST_BYTES_MAX> bytes). "
-            "Beyond <runtime.client_port.request_reader.PASSED_ARGUMENTS_MAX> arguments or "
-            "<runtime.client_port.request_reader.PASSED_BYTES_MAX> bytes, the server also "
+            "<runtime.redis.commands.request_reader.ARGUMENT_BYTES_MAX> bytes), and all together 1 "
+            "MiB more (at least <runtime.redis.commands.request_reader.REQUEST_BYTES_MAX> bytes). "
+            "Beyond <runtime.redis.commands.request_reader.PASSED_ARGUMENTS_MAX> arguments or "
+            "<runtime.redis.commands.request_reader.PASSED_BYTES_MAX> bytes, the server also "
             "disconnects."
         ),
-        "An inline request: <runtime.client_port.request_reader.LINE_BYTES_MAX> bytes.",
+        "An inline request: <runtime.redis.commands.request_reader.LINE_BYTES_MAX> bytes.",
         (
             "A request before authentication: "
-            "<runtime.client_port.request_reader.STRANGERS_ARGUMENTS_MAX> arguments of "
-            "<runtime.client_port.request_reader.STRANGERS_ARGUMENT_BYTES_MAX> bytes."
+            "<runtime.redis.commands.request_reader.STRANGERS_ARGUMENTS_MAX> arguments of "
+            "<runtime.redis.commands.request_reader.STRANGERS_ARGUMENT_BYTES_MAX> bytes."
         ),
-        "The password: <runtime.password.PASSWORD_BYTES_MAX> bytes.",
+        "The password: <configuration.password.PASSWORD_BYTES_MAX> bytes.",
         (
             "Pipelined commands in one update: <machines.pipelines.PIPELINE_COMMANDS_MAX>, with "
             "<machines.pipelines.PIPELINE_CHARACTERS_MAX> characters after the first."
         ),
         (
-            "Concurrent backups per server: <runtime.client_port.backups.BACKUPS_MAX>. Concurrent "
-            "reads of all keys: <runtime.slices.WORKS_MAX>; further ones wait."
+            "Concurrent backups per server: <runtime.redis.port.backups.BACKUPS_MAX>. Concurrent "
+            "reads of all keys: <runtime.loop.slices.WORKS_MAX>; further ones wait."
         ),
         (
-            "A request's wait for a majority: <runtime.client_port.connection.ANSWER_SECONDS_MAX> "
-            "s. The majority counts as missing after <runtime.majority.VAIN_LOOKS_MAX> unanswered "
+            "A request's wait for a majority: <runtime.redis.port.connection.ANSWER_SECONDS_MAX> "
+            "s. The majority counts as missing after <runtime.node.majority.VAIN_LOOKS_MAX> "
+            "unanswered "
             "probes, `retransmit_seconds` apart."
         ),
         "Time to finish requests at shutdown: <runtime.server.FINISHING_SECONDS_MAX> s.",
         (
-            "Characters in a connection name: <runtime.client_port.redis_commands.NAME_BYTES_MAX>; "
+            "Characters in a connection name: "
+            "<runtime.redis.commands.redis_commands.NAME_BYTES_MAX>; "
             "in a client id: <runtime.codec.wire.CLIENT_LENGTH_MAX>."
         ),
         "A sequence or link number: <runtime.codec.wire.INTEGER_MAX>.",
         (
-            "A reply to `multipaxos history`: <runtime.client_port.own_commands.HISTORY_COUNT_MAX> "
-            "links, <runtime.report.HISTORY_BYTES_MAX> bytes."
+            "A reply to `multipaxos history`: "
+            "<runtime.redis.commands.own_commands.HISTORY_COUNT_MAX> "
+            "links, <runtime.node.status.HISTORY_BYTES_MAX> bytes."
         ),
     ],
     "The client library": [
@@ -120,19 +124,19 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "Between servers": [
         (
-            "A message: <runtime.messenger.frames.DATAGRAM_BYTES_MAX> bytes over UDP, "
-            "<runtime.messenger.frames.MESSAGE_BYTES_MAX> bytes over TCP."
+            "A message: <runtime.peers.frames.DATAGRAM_BYTES_MAX> bytes over UDP, "
+            "<runtime.peers.frames.MESSAGE_BYTES_MAX> bytes over TCP."
         ),
         (
-            "Send queue per peer: <runtime.messenger.stream_sender.WAITING_BYTES_MAX> bytes; for "
+            "Send queue per peer: <runtime.peers.stream_sender.WAITING_BYTES_MAX> bytes; for "
             "short messages with `--transport tcp`, "
-            "<runtime.messenger.stream_sender.SHORT_WAITING_BYTES_MAX> bytes."
+            "<runtime.peers.stream_sender.SHORT_WAITING_BYTES_MAX> bytes."
         ),
         (
-            "TCP: <runtime.messenger.stream_port.CONNECTIONS_MAX> incoming connections, "
-            "<runtime.messenger.stream_sender.CONNECT_SECONDS_MAX> s to connect, "
-            "<runtime.messenger.sending_connection.STALL_SECONDS_MAX> s without progress, "
-            "<runtime.messenger.stream_sender.RETRY_SECONDS_MAX> s between attempts."
+            "TCP: <runtime.peers.stream_port.CONNECTIONS_MAX> incoming connections, "
+            "<runtime.peers.stream_sender.CONNECT_SECONDS_MAX> s to connect, "
+            "<runtime.peers.sending_connection.STALL_SECONDS_MAX> s without progress, "
+            "<runtime.peers.stream_sender.RETRY_SECONDS_MAX> s between attempts."
         ),
         "A link: <chain.links.LINK_BYTES_MAX> bytes.",
         "A proposal number: <runtime.codec.wire.NUMBER_MAX>.",
@@ -140,19 +144,19 @@ BOUNDS: Mapping[str, Sequence[str]] = {
     ],
     "What a server keeps": [
         (
-            "History: <runtime.config_keys.HISTORY_MAX> links by default, and "
+            "History: <configuration.keys.HISTORY_MAX> links by default, and "
             "<runtime.storage.log_storage.HISTORY_BYTES_MAX> bytes; with SQLite "
             "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes."
         ),
         (
-            "Recent changes for watchers: <runtime.change_log.CHANGES_MAX>, with "
-            "<runtime.change_log.CHARACTERS_MAX> characters."
+            "Recent changes for watchers: <runtime.node.change_log.CHANGES_MAX>, with "
+            "<runtime.node.change_log.CHARACTERS_MAX> characters."
         ),
         (
             "Recent links for lagging servers: <speed.replay.KEPT_LINKS_MAX>, with "
             "<speed.replay.KEPT_CHARACTERS_MAX> characters."
         ),
-        "Unread console output: <runtime.outlet.WAITING_BYTES_MAX> bytes.",
+        "Unread console output: <runtime.operations.log_output.WAITING_BYTES_MAX> bytes.",
     ],
     "The lab": [
         (
@@ -172,8 +176,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<instruments.lab.live.wishes.VALUE_LENGTH_MAX> characters in a proposed value."
         ),
         (
-            "Injected faults: <runtime.messenger.faults.DELAY_SECONDS_MAX> s of delay, "
-            "<runtime.messenger.faults.LINE_BYTES_MAX> bytes per input line."
+            "Injected faults: <runtime.peers.faults.DELAY_SECONDS_MAX> s of delay, "
+            "<runtime.peers.faults.LINE_BYTES_MAX> bytes per input line."
         ),
         (
             "HTTP: <instruments.lab.web.port.CONNECTIONS_MAX> connections, "

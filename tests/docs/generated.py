@@ -21,11 +21,11 @@ from multipaxos.chain.settings import Settings
 from multipaxos.chain.strategy import Strategy
 from multipaxos.cli.renamed import RenamedOption
 from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, ON_REQUEST, STRATEGIES
+from multipaxos.configuration.keys import KEYS
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.runtime.config_keys import KEYS
 from multipaxos.speed.express import Express
 from multipaxos.speed.quick import QuickValue
 

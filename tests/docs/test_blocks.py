@@ -21,9 +21,9 @@ from tests.docs.wire import expanded, messages
 
 from multipaxos import trace
 from multipaxos.composition import compose, describe, strategy_names
+from multipaxos.configuration.config import load_config
 from multipaxos.runtime import codec
-from multipaxos.runtime.backup_file import BackupReader
-from multipaxos.runtime.config import load_config
+from multipaxos.runtime.storage.backup_file import BackupReader
 
 # -------------------------------------------------------------------------- one check for each kind
 

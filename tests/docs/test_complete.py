@@ -26,18 +26,19 @@ from multipaxos.composition import (
     compose,
     strategy_names,
 )
+from multipaxos.configuration.keys import keys_under
+from multipaxos.configuration.tls_files import KEYS
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import FirstRegister, Register
-from multipaxos.runtime import codec, report
-from multipaxos.runtime.client_port.actions import Rules, Say, Session
-from multipaxos.runtime.client_port.command_table import forms
-from multipaxos.runtime.client_port.commands import TABLE, interpret
+from multipaxos.runtime import codec
 from multipaxos.runtime.codec import wire
-from multipaxos.runtime.config_keys import keys_under
-from multipaxos.runtime.messenger.arrivals import Refusal as DatagramRefusal
 from multipaxos.runtime.monitoring.metrics import OUTCOMES
-from multipaxos.runtime.tls.files import KEYS
+from multipaxos.runtime.node import status as report
+from multipaxos.runtime.peers.arrivals import Refusal as DatagramRefusal
+from multipaxos.runtime.redis.commands.actions import Rules, Say, Session
+from multipaxos.runtime.redis.commands.command_table import forms
+from multipaxos.runtime.redis.commands.interpreter import TABLE, interpret
 from multipaxos.trace import KINDS, VERSION
 from multipaxos.trace.schema import DISK_FAULTS, ENGINES, REFUSAL_DATA, STATUSES
 

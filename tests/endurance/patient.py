@@ -13,7 +13,7 @@ from multipaxos import connect
 from multipaxos.cli import main
 from multipaxos.cli.opening import opener
 from multipaxos.client import Client
-from multipaxos.runtime.config import load_config
+from multipaxos.configuration.config import load_config
 
 TLS = """
 [tls]

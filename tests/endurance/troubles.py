@@ -18,8 +18,8 @@ from tests.endurance.patient import Patient
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
 
 from multipaxos.cli import main
+from multipaxos.configuration.cluster_key import names_of, read_keys
 from multipaxos.instruments.cli.processes import wait_until
-from multipaxos.runtime.cluster_key import names_of, read_keys
 
 Endure = Callable[[], None]
 Trouble = Callable[[Patient, Endure], None]

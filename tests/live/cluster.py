@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from multipaxos.client import Chosen, Client, ClientError, HistoryLink
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
     end_all,
@@ -14,7 +15,6 @@ from multipaxos.instruments.cli.processes import (
     write_config,
 )
 from multipaxos.machines.state_machine import Result
-from multipaxos.runtime.config import Config
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 60.0

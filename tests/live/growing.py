@@ -10,6 +10,7 @@ from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
 
 from multipaxos import connect
 from multipaxos.client import Client, ClientError
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
     end_all,
@@ -17,7 +18,6 @@ from multipaxos.instruments.cli.processes import (
     wait_until,
     write_config,
 )
-from multipaxos.runtime.config import Config
 
 
 class GrowingCluster:

@@ -9,8 +9,8 @@ from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster
 
 from multipaxos import connect
 from multipaxos.cli import main
+from multipaxos.configuration.cluster_key import names_of, read_keys
 from multipaxos.instruments.cli.processes import wait_until
-from multipaxos.runtime.cluster_key import names_of, read_keys
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

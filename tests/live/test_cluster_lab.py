@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 from tests.live.forked import hangup
 
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
-from multipaxos.runtime.config import Config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

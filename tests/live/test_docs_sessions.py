@@ -26,8 +26,8 @@ from tests.docs.commands import (
 )
 from tests.docs.documents import Block, blocks_in, documents, files_at
 
+from multipaxos.configuration.config import Config, built_in_config, load_config
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
-from multipaxos.runtime.config import Config, built_in_config, load_config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

@@ -26,13 +26,13 @@ from multipaxos import (
 )
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.settings import Settings
+from multipaxos.configuration.config import Config
 from multipaxos.embedding import NotRunningError, replicated_value
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
 from multipaxos.recipes import AsyncLock
-from multipaxos.runtime.config import Config
+from multipaxos.runtime.node.requests import GATHERED_MAX
 from multipaxos.runtime.options import NotStartedError
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.requests import GATHERED_MAX
 from multipaxos.runtime.server import Server
 
 pytestmark = pytest.mark.live

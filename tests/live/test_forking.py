@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from tests.live.cluster import LiveCluster, keeping
 
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
-from multipaxos.runtime.config import Config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

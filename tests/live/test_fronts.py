@@ -13,8 +13,8 @@ from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 from tests.runtime.clients import request
 
 from multipaxos.instruments.cli.processes import wait_until
-from multipaxos.runtime.client_port.connection import SIMPLE_IN_A_ROW
-from multipaxos.runtime.client_port.resp import bulk
+from multipaxos.runtime.redis.commands.resp import bulk
+from multipaxos.runtime.redis.port.connection import SIMPLE_IN_A_ROW
 
 pytestmark = [
     pytest.mark.live,

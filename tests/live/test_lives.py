@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
     loopback_servers,
     wait_until,
     write_config,
 )
-from multipaxos.runtime.config import Config
 from multipaxos.trace import TraceEvent, read_trace
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]

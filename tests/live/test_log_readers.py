@@ -16,8 +16,8 @@ import pytest
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
 
 from multipaxos.client import Chosen, Client, ClientError
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
-from multipaxos.runtime.config import Config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

@@ -12,10 +12,10 @@ from tests.live.growing import GrowingCluster, Writer
 from multipaxos import connect
 from multipaxos.chain.settings import Settings
 from multipaxos.client import Client, CommandError, RefusedError
+from multipaxos.configuration.config import Config
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
-from multipaxos.runtime.config import Config
-from multipaxos.runtime.majority import STILL_ASKING
+from multipaxos.runtime.node.majority import STILL_ASKING
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

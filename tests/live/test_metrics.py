@@ -11,6 +11,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families as parse
 from tests.live.cluster import SETTINGS, UIDS, WAIT_SECONDS_MAX, LiveCluster
 
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
     end_all,
@@ -18,8 +20,6 @@ from multipaxos.instruments.cli.processes import (
     wait_until,
     write_config,
 )
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.config import Config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

@@ -14,6 +14,7 @@ from tests.live.test_upgrade import BEFORE_QUOTA, program_of
 
 from multipaxos import BlockingReplicatedValue, Value, connect, connect_async
 from multipaxos.client import ClosedError
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import loopback_servers
 from multipaxos.recipes import (
     AsyncConfiguration,
@@ -26,7 +27,6 @@ from multipaxos.recipes import (
     Semaphore,
     Session,
 )
-from multipaxos.runtime.config import Config
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked"), *CAN_FORK]
 

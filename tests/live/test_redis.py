@@ -27,7 +27,7 @@ from multipaxos import connect as connect_to
 from multipaxos.client.value import Value
 from multipaxos.instruments.cli.processes import wait_until
 from multipaxos.machines import pipelines
-from multipaxos.runtime.file_limit import make_room_for
+from multipaxos.runtime.redis.port.file_limit import make_room_for
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 

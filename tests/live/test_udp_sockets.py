@@ -13,12 +13,12 @@ from twisted.internet.selectreactor import SelectReactor
 from composable_paxos import Promise, ProposalID
 from multipaxos.chain.links import Founding, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.messages import CatchUp, Envelope, Sync
-from multipaxos.runtime.clock import BootTimeClock
+from multipaxos.configuration.config import Address, Config, built_in_config
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.config import Address, Config, built_in_config
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
-from multipaxos.runtime.messenger.peer_messenger import ListenError, PeerMessenger
+from multipaxos.runtime.loop.timers import BootTimeClock
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
+from multipaxos.runtime.peers.messenger import ListenError, PeerMessenger
 
 pytestmark = pytest.mark.live
 

@@ -9,7 +9,7 @@ import yaml
 from tests.docs.commands import check_command
 from tests.docs.documents import ROOT
 
-from multipaxos.runtime.config import ServerConfig, load_config
+from multipaxos.configuration.config import ServerConfig, load_config
 from multipaxos.runtime.monitoring.http_port import INDEX
 
 CONTAINER = ROOT / "packaging/container"

@@ -19,7 +19,7 @@ import pytest
 import yaml
 from tests.runtime.watched import Watched
 
-from multipaxos.runtime.alarms import (
+from multipaxos.runtime.node.alarms import (
     BEHIND_SECONDS,
     CERTIFICATE_DAYS,
     CLOCK_NOISE,
@@ -31,7 +31,7 @@ from multipaxos.runtime.alarms import (
     SLOW_SAVES,
     STATES_FREE,
 )
-from multipaxos.runtime.vitals import SLOW_SAVE_SECONDS
+from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS
 
 ROOT = Path(__file__).parents[2]
 MONITORING = ROOT / "packaging/monitoring"

@@ -8,17 +8,17 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
+from multipaxos.configuration.address import Address
 from multipaxos.machines import pipelines
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.change_log import ChangeLog
-from multipaxos.runtime.client_port.actions import Role
-from multipaxos.runtime.client_port.connection import ClientConnection
-from multipaxos.runtime.client_port.port import ClientPort
-from multipaxos.runtime.client_port.replies import Info
-from multipaxos.runtime.majority import CannotGoOnError
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.redis.commands.actions import Role
+from multipaxos.runtime.redis.port.connection import ClientConnection
+from multipaxos.runtime.redis.port.port import ClientPort
+from multipaxos.runtime.redis.port.replies import Info
 
 OnOutcome: TypeAlias = Callable[[Outcome], None]
 

@@ -8,7 +8,7 @@ from typing import Any
 from twisted.internet.testing import StringTransport
 from twisted.logger import LogEvent, LogLevel, globalLogPublisher
 
-from multipaxos.runtime.bounded_http import BoundedConnections
+from multipaxos.runtime.monitoring.bounded_http import BoundedConnections
 
 
 class Answer:

@@ -14,11 +14,11 @@ from twisted.python.failure import Failure
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope, Sync, WhereAreYou
-from multipaxos.runtime.cluster_key import NO_KEY, Keys
+from multipaxos.configuration.cluster_key import NO_KEY, Keys
+from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.config import Config, built_in_config
-from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
-from multipaxos.runtime.messenger.peers import PeerAddresses
+from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.resolver import PeerAddresses
 
 B_ADDRESS = ("127.0.0.1", 7102)
 

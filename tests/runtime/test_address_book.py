@@ -10,11 +10,11 @@ from tests.runtime.test_stream import framed
 
 from multipaxos.chain.messages import Envelope, IAmAt, Sync, WhereAreYou
 from multipaxos.machines.charter import Member
-from multipaxos.runtime import report
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
-from multipaxos.runtime.messenger.address_book import STRANGERS_MAX
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.peers import SocketAddress
+from multipaxos.runtime.node import status as report
+from multipaxos.runtime.peers.address_book import STRANGERS_MAX
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.resolver import SocketAddress
 
 ELSEWHERE = ("10.0.0.9", 7109)
 

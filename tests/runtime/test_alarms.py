@@ -10,9 +10,9 @@ from tests.runtime.watched import Watched
 
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync
-from multipaxos.runtime.alarms import alarms_of, is_nearly_full
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.vitals import Room
+from multipaxos.runtime.node.alarms import alarms_of, is_nearly_full
+from multipaxos.runtime.node.health import Room
+from multipaxos.runtime.peers.arrivals import Refusal
 
 
 def alarms(server: Watched) -> dict[str, str]:
@@ -63,9 +63,9 @@ def test_a_server_that_is_behind_says_for_how_long(tmp_path: Path) -> None:
         receiver="A",
         message=Sync(votes_from=0),
     )
-    server.vitals.look()
-    server.vitals.lag.heard(ahead)
-    server.vitals.look()
+    server.health.look()
+    server.health.lag.heard(ahead)
+    server.health.look()
     server.reactor.advance(30)
     assert alarms(server) == {}
 

@@ -5,9 +5,9 @@ from dataclasses import replace
 from tests.chain.support import CHARTER
 
 from multipaxos.chain.settings import Settings
+from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.machines.charter import Charter, Member
-from multipaxos.runtime.chains_word import differences
-from multipaxos.runtime.config import Config, built_in_config
+from multipaxos.runtime.operations.configuration_drift import differences
 
 
 def said(config: Config, charter: Charter | None) -> list[str]:

@@ -7,8 +7,8 @@ from typing_extensions import override
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Change, Command, State
-from multipaxos.runtime import change_log
-from multipaxos.runtime.change_log import (
+from multipaxos.runtime.node import change_log
+from multipaxos.runtime.node.change_log import (
     END_OF_LINK,
     ChangeLog,
     ChangesMissingError,

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from typing_extensions import override
 
 from multipaxos.chain.links import RequestID
+from multipaxos.configuration.address import Address
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.pipelines import Pipelining
@@ -23,9 +24,8 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import (
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import (
     Action,
     Become,
     Greet,
@@ -41,9 +41,9 @@ from multipaxos.runtime.client_port.actions import (
     TellRole,
     Welcome,
 )
-from multipaxos.runtime.client_port.command_table import NOT_THERE, values
-from multipaxos.runtime.client_port.commands import interpret
-from multipaxos.runtime.client_port.replies import Info, info_text, role_reply, welcome
+from multipaxos.runtime.redis.commands.command_table import NOT_THERE, values
+from multipaxos.runtime.redis.commands.interpreter import interpret
+from multipaxos.runtime.redis.port.replies import Info, info_text, role_reply, welcome
 
 RULES = Rules(machine=Register(), value_bytes_max=100)
 PROTECTED = replace(RULES, password="sésame")
@@ -489,7 +489,7 @@ def test_role_names_the_master() -> None:
 
 def test_all_texts_of_a_command_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each may be as large as a value; so many that no message holds them are refused."""
-    monkeypatch.setattr("multipaxos.runtime.client_port.command_table.COMMAND_BYTES_MAX", 150)
+    monkeypatch.setattr("multipaxos.runtime.redis.commands.command_table.COMMAND_BYTES_MAX", 150)
 
     fits = values([b"x" * 70, b"y" * 70], 100)
     with pytest.raises(RefusedError, match="takes 160 bytes in a message, and at most 150 fit"):

@@ -15,14 +15,14 @@ from multipaxos.chain.links import (
     Unknown,
     Update,
 )
+from multipaxos.configuration.address import Address
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.change_log import ChangeLog
-from multipaxos.runtime.client_port import connection as client_connection
-from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.backups import BACKUP_SECONDS_MAX, BACKUPS_MAX
-from multipaxos.runtime.client_port.request_reader import REQUEST_BYTES_MAX
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.request_reader import REQUEST_BYTES_MAX
+from multipaxos.runtime.redis.port import connection as client_connection
+from multipaxos.runtime.redis.port.backups import BACKUP_SECONDS_MAX, BACKUPS_MAX
 
 CHOSEN = Chosen(link=5, result="value")
 DONE = Chosen(link=5, result=True)

@@ -8,7 +8,8 @@ import pytest
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
-from multipaxos.runtime.clock import BootTimeClock, boot_seconds, choose_clock, make_count
+from multipaxos.runtime.loop.timers import BootTimeClock, make_count
+from multipaxos.system.clock import boot_seconds, choose_clock
 
 
 class TwoClocks:
@@ -194,7 +195,7 @@ def test_a_system_without_boot_time_takes_the_monotonic_clock() -> None:
     code = (
         "import time\n"
         "if hasattr(time, 'CLOCK_BOOTTIME'): del time.CLOCK_BOOTTIME\n"
-        "from multipaxos.runtime.clock import boot_seconds\n"
+        "from multipaxos.system.clock import boot_seconds\n"
         "assert abs(boot_seconds() - time.monotonic()) < 1\n"
     )
 

@@ -6,7 +6,7 @@ from tests.runtime.watched import Watched
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.weather import ROUGH
-from multipaxos.runtime.clock_rates import ASK_SECONDS, ClockRates
+from multipaxos.runtime.node.clock_rates import ASK_SECONDS, ClockRates
 
 
 class Comparing:
@@ -48,11 +48,11 @@ def test_clocks_are_compared_after_some_minutes_only() -> None:
     """Before that, what an answer took would count for too much."""
     server = Watched()
     server.hear_clock("B", rate=1.2, minutes=7)
-    soon = server.vitals.clocks.differences()
+    soon = server.health.clocks.differences()
     server.hear_clock("B", rate=1.2, minutes=3)
 
     assert soon == {}
-    assert server.vitals.clocks.differences() == {"B": pytest.approx(-0.2)}
+    assert server.health.clocks.differences() == {"B": pytest.approx(-0.2)}
 
 
 def test_a_clock_that_begins_anew_is_no_slow_clock() -> None:
@@ -60,11 +60,11 @@ def test_a_clock_that_begins_anew_is_no_slow_clock() -> None:
     server = Watched()
     server.hear_clock("B")
     server.hear_clock("B", since=server.reactor.seconds(), minutes=5)
-    soon = server.vitals.clocks.differences()
+    soon = server.health.clocks.differences()
     server.hear_clock("B", since=1200.0)
 
     assert soon == {}
-    assert server.vitals.clocks.differences() == {"B": 0.0}
+    assert server.health.clocks.differences() == {"B": 0.0}
 
 
 def test_the_others_are_asked_now_and_then() -> None:

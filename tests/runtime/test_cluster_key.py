@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.runtime.cluster_key import ClusterKey, make_key, read_keys, written
-from multipaxos.runtime.config import ConfigError
+from multipaxos.configuration.cluster_key import ClusterKey, make_key, read_keys, written
+from multipaxos.configuration.config import ConfigError
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 

@@ -5,7 +5,7 @@ import gc
 import pytest
 from twisted.internet.task import Clock
 
-from multipaxos.runtime.collector import (
+from multipaxos.runtime.loop.garbage_collection import (
     LARGE_KEYS,
     REVIEW_SECONDS,
     THRESHOLDS,

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from multipaxos.chain.settings import Settings
-from multipaxos.runtime.config import Address, ConfigError, built_in_config, load_config
+from multipaxos.configuration.config import Address, ConfigError, built_in_config, load_config
 
 A = '[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
 B = '[servers.B]\npeer = "127.0.0.1:7102"\nclient = "127.0.0.1:7002"\n'

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.runtime.config import Address, Config, ServerConfig
-from multipaxos.runtime.exposure import why_exposed
+from multipaxos.configuration.config import Address, Config, ServerConfig
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.tls.files import TlsFiles
 
 TLS = TlsFiles(certificate_file=Path("server.crt"))
 CERTIFICATES = replace(TLS, client_ca_file=Path("ca.crt"))

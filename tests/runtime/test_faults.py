@@ -12,7 +12,8 @@ from twisted.internet.testing import StringTransport
 
 from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.messages import Envelope
-from multipaxos.runtime.messenger.faults import (
+from multipaxos.runtime.operations.standard_input import FaultLines
+from multipaxos.runtime.peers.faults import (
     CUT_OFF,
     LINE_BYTES_MAX,
     LOST,
@@ -21,7 +22,6 @@ from multipaxos.runtime.messenger.faults import (
     NetworkFaults,
     parse_faults,
 )
-from multipaxos.runtime.standard_input import FaultLines
 
 SERVERS = ("A", "B", "C")
 

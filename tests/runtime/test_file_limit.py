@@ -4,7 +4,7 @@ from resource import RLIM_INFINITY
 
 import pytest
 
-from multipaxos.runtime.file_limit import RESERVED_FILES, make_room_for
+from multipaxos.runtime.redis.port.file_limit import RESERVED_FILES, make_room_for
 
 HIGHEST = 3000
 

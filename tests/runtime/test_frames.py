@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from multipaxos.runtime.messenger.frames import (
+from multipaxos.runtime.peers.frames import (
     FRAME_BYTES_MAX,
     FrameReader,
     FrameTooLongError,

@@ -4,15 +4,15 @@ from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.client_port.replies import results_of
-from multipaxos.runtime.joint_requests import READS_MAX, JointRequests
+from multipaxos.runtime.node.coalescing import READS_MAX, Coalescer
+from multipaxos.runtime.redis.port.replies import results_of
 
 TWO: dict[int, Command] = {1: ("SET", "a", "1"), 2: ("INCR", "b")}
 
 
-def silent() -> JointRequests[int]:
+def silent() -> Coalescer[int]:
     """Return joint requests whose outcomes go nowhere."""
-    return JointRequests(Dictionary(), lambda *_: None)
+    return Coalescer(Dictionary(), lambda *_: None)
 
 
 def joined(*commands: Command) -> list[Command]:
@@ -23,7 +23,7 @@ def joined(*commands: Command) -> list[Command]:
 def test_clients_share_an_id_and_its_outcome() -> None:
     """The id is used again, with the next number, once its request has an outcome."""
     told: list[tuple[dict[int, Command], Outcome]] = []
-    joint = JointRequests[int](Dictionary(), lambda asked, end: told.append((asked, end)))
+    joint = Coalescer[int](Dictionary(), lambda asked, end: told.append((asked, end)))
     outcome = Chosen(link=5, result=(True, 8))
     ((name, command, _),) = joint.join(TWO)
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.runtime.json_log import JsonConsole, JsonLines, line_of_json, speak_json
-from multipaxos.runtime.outlet import Outlet
+from multipaxos.runtime.operations.json_log import JsonConsole, JsonLines, line_of_json, speak_json
+from multipaxos.runtime.operations.log_output import Outlet
 from multipaxos.trace import KINDS, ConsoleSink, TraceEvent
 
 HOSTILE = 'quote " backslash \\ newline \n escape \x1b[31m null \0 and é \ud800'

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from twisted.internet.task import Clock
 
-from multipaxos.runtime.cluster_key import NO_KEY, ClusterKey, Keys, written
-from multipaxos.runtime.config import ConfigError, load_config
-from multipaxos.runtime.key_watch import LOOK_SECONDS, KeyWatch
-from multipaxos.runtime.messenger.seals import Seals
+from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, Keys, written
+from multipaxos.configuration.config import ConfigError, load_config
+from multipaxos.runtime.peers.key_watch import LOOK_SECONDS, KeyWatch
+from multipaxos.runtime.peers.seals import Seals
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 CLUSTER = """

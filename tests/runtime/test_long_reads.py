@@ -11,10 +11,10 @@ from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Snapshot, Update, Updates
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.change_log import ChangeLog
-from multipaxos.runtime.client_port.backups import LOOK
-from multipaxos.runtime.long_reads import LOOK_SECONDS, ORDER_SECONDS, LongReads
-from multipaxos.runtime.slices import Slices
+from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.long_reads import LOOK_SECONDS, ORDER_SECONDS, LongReads
+from multipaxos.runtime.redis.port.backups import LOOK
 
 READ = request()
 

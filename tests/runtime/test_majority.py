@@ -11,8 +11,8 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.weather import Weather
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.majority import VAIN_LOOKS_MAX, Majority
-from multipaxos.runtime.readiness import why_not_ready
+from multipaxos.runtime.node.majority import VAIN_LOOKS_MAX, Majority
+from multipaxos.runtime.peers.readiness import why_not_ready
 
 
 class Watched:

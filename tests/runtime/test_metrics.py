@@ -387,7 +387,7 @@ def test_a_server_imports_only_what_it_needs() -> None:
     heavy = ("prometheus_client", "twisted.web", "OpenSSL")
     program = (
         "import sys, multipaxos.runtime.process, multipaxos.cli.server;"
-        "from multipaxos.runtime.quick_reactor import import_reactor; import_reactor();"
+        "from multipaxos.runtime.loop.lean_reactor import import_reactor; import_reactor();"
         f"print([name for name in {heavy} if name in sys.modules])"
     )
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from multipaxos.runtime.observing import Observers
+from multipaxos.runtime.monitoring.observers import Observers
 
 
 class Writer:

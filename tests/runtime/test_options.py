@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.runtime.config import Address, built_in_config
+from multipaxos.configuration.config import Address, built_in_config
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from multipaxos.runtime.outlet import Outlet
+from multipaxos.runtime.operations.log_output import Outlet
 
 LINES = 40_000
 """More than a pipe and the outlet take together."""

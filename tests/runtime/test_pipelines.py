@@ -9,7 +9,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, Failure
-from multipaxos.runtime.client_port.command_table import NOT_THERE
+from multipaxos.runtime.redis.commands.command_table import NOT_THERE
 
 SET_A, SET_B, GET = request("SET", "a"), request("SET", "b"), request("GET")
 NAMED = request("MULTIPAXOS", "PROPOSE", "c", "7", "3", "GET")

@@ -6,7 +6,7 @@ from tests.runtime.sockets import B_ADDRESS, Server, from_a, to_a
 from multipaxos.chain.links import Founding
 from multipaxos.chain.messages import IAmAt, WhereAreYou
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
-from multipaxos.runtime.messenger.arrivals import Refusal
+from multipaxos.runtime.peers.arrivals import Refusal
 
 QUESTION = from_a(WhereAreYou(birth="4f1c", release=1))
 

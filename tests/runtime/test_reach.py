@@ -4,9 +4,9 @@ import socket
 
 import pytest
 
-from multipaxos.runtime.config import Address, Config, ServerConfig
-from multipaxos.runtime.messenger.peers import SocketAddress
-from multipaxos.runtime.reach import why_unreachable
+from multipaxos.configuration.config import Address, Config, ServerConfig
+from multipaxos.runtime.operations.reachability import why_unreachable
+from multipaxos.runtime.peers.resolver import SocketAddress
 
 
 def cluster_on(*hosts: str) -> Config:

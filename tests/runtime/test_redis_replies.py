@@ -21,7 +21,7 @@ from multipaxos.client.wire import pack
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.state_machine import Command, apply_safely
-from multipaxos.runtime.client_port.request_reader import split_quoted
+from multipaxos.runtime.redis.commands.request_reader import split_quoted
 
 PATH = Path(__file__).with_name("redis_replies.txt")
 SECOND = "2> "

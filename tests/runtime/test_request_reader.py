@@ -8,7 +8,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.runtime.clients import request
 
-from multipaxos.runtime.client_port.request_reader import (
+from multipaxos.runtime.redis.commands.request_reader import (
     ARGUMENT_BYTES_MAX,
     ARGUMENTS_MAX,
     LIMITS,

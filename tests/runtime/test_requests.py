@@ -9,17 +9,17 @@ from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
-from multipaxos.runtime.change_log import ChangeLog
-from multipaxos.runtime.clock import BootTimeClock
-from multipaxos.runtime.config import built_in_config
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.memory import Headroom
-from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
-from multipaxos.runtime.requests import SHORT_OF_MEMORY, Requests
-from multipaxos.runtime.slices import Slices
+from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.loop.timers import BootTimeClock
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.memory import Headroom
+from multipaxos.runtime.node.requests import SHORT_OF_MEMORY, Requests
+from multipaxos.runtime.peers.messenger import PeerMessenger
 
 
 def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tuple[Requests, Clock]:

@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 from tests.runtime.sockets import B_ADDRESS, Server, from_a, to_a
 from tests.runtime.test_stream import MEBIBYTE, catch_up, framed, read
 
-from multipaxos.runtime.address import ConfigError
-from multipaxos.runtime.cluster_key import NO_KEY, ClusterKey, Keys
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, Keys
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.messenger import cipher
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX
-from multipaxos.runtime.messenger.seals import SEAL_BYTES, SealError, Seals
+from multipaxos.runtime.peers import cipher
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
+from multipaxos.runtime.peers.seals import SEAL_BYTES, SealError, Seals
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)
 
@@ -70,7 +70,7 @@ def test_what_has_no_good_seal_is_refused_before_it_is_read(
     message: bytes, refusal: Refusal, sentence: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Foreign, cut, lengthened, or meant for others: it is counted and told, and that is all."""
-    monkeypatch.setattr("multipaxos.runtime.messenger.peer_messenger.decode_envelope", None)
+    monkeypatch.setattr("multipaxos.runtime.peers.messenger.decode_envelope", None)
 
     server = arrive(message, NEW)
 

@@ -7,10 +7,10 @@ import hiredis
 import pytest
 from tests.runtime.test_client_commands import ask
 
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.client_port.actions import Role, Session, TellSentinel
-from multipaxos.runtime.client_port.resp import Encoding
-from multipaxos.runtime.client_port.sentinel import sentinel_reply
+from multipaxos.configuration.address import Address
+from multipaxos.runtime.redis.commands.actions import Role, Session, TellSentinel
+from multipaxos.runtime.redis.commands.resp import Encoding
+from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 
 A, B, C = (Address(host=f"10.0.0.{number}", port=7001) for number in (1, 2, 3))
 CLIENT = Session(own="10.0.0.1:7001")

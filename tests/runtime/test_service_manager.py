@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from multipaxos.runtime.service_manager import EXTENSION, LOOKS_PER_ALARM, ServiceManager
+from multipaxos.runtime.operations.service_manager import EXTENSION, LOOKS_PER_ALARM, ServiceManager
 
 PID = 7
 

@@ -12,20 +12,20 @@ from twisted.internet.error import CannotListenError
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.links import Founding, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.messages import CatchUp, Envelope
+from multipaxos.configuration.config import Address, built_in_config
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.config import Address, built_in_config
-from multipaxos.runtime.messenger import sending_connection, stream_port, stream_sender
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.frames import (
+from multipaxos.runtime.peers import sending_connection, stream_port, stream_sender
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.frames import (
     DATAGRAM_BYTES_MAX,
     FRAME_BYTES_MAX,
     FrameReader,
     header,
 )
-from multipaxos.runtime.messenger.peer_messenger import ListenError, PeerMessenger
-from multipaxos.runtime.messenger.peers import RESOLVE_SECONDS
-from multipaxos.runtime.messenger.stream_port import STRANGERS_MAX
-from multipaxos.runtime.messenger.stream_sender import RETRY_SECONDS_MAX
+from multipaxos.runtime.peers.messenger import ListenError, PeerMessenger
+from multipaxos.runtime.peers.resolver import RESOLVE_SECONDS
+from multipaxos.runtime.peers.stream_port import STRANGERS_MAX
+from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 
 FOUNDING = Founding(chain_id="c", machine_kind="register", founders=())
 MEBIBYTE = 2**20
@@ -293,7 +293,7 @@ def test_the_system_is_asked_to_give_up_as_early_and_to_send_at_once() -> None:
 
 def test_a_message_longer_than_any_frame_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     """A state that has grown beyond the limit: said, and not sent."""
-    monkeypatch.setattr("multipaxos.runtime.messenger.peer_messenger.MESSAGE_BYTES_MAX", MEBIBYTE)
+    monkeypatch.setattr("multipaxos.runtime.peers.messenger.MESSAGE_BYTES_MAX", MEBIBYTE)
     server = Server()
 
     server.messenger.send(catch_up(MEBIBYTE))

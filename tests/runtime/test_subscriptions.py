@@ -6,9 +6,9 @@ import hiredis
 import pytest
 from tests.runtime.clients import Service, request
 
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.client_port.connection import IDLE_SECONDS_MAX
-from multipaxos.runtime.client_port.subscriptions import SUBSCRIPTIONS_MAX
+from multipaxos.configuration.address import Address
+from multipaxos.runtime.redis.commands.subscriptions import SUBSCRIPTIONS_MAX
+from multipaxos.runtime.redis.port.connection import IDLE_SECONDS_MAX
 
 NEW_MASTER = Address(host="10.0.0.2", port=7002)
 

@@ -9,9 +9,9 @@ from tests.runtime.test_stream import MEBIBYTE, accept, catch_up, framed, read
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX
-from multipaxos.runtime.messenger.stream_sender import (
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
+from multipaxos.runtime.peers.stream_sender import (
     PROOF_SECONDS,
     RETRY_SECONDS_MAX,
     RETRY_SECONDS_MIN,

@@ -17,19 +17,19 @@ from twisted.internet.error import CannotListenError
 from composable_paxos import LOWEST, Accept, Accepted, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import Nothing
 from multipaxos.chain.messages import Envelope, Sync
+from multipaxos.configuration.config import Address, Config, ServerConfig, built_in_config
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.runtime.codec import encode_envelope
-from multipaxos.runtime.config import Address, Config, ServerConfig, built_in_config
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.messenger.frames import DATAGRAM_BYTES_MAX
-from multipaxos.runtime.messenger.peer_messenger import AT_ONCE_MAX, ListenError, PeerMessenger
-from multipaxos.runtime.messenger.peers import (
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
+from multipaxos.runtime.peers.messenger import AT_ONCE_MAX, ListenError, PeerMessenger
+from multipaxos.runtime.peers.resolver import (
     DOUBT_SECONDS,
     RESOLVE_SECONDS,
     look_up,
     run_in_thread,
 )
-from multipaxos.runtime.messenger.seals import MARK
+from multipaxos.runtime.peers.seals import MARK
 
 TWO_A, TWO_B = ProposalID(2, "A"), ProposalID(2, "B")
 

@@ -8,7 +8,7 @@ from tests.runtime.watched import Watched
 
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.runtime.monitoring.readings import failures_tolerated
-from multipaxos.runtime.vitals import WINDOW_SECONDS, Lately, room_for
+from multipaxos.runtime.node.health import WINDOW_SECONDS, Lately, room_for
 
 
 def founded(server: Watched) -> Watched:
@@ -33,16 +33,16 @@ def told(server: Watched, link: int, *, chain: str | None = None) -> Envelope:
 def test_a_server_that_does_not_reach_a_link_is_behind() -> None:
     """For as long as the others have had it, however many links came since."""
     server = founded(Watched())
-    server.vitals.lag.look()
+    server.health.lag.look()
     server.reactor.advance(100)
-    server.vitals.lag.heard(told(server, 9))
+    server.health.lag.heard(told(server, 9))
 
-    server.vitals.lag.look()
+    server.health.lag.look()
     at_once = server.samples()["behind_seconds"]
     for link in range(10, 70):
-        server.vitals.lag.heard(told(server, link))
+        server.health.lag.heard(told(server, link))
         server.reactor.advance(1)
-        server.vitals.lag.look()
+        server.health.lag.look()
 
     assert at_once == 0
     assert server.samples()["behind_seconds"] == 60
@@ -52,24 +52,24 @@ def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:
     """On a busy chain it never has the newest link, but soon those of a moment ago."""
     server = founded(Watched())
     for link in range(10, 70):
-        server.vitals.lag.heard(told(server, link))
-        server.vitals.lag.look()
+        server.health.lag.heard(told(server, link))
+        server.health.lag.look()
         server.reactor.advance(1)
         server.replica.instance = link - 2
-        server.vitals.lag.look()
+        server.health.lag.look()
 
-        assert server.vitals.lag.behind_seconds <= 3
+        assert server.health.lag.behind_seconds <= 3
 
 
 def test_links_of_another_chain_say_nothing() -> None:
     """Neither those of a stranger, nor those of the chain that this one succeeds."""
     server = founded(Watched())
-    server.vitals.lag.heard(told(server, 900, chain="another"))
-    server.vitals.lag.look()
-    server.vitals.lag.look()
+    server.health.lag.heard(told(server, 900, chain="another"))
+    server.health.lag.look()
+    server.health.lag.look()
     server.reactor.advance(100)
 
-    assert server.vitals.lag.behind_seconds == 0
+    assert server.health.lag.behind_seconds == 0
 
 
 def test_what_is_counted_is_told_for_some_minutes() -> None:

@@ -8,16 +8,16 @@ from hiredis import Reader
 from twisted.internet.task import Clock
 
 from multipaxos.chain.effects import Changes
-from multipaxos.runtime import change_log
-from multipaxos.runtime.change_log import (
+from multipaxos.runtime.node import change_log
+from multipaxos.runtime.node.change_log import (
     END_OF_LINK,
     ChangeLog,
     ChangesMissingError,
     Position,
 )
-from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import Watch
-from multipaxos.runtime.client_port.watch_feed import BEAT_SECONDS, BYTES_TOGETHER, WatchFeed
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import Watch
+from multipaxos.runtime.redis.port.watch_feed import BEAT_SECONDS, BYTES_TOGETHER, WatchFeed
 
 
 class Watcher:

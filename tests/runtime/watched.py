@@ -11,21 +11,21 @@ from prometheus_client.parser import text_string_to_metric_families as parse
 from twisted.internet.task import Clock
 
 from multipaxos.composition import compose, strategy_names
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines.register import Register
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.client_port.port import ClientPort
-from multipaxos.runtime.clock import BootTimeClock
-from multipaxos.runtime.config import built_in_config
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.memory import Headroom
-from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
+from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
+from multipaxos.runtime.node.health import Health
+from multipaxos.runtime.node.memory import Headroom
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.readiness import why_not_ready
+from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.readiness import why_not_ready
+from multipaxos.runtime.redis.port.port import ClientPort
 from multipaxos.runtime.server import Server
-from multipaxos.runtime.vitals import Vitals
 from multipaxos.trace import Silence
 
 HTTP = Address(host="127.0.0.1", port=9101)
@@ -82,7 +82,7 @@ class Watched:
         self.watching = self.monitor.watching(Silence())
         self.messenger = PeerMessenger(config, "A", lambda _: None, lambda *_: None)
         self._saves: Counter[bool] = Counter()
-        self.vitals = Vitals(self.replica, self._saves, self.messenger.refused, clock.seconds)
+        self.health = Health(self.replica, self._saves, self.messenger.refused, clock.seconds)
         server: Any = self
         self.port = ClientPort(server, clock=self.reactor, observer=self.monitor.call_observer)
         self.driver = Driver(
@@ -129,7 +129,7 @@ class Watched:
         """Ask *uid* for so long what its clock shows, at *rate* and *since* when."""
         for _ in range(2 * minutes):
             self.reactor.rightNow += 30.0
-            self.vitals.clocks.heard(uid, (self.reactor.seconds() - since) * rate)
+            self.health.clocks.heard(uid, (self.reactor.seconds() - since) * rate)
 
     def stall(self, seconds: float = 0.3) -> None:
         """Let the disk take so long."""

@@ -15,17 +15,24 @@ from twisted.internet.task import Clock
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import compose, strategy_names
+from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines import find_machine
-from multipaxos.runtime.change_log import ChangeLog
-from multipaxos.runtime.client_port.port import ClientPort
-from multipaxos.runtime.clock import BootTimeClock
-from multipaxos.runtime.config import built_in_config
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.requests import Requests
-from multipaxos.runtime.scripting.messages import Batch, Fetch, ListKeys, Report, Stop, Stopped
-from multipaxos.runtime.scripting.scripts import Scripts
-from multipaxos.runtime.scripting.worker import Worker
+from multipaxos.runtime.loop.timers import BootTimeClock
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.redis.commands.script_messages import (
+    Batch,
+    Fetch,
+    ListKeys,
+    Report,
+    Stop,
+    Stopped,
+)
+from multipaxos.runtime.redis.port.port import ClientPort
+from multipaxos.runtime.redis.scripting.scripts import Scripts
+from multipaxos.runtime.redis.scripting.worker import Worker
 
 UIDS = "ABC"
 HOP_SECONDS = 0.001

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from tests.scripting.servers import Client
 
-from multipaxos.runtime.scripting import sources
-from multipaxos.runtime.scripting.sandbox import Sandbox
-from multipaxos.runtime.scripting.sources import SourceCache
+from multipaxos.runtime.redis.commands import script_sources as sources
+from multipaxos.runtime.redis.commands.script_sources import SourceCache
+from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 
 
 def encoded(script: str, version: int) -> bytes:

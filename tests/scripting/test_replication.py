@@ -5,8 +5,8 @@ from random import Random
 import pytest
 from tests.scripting.servers import UIDS, Client, Cluster
 
-from multipaxos.runtime.scripting import lane
-from multipaxos.runtime.scripting.turns import TURN_SECONDS
+from multipaxos.runtime.redis.scripting import lane
+from multipaxos.runtime.redis.scripting.turns import TURN_SECONDS
 
 ADD = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], n) return n"
 """Loses counts unless it is atomic."""

@@ -20,7 +20,7 @@ from multipaxos.composition import compose
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import encode_link
 from multipaxos.runtime.codec.wire import CLIENT_LENGTH_MAX, INTEGER_MAX
-from multipaxos.runtime.messenger.frames import MESSAGE_BYTES_MAX
+from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 
 TINY = 2000
 TOO_LARGE = Refused(reason=f"the request is too large: a link holds at most {TINY} bytes")

@@ -47,7 +47,7 @@ from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines.charter import Charter, Member, Rules, begin_command, name_command
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.runtime.majority import link_at
+from multipaxos.runtime.node.majority import link_at
 from multipaxos.strategies.rejoin import FOUNDING_NUMBERS, NEAR_LINKS, Rejoining
 
 A2 = ProposalID(2, "A")

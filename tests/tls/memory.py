@@ -8,9 +8,9 @@ from tests.tls.certificates import Authority
 from twisted.internet.task import Clock
 from typing_extensions import override
 
+from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.tls.certificate import ServerCertificate
 from multipaxos.runtime.tls.connections import TlsConnections
-from multipaxos.runtime.tls.files import TlsFiles
 
 
 class Wire(Transport):

@@ -15,11 +15,11 @@ from twisted.internet.task import Clock
 from multipaxos.chain.links import Chosen
 from multipaxos.client.blocking import reason_of
 from multipaxos.client.tls import RenewedContext, context_of
-from multipaxos.runtime.client_port.connection import IDLE_SECONDS_MAX
+from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
+from multipaxos.runtime.redis.port.connection import IDLE_SECONDS_MAX
 from multipaxos.runtime.tls.certificate import LOOK_SECONDS, ServerCertificate
 from multipaxos.runtime.tls.connections import HANDSHAKE_SECONDS_MAX, TlsConnections
-from multipaxos.runtime.tls.files import TlsFiles
 
 
 @pytest.fixture

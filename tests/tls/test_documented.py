@@ -12,7 +12,7 @@ from tests.runtime.clients import request
 from tests.tls.memory import Port
 
 from multipaxos.client.tls import context_of
-from multipaxos.runtime.config import load_config
+from multipaxos.configuration.config import load_config
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl 3")

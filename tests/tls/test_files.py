@@ -6,10 +6,10 @@ import pytest
 from tests.tls.certificates import Authority
 
 from multipaxos.client import BadArgumentError, connect
-from multipaxos.runtime.address import ConfigError
-from multipaxos.runtime.config import load_config
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.config import load_config
+from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.runtime.tls.certificate import ServerCertificate
-from multipaxos.runtime.tls.files import TlsFiles
 
 SERVERS = """
 cluster = "main"

@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from multipaxos.cli import main
 from multipaxos.cli.opening import as_addresses_say, read_via
 from multipaxos.cli.parameters import password_option, read_config
-from multipaxos.runtime.config import built_in_config
-from multipaxos.runtime.tls.files import TlsFiles
+from multipaxos.configuration.config import built_in_config
+from multipaxos.configuration.tls_files import TlsFiles
 
 SERVER = '[servers.A]\npeer = "127.0.0.1:7101"\nclient = "127.0.0.1:7001"\n'
 FILES = 'certificate_file = "own.crt"\nkey_file = "own.key"\nca_file = "ca.crt"\n'

@@ -8,7 +8,7 @@ from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.opening import opener
 from multipaxos.cli.parameters import server_of
 from multipaxos.client import Client, ClientError, Endpoint, Identity, OtherServerError
-from multipaxos.runtime.config import Config
+from multipaxos.configuration.config import Config
 
 A = TypeVar("A")
 

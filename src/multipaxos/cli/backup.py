@@ -16,7 +16,7 @@ from multipaxos.cli.requests import tell
 from multipaxos.cli.status import ask_all
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
-from multipaxos.runtime.backup_file import Header, end_line, read_header
+from multipaxos.runtime.storage.backup_file import Header, end_line, read_header
 
 PIPE = Path("-")
 """Stands for standard output, or input."""

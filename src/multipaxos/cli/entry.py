@@ -11,7 +11,7 @@ from typing import Any
 import click
 from typing_extensions import override
 
-from multipaxos.runtime.systems import why_no_servers
+from multipaxos.system.platforms import why_no_servers
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2

@@ -14,9 +14,9 @@ from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told
 from multipaxos.cli.parameters import FilePath, json_option
 from multipaxos.machines import MACHINES
-from multipaxos.runtime.backup_file import BackupError, BackupReader, open_backup
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.storage.backup_file import BackupError, BackupReader, open_backup
 from multipaxos.runtime.storage.base import DamagedError, reason
 from multipaxos.runtime.storage.log_format import read_header
 from multipaxos.runtime.storage.records import SEPARATOR, read_records

@@ -15,7 +15,7 @@ from multipaxos.cli.parameters import (
     read_config,
     timeout_option,
 )
-from multipaxos.runtime.cluster_key import Keys, make_key, names_of, read_keys, written
+from multipaxos.configuration.cluster_key import Keys, make_key, names_of, read_keys, written
 
 COPY = "Copy the file to each server's host, in any order"
 

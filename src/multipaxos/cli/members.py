@@ -16,7 +16,7 @@ from multipaxos.cli.reaching import Reach, client_options
 from multipaxos.cli.requests import tell
 from multipaxos.client import ClientError, Member, RefusedError, Value, connect
 from multipaxos.client.amending import AFTERWARDS, JUST_NOW
-from multipaxos.runtime.address import Address
+from multipaxos.configuration.address import Address
 from multipaxos.runtime.codec import is_uid
 from multipaxos.trace import printable
 

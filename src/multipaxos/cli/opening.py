@@ -9,8 +9,8 @@ from multipaxos.cli.parameters import bad_config_refused
 from multipaxos.client import BadArgumentError
 from multipaxos.client.addresses import Addresses, read_addresses
 from multipaxos.client.blocking import Connect
-from multipaxos.runtime.config import Config
-from multipaxos.runtime.tls.files import TlsFiles
+from multipaxos.configuration.config import Config
+from multipaxos.configuration.tls_files import TlsFiles
 
 
 def opener(config: Config) -> Connect:

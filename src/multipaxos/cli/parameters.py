@@ -17,18 +17,18 @@ from typing_extensions import override
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.renamed import RenamedOption
 from multipaxos.cli.tls import files_of_client, tls_options
-from multipaxos.machines import UnknownMachineError, find_machine
-from multipaxos.machines.texts import text_from
-from multipaxos.runtime.address import Address, parse_address
-from multipaxos.runtime.codec import value_bytes
-from multipaxos.runtime.config import (
+from multipaxos.configuration.address import Address, parse_address
+from multipaxos.configuration.config import (
     Config,
     ConfigError,
     ServerConfig,
     built_in_config,
     load_config,
 )
-from multipaxos.runtime.password import read_password
+from multipaxos.configuration.password import read_password
+from multipaxos.machines import UnknownMachineError, find_machine
+from multipaxos.machines.texts import text_from
+from multipaxos.runtime.codec import value_bytes
 from multipaxos.text_file import user_path
 from multipaxos.trace import printable
 
@@ -299,7 +299,7 @@ def state_directory(config: Config, named: Path | None) -> Path:
     """Return the directory for the state of *config*'s servers: the *named* one, if any."""
     if named is not None:
         return named
-    from multipaxos.runtime.user_state import default_directory
+    from multipaxos.configuration.state_directory import default_directory
 
     with bad_config_refused():
         return default_directory(config.cluster)

@@ -24,8 +24,8 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.client import Client, ClientError, Endpoint, Identity, Value, connect
 from multipaxos.client.servers import shown
-from multipaxos.runtime.address import parse_address
-from multipaxos.runtime.config import Config
+from multipaxos.configuration.address import parse_address
+from multipaxos.configuration.config import Config
 
 TIMEOUT_SECONDS = 5.0
 EXPLANATION_SECONDS_MAX = 1.0

@@ -23,7 +23,7 @@ from multipaxos.cli.requests import tell
 from multipaxos.cli.status import ask_everybody
 from multipaxos.client import ClientError, RefusedError
 from multipaxos.machines.charter import Rules, quorums_of
-from multipaxos.runtime.majority import STILL_ASKING
+from multipaxos.runtime.node.majority import STILL_ASKING
 from multipaxos.trace.unplain import parse_proposal
 
 ASKING_SECONDS_MAX = 30.0

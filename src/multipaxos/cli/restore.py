@@ -24,11 +24,11 @@ from multipaxos.cli.reaching import Reach, find_servers
 from multipaxos.cli.status import ask_all
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import ClientError
-from multipaxos.runtime.beginning import beginning_path
-from multipaxos.runtime.config import Config
+from multipaxos.configuration.config import Config
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.base import SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
+from multipaxos.runtime.storage.restore import beginning_path
 
 ASKING_SECONDS = 2.0
 

@@ -20,7 +20,7 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.cli.renamed import elect_master_option
 from multipaxos.cli.strategies import check_strategies, strategy_options
-from multipaxos.runtime.address import Address
+from multipaxos.configuration.address import Address
 
 
 @click.command(short_help="Run one server until Ctrl+C.")
@@ -113,7 +113,7 @@ def server(  # noqa: PLR0917 - click passes them by name
     had to stop. Only systemd gets exit code 5 if it must not start the server again as it is.
     """
     if log_format == "json":
-        from multipaxos.runtime.json_log import speak_json
+        from multipaxos.runtime.operations.json_log import speak_json
 
         speak_json(uid)
     config = read_config(config_path)

@@ -22,7 +22,7 @@ from multipaxos.cli.shell_session import EndOfShellError, ShellSession
 from multipaxos.cli.shell_words import QuotingError, words_of
 from multipaxos.cli.usages import still_to_type
 from multipaxos.client import ClientError
-from multipaxos.runtime.user_state import user_directory
+from multipaxos.configuration.state_directory import user_directory
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE
 

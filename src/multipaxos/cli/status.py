@@ -24,8 +24,8 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.cli.reaching import Reach, Server, find_servers
 from multipaxos.client import Client, ClientError, Identity, OtherServerError
+from multipaxos.configuration.address import parse_address
 from multipaxos.machines.register import Register
-from multipaxos.runtime.address import parse_address
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE, uid_style
 

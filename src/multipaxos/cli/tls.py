@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import click
 
-from multipaxos.runtime.tls.files import TlsFiles
+from multipaxos.configuration.tls_files import TlsFiles
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -12,7 +12,7 @@ from urllib.parse import unquote
 
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.steps import Endpoint
-from multipaxos.runtime.address import ConfigError, parse_address
+from multipaxos.configuration.address import ConfigError, parse_address
 
 T = TypeVar("T")
 

@@ -27,7 +27,7 @@ from multipaxos.client.steps import (
     Step,
     Steps,
 )
-from multipaxos.runtime.forking import let_go, tell_after_fork
+from multipaxos.system.forking import let_go, tell_after_fork
 
 A = TypeVar("A")
 

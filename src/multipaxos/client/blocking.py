@@ -30,7 +30,7 @@ from multipaxos.client.steps import (
     Steps,
 )
 from multipaxos.client.tls_errors import why_refused
-from multipaxos.runtime.forking import tell_after_fork
+from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
 

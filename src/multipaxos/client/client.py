@@ -111,7 +111,7 @@ class Client:
         return refusal_of(command) or self._shell.run(self._send(command, timeout_seconds))
 
     def status(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any]:
-        """Return the server's status; :mod:`multipaxos.runtime.report` describes it."""
+        """Return the server's status; :mod:`multipaxos.runtime.node.status` describes it."""
         found = json.loads(self._ask("STATUS", timeout_seconds=timeout_seconds))
         assert isinstance(found, dict), "a status is an object"
         return found

@@ -10,7 +10,7 @@ from weakref import WeakSet
 from multipaxos.client.servers import Identity, Progress, Servers
 from multipaxos.client.steps import Endpoint
 from multipaxos.client.talk import Talk, new_name
-from multipaxos.runtime.forking import tell_after_fork
+from multipaxos.system.forking import tell_after_fork
 
 
 class Shell(Protocol):

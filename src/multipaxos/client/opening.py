@@ -11,13 +11,13 @@ from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.lanes import Lanes, S
 from multipaxos.client.servers import Identity, Servers, check_name
 from multipaxos.client.steps import Endpoint
-from multipaxos.runtime.address import ConfigError
-from multipaxos.runtime.tls.files import TlsFiles
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.text_file import user_path
 
 if TYPE_CHECKING:
     from multipaxos.client.tls import RenewedContext
-    from multipaxos.runtime.config import Config
+    from multipaxos.configuration.config import Config
 
 File: TypeAlias = Path | str | None
 Where: TypeAlias = "str | Sequence[str] | Path | Config"
@@ -90,7 +90,7 @@ def _config_at(where: Where, *, reads_password: bool) -> "Config | None":
     is_name = isinstance(where, str) and where.lower().endswith(".toml") and "://" not in where
     if isinstance(where, Sequence) and not is_name:
         return None
-    from multipaxos.runtime.config import Config, load_config  # noqa: PLC0415 - it loads slowly
+    from multipaxos.configuration.config import Config, load_config  # noqa: PLC0415 - it loads slowly
 
     if not isinstance(where, str | Path):
         return where if isinstance(where, Config) else None

@@ -9,7 +9,7 @@ from typing import Any
 from multipaxos.client.errors import CommandError, ProtocolError
 from multipaxos.client.servers import Identity
 from multipaxos.client.steps import Endpoint
-from multipaxos.runtime.address import ConfigError, parse_address
+from multipaxos.configuration.address import ConfigError, parse_address
 
 NO_MEMBERS = "this chain does not know its members yet: start all servers with this version"
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from multipaxos.chain.succession import origin_of
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.steps import Endpoint, Pause, Steps
-from multipaxos.runtime.address import Address
+from multipaxos.configuration.address import Address
 
 REST_SECONDS = 0.02
 """The first pause between rounds of attempts; it doubles up to the maximum."""

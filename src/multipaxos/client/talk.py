@@ -37,7 +37,7 @@ from multipaxos.client.steps import Close, Endpoint, IsOpen, Open, Receive, Send
 from multipaxos.client.wire import Request, outcome_of, pack, refusal_of, was_not_proposed
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import WALKING
-from multipaxos.runtime.forking import tell_after_fork
+from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
 

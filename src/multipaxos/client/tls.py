@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from multipaxos.client.blocking import Connect
 from multipaxos.client.steps import Endpoint
-from multipaxos.runtime.address import ConfigError
-from multipaxos.runtime.tls.files import TlsFiles
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.tls_files import TlsFiles
 
 if TYPE_CHECKING:
     from multipaxos.client.asynchronous import ConnectStreams, Streams
@@ -28,7 +28,7 @@ def context_of(files: TlsFiles) -> ssl.SSLContext:
         raise ConfigError(f"cannot read {files.ca_file}: {error.strerror}") from error
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if files.certificate_file is not None:
-        from multipaxos.runtime.tls.pem import read_pair  # noqa: PLC0415 - few clients need it
+        from multipaxos.configuration.pem import read_pair  # noqa: PLC0415 - few clients need it
 
         key_file = files.key_file or files.certificate_file
         read_pair(files.certificate_file, key_file)

@@ -25,7 +25,7 @@ from multipaxos.client.talk import Talk
 from multipaxos.client.wire import outcome_of, pack, text_or_none
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import as_given
-from multipaxos.runtime.change_log import END_OF_LINK
+from multipaxos.runtime.node.change_log import END_OF_LINK
 
 SUBSCRIBE_SECONDS_MAX = 2.0
 """If a server takes longer to start, the watch tries the next one."""

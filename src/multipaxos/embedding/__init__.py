@@ -4,7 +4,7 @@ A server embedded in your program; see :class:`ReplicatedValue` and its blocking
 Read it in this order: replicated_value, surroundings, local_watch, own, blocking.
 """
 
-from multipaxos.runtime.systems import why_no_servers
+from multipaxos.system.platforms import why_no_servers
 
 if _why := why_no_servers():
     raise ImportError(f"ReplicatedValue does not work on this system: {_why}")

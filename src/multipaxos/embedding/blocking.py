@@ -17,8 +17,8 @@ from multipaxos.client.roster import Roster
 from multipaxos.embedding.local_watch import LocalWatch
 from multipaxos.embedding.replicated_value import ReplicatedValue
 from multipaxos.embedding.surroundings import NotRunningError, close_reactors
-from multipaxos.runtime.forking import tell_after_fork
 from multipaxos.runtime.options import NotStartedError
+from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
 

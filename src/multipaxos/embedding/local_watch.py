@@ -13,7 +13,7 @@ from multipaxos.client.calls import Text, as_texts, in_bytes
 from multipaxos.client.watching import check_link
 from multipaxos.embedding.surroundings import Promise, Surroundings
 from multipaxos.machines.texts import as_given, text_from
-from multipaxos.runtime.change_log import (
+from multipaxos.runtime.node.change_log import (
     END_OF_LINK,
     ChangesMissingError,
     PlacedChange,

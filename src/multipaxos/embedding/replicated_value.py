@@ -20,6 +20,8 @@ from multipaxos.client.fate import BUSY
 from multipaxos.client.following import follow_async
 from multipaxos.client.roster import Roster, read_roster
 from multipaxos.client.servers import check_timeout
+from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
+from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.embedding.own import Own
 from multipaxos.embedding.surroundings import NotRunningError, Surroundings
@@ -27,19 +29,17 @@ from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import as_given, text_from
 from multipaxos.runtime.building import STORAGES, build_server
-from multipaxos.runtime.client_port.backups import LOOK
-from multipaxos.runtime.client_port.own_commands import fault_of
-from multipaxos.runtime.client_port.request_reader import limits_for
-from multipaxos.runtime.clock import wall_milliseconds
 from multipaxos.runtime.codec import value_bytes
-from multipaxos.runtime.config import Config, ConfigError, built_in_config, load_config
-from multipaxos.runtime.exposure import why_exposed
-from multipaxos.runtime.forking import tell_after_fork
+from multipaxos.runtime.operations.reachability import why_unreachable
+from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import NotStartedError, ServerOptions
-from multipaxos.runtime.reach import why_unreachable
+from multipaxos.runtime.redis.commands.own_commands import fault_of
+from multipaxos.runtime.redis.commands.request_reader import limits_for
+from multipaxos.runtime.redis.port.backups import LOOK
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import default_directory
-from multipaxos.runtime.toml_values import SECONDS_MAX
+from multipaxos.system.clock import wall_milliseconds
+from multipaxos.system.forking import tell_after_fork
 from multipaxos.text_file import user_path
 from multipaxos.trace import FileSink, Sink
 

@@ -8,7 +8,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from twisted.internet.defer import Deferred
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.runtime.forking import let_go
+from multipaxos.system.forking import let_go
 
 A = TypeVar("A")
 

@@ -35,7 +35,7 @@ from multipaxos.recipes.steps import (
     persist,
     transact,
 )
-from multipaxos.runtime.forking import tell_after_fork
+from multipaxos.system.forking import tell_after_fork
 
 RENEWALS_PER_LEASE = 4
 """A hold is renewed after a quarter of its lease, and given up when only a quarter is left."""

@@ -19,7 +19,7 @@ from multipaxos.client.following import follow, follow_async
 from multipaxos.client.watching import Change
 from multipaxos.machines.patterns import literal
 from multipaxos.recipes.steps import Execute, ListKeys, NextChange, Sleep, Step, Steps, Watch
-from multipaxos.runtime.clock import boot_seconds
+from multipaxos.system.clock import boot_seconds
 
 A = TypeVar("A")
 P = ParamSpec("P")

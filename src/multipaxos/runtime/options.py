@@ -7,9 +7,9 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from multipaxos.composition import strategy_names
+from multipaxos.configuration.config import Address, Config
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.register import Register
-from multipaxos.runtime.config import Address, Config
 from multipaxos.runtime.storage.base import SUFFIXES, kind_in
 
 KEEPS_UP = ("sync",)

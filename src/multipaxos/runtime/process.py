@@ -15,31 +15,31 @@ from rich.text import Text
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogBeginner
 
 from multipaxos.composition import describe
-from multipaxos.runtime import report
+from multipaxos.configuration.cluster_key import names_of
+from multipaxos.configuration.config import ConfigError
 from multipaxos.runtime.building import build_server
-from multipaxos.runtime.chains_word import differences
-from multipaxos.runtime.client_port.port import CONNECTIONS_MAX
-from multipaxos.runtime.clock import make_count
-from multipaxos.runtime.cluster_key import names_of
-from multipaxos.runtime.collector import Collector
-from multipaxos.runtime.config import ConfigError
-from multipaxos.runtime.exposure import why_exposed
-from multipaxos.runtime.json_log import (
+from multipaxos.runtime.loop.garbage_collection import Collector
+from multipaxos.runtime.loop.lean_reactor import import_reactor
+from multipaxos.runtime.loop.timers import make_count
+from multipaxos.runtime.node import status as report
+from multipaxos.runtime.node.memory import OUT_OF_MEMORY
+from multipaxos.runtime.operations.configuration_drift import differences
+from multipaxos.runtime.operations.json_log import (
     MESSAGE,
     JsonConsole,
     JsonLines,
     line_of_json,
     speak_json,
 )
-from multipaxos.runtime.memory import OUT_OF_MEMORY
+from multipaxos.runtime.operations.log_output import free_output
+from multipaxos.runtime.operations.reachability import why_unreachable
+from multipaxos.runtime.operations.security_warnings import why_exposed
+from multipaxos.runtime.operations.service_manager import ServiceManager
+from multipaxos.runtime.operations.standard_input import FaultLines, StandardInput
 from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
-from multipaxos.runtime.outlet import free_output
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.quick_reactor import import_reactor
-from multipaxos.runtime.reach import why_unreachable
+from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX
 from multipaxos.runtime.server import Server
-from multipaxos.runtime.service_manager import ServiceManager
-from multipaxos.runtime.standard_input import FaultLines, StandardInput
 from multipaxos.trace import ConsoleSink, FileSink, Sink
 from multipaxos.trace.colours import WAITS_STYLE
 from multipaxos.trace.console import more_with_verbose, stack_lines

@@ -14,41 +14,42 @@ from multipaxos.chain.links import Chosen, DecidedLink
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS
+from multipaxos.configuration.cluster_key import names_of
+from multipaxos.configuration.config import Address
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
 from multipaxos.machines.walks import Steps
-from multipaxos.runtime import report
-from multipaxos.runtime.alarms import alarms_of
-from multipaxos.runtime.change_log import ChangeLog
-from multipaxos.runtime.client_port import resp
-from multipaxos.runtime.client_port.actions import Role
-from multipaxos.runtime.client_port.port import CONNECTIONS_MAX, ClientPort
-from multipaxos.runtime.client_port.replies import Info, info_of, role_of
-from multipaxos.runtime.clock import BootTimeClock, clock_name, wall_milliseconds
-from multipaxos.runtime.clock_rates import ASK_SECONDS
-from multipaxos.runtime.cluster_key import names_of
-from multipaxos.runtime.config import Address
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.file_limit import make_room_for
-from multipaxos.runtime.fronts.loans import Loans, why_no_fronts
-from multipaxos.runtime.key_watch import KeyWatch
-from multipaxos.runtime.majority import CannotGoOnError, Majority
-from multipaxos.runtime.memory import OUT_OF_MEMORY
-from multipaxos.runtime.messenger.faults import FaultyMessenger, parse_faults
-from multipaxos.runtime.messenger.peer_messenger import (
+from multipaxos.runtime.loop.save_thread import SaveThread
+from multipaxos.runtime.loop.timers import BootTimeClock
+from multipaxos.runtime.monitoring.choice import Unmonitored
+from multipaxos.runtime.node import status as report
+from multipaxos.runtime.node.alarms import alarms_of
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.clock_rates import ASK_SECONDS
+from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
+from multipaxos.runtime.node.majority import CannotGoOnError, Majority
+from multipaxos.runtime.node.memory import OUT_OF_MEMORY
+from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.options import NotStartedError, ServerOptions
+from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
+from multipaxos.runtime.peers.key_watch import KeyWatch
+from multipaxos.runtime.peers.messenger import (
     ListenError,
     PeerMessenger,
     why_not_listening,
 )
-from multipaxos.runtime.messenger.peers import look_up_own
-from multipaxos.runtime.monitoring.choice import Unmonitored
-from multipaxos.runtime.options import NotStartedError, ServerOptions
+from multipaxos.runtime.peers.readiness import Position, why_not_ready
+from multipaxos.runtime.peers.resolver import look_up_own
 from multipaxos.runtime.ports import Storage, StorageError
-from multipaxos.runtime.readiness import Position, why_not_ready
-from multipaxos.runtime.requests import Requests
-from multipaxos.runtime.save_thread import SaveThread
-from multipaxos.runtime.scripting.scripts import Scripts
-from multipaxos.runtime.vitals import SLOW_SAVE_SECONDS, Vitals
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import Role
+from multipaxos.runtime.redis.io_workers.hand_offs import HandOffs, why_no_fronts
+from multipaxos.runtime.redis.port.file_limit import make_room_for
+from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX, ClientPort
+from multipaxos.runtime.redis.port.replies import Info, info_of, role_of
+from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.speed.express import Express
+from multipaxos.system.clock import clock_name, wall_milliseconds
 from multipaxos.trace import TraceObserver
 from multipaxos.trace.quorums import told_quorums
 
@@ -124,7 +125,7 @@ class Server:
             uses_templates=isinstance(replica, Express),
             rng=replica.rng,
         )
-        self.vitals = Vitals(replica, self._saves, self.messenger.refused, clock.seconds)
+        self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.faulty = self._make_faulty() if options.takes_faults else None
         self.monitor = monitor
@@ -461,7 +462,7 @@ class Server:
         obstacle = why_no_fronts(self.options)
         if obstacle is None:
             try:
-                self.port.loans = Loans(self)
+                self.port.loans = HandOffs(self)
             except OSError as error:
                 raise NotStartedError(f"cannot start a front: {error.strerror}") from error
         elif self.options.fronts:
@@ -509,10 +510,10 @@ class Server:
     def _look_for_majority(self) -> None:
         self._plan_look()
         self._check_files()
-        self.vitals.look()
+        self.health.look()
         if self._majority.look():
             self.port.majority_lost()
-        elif self.vitals.clocks.is_time_to_ask(
+        elif self.health.clocks.is_time_to_ask(
             every_seconds=SILENT_SECONDS if self._somebody_is_silent() else ASK_SECONDS
         ):
             self._ask_around()
@@ -531,7 +532,7 @@ class Server:
                 self.first_heard_at[envelope.sender] = (envelope.chain_id, envelope.instance)
             self.last_heard[envelope.sender] = now
             if isinstance(envelope.message, IAmAt):
-                self.vitals.heard(envelope, envelope.message)
+                self.health.heard(envelope, envelope.message)
         self.driver.receive(*envelopes)
 
     def _ask_around(self) -> None:

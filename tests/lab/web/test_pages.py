@@ -20,7 +20,7 @@ from multipaxos.instruments.lab.web import files
 from multipaxos.instruments.lab.web.guard import Guard
 from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages, Reply
 from multipaxos.instruments.lab.web.port import BOUNDS, CONNECTIONS_MAX
-from multipaxos.runtime.bounded_http import BoundedConnections
+from multipaxos.runtime.monitoring.bounded_http import BoundedConnections
 
 OWN = "Host: 127.0.0.1:7800\r\n"
 SCRIPT = "propose A <b>x</b>\ndeliver all\n"

@@ -9,7 +9,7 @@ class Access:
     """
     The TLS settings and the *password*, if any.
 
-    The files are those of :class:`multipaxos.runtime.tls.files.TlsFiles`, as strings, because they
+    The files are those of ``TlsFiles``, as strings, because they
     are passed to a load process as JSON.
     """
 

@@ -11,9 +11,9 @@ from typing_extensions import override
 from multipaxos.client.blocking import reason_of
 from multipaxos.client.tls import context_of
 from multipaxos.client.wire import pack
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.instruments.bench.access import Access
-from multipaxos.runtime.address import ConfigError
-from multipaxos.runtime.tls.files import TlsFiles
 
 GREETING_SECONDS = 10.0
 

@@ -13,7 +13,7 @@ import msgspec
 
 from multipaxos.instruments.bench.loader import Loader, NotConnectedError
 from multipaxos.instruments.bench.plan import LoadPlan
-from multipaxos.runtime.file_limit import make_room_for
+from multipaxos.runtime.redis.port.file_limit import make_room_for
 
 
 def main() -> None:

@@ -17,6 +17,8 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.renamed import RenamedOption
 from multipaxos.cli.tls import files_of_client
 from multipaxos.client.addresses import Addresses
+from multipaxos.configuration.config import SERVERS_MAX
+from multipaxos.configuration.password import read_password
 from multipaxos.instruments.bench.plan import STATES
 from multipaxos.instruments.cli.bench_parameters import (
     AddressList,
@@ -25,8 +27,6 @@ from multipaxos.instruments.cli.bench_parameters import (
     WholeNumbers,
     Words,
 )
-from multipaxos.runtime.config import SERVERS_MAX
-from multipaxos.runtime.password import read_password
 
 if TYPE_CHECKING:
     from multipaxos.instruments.bench.access import Access

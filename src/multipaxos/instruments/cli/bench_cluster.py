@@ -7,6 +7,8 @@ from pathlib import Path
 
 from typing_extensions import override
 
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.config import Config, ConfigError, ServerConfig, load_config
 from multipaxos.instruments.bench.asking import Asker, find_holder
 from multipaxos.instruments.bench.counts import CountsError, counts_at
 from multipaxos.instruments.bench.measuring import Target
@@ -20,8 +22,6 @@ from multipaxos.instruments.cli.processes import (
     wait_until,
     write_config,
 )
-from multipaxos.runtime.address import Address
-from multipaxos.runtime.config import Config, ConfigError, ServerConfig, load_config
 
 UIDS = "ABCDEFGHI"
 START_SECONDS_MAX = 30.0

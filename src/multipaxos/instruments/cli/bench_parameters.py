@@ -13,7 +13,7 @@ from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.opening import read_via
 from multipaxos.cli.parameters import WholeNumber, bad_config_refused
 from multipaxos.client.addresses import Addresses
-from multipaxos.runtime.address import parse_address
+from multipaxos.configuration.address import parse_address
 from multipaxos.trace import printable
 
 LIST_LENGTH_MAX = 20

@@ -27,6 +27,7 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.renamed import elect_master_option
 from multipaxos.cli.strategies import check_strategies, strategy_options, written
 from multipaxos.composition import compose, describe
+from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.instruments.cli.lab import PORT, PORT_MAX
 from multipaxos.instruments.cli.processes import (
     POLL_SECONDS,
@@ -36,8 +37,7 @@ from multipaxos.instruments.cli.processes import (
     write_config,
 )
 from multipaxos.instruments.cli.server_lines import end_of, start_on
-from multipaxos.runtime.config import SERVERS_MAX, Config, built_in_config
-from multipaxos.runtime.outlet import free_output
+from multipaxos.runtime.operations.log_output import free_output
 from multipaxos.trace.console import more_with_verbose, stack_lines
 
 BUILT_IN_SERVERS = 3

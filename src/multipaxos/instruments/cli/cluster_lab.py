@@ -13,6 +13,7 @@ import click
 from multipaxos.cli.output import open_console
 from multipaxos.cli.reaching import Reach, find_servers
 from multipaxos.client import ClientError
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.lab_page import open_lab
 from multipaxos.instruments.cli.processes import ServerProcess, end_all, take_ends
 from multipaxos.instruments.cli.server_lines import end_of, start_on
@@ -20,8 +21,7 @@ from multipaxos.instruments.lab.live import LiveCluster
 from multipaxos.instruments.lab.live.stream import Stream
 from multipaxos.instruments.lab.live.tail import TraceTail
 from multipaxos.machines.register import Register
-from multipaxos.runtime.clock import boot_seconds
-from multipaxos.runtime.config import Config
+from multipaxos.system.clock import boot_seconds
 from multipaxos.trace import printable
 
 ASK_SECONDS_MAX = 3.0

@@ -8,6 +8,7 @@ from rich.text import Text
 
 from multipaxos.chain.links import Chosen
 from multipaxos.client import Client, ClientError, HistoryLink
+from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
     end_all,
@@ -16,7 +17,6 @@ from multipaxos.instruments.cli.processes import (
     write_config,
 )
 from multipaxos.machines.state_machine import Result
-from multipaxos.runtime.config import Config
 
 UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 120.0

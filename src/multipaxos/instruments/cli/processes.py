@@ -21,7 +21,7 @@ from typing import NoReturn
 import click
 from rich.text import Text
 
-from multipaxos.runtime.config import Address, Config, ServerConfig
+from multipaxos.configuration.config import Address, Config, ServerConfig
 
 STOP_SECONDS_MAX = 5.0
 """How long to wait for servers that do not end, before killing them."""

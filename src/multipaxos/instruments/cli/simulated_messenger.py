@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from composable_paxos import Accept, Accepted, Promise
 from multipaxos.chain.messages import Answered, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.configuration.address import Address, address_or_none
+from multipaxos.configuration.config import Config, ServerConfig
 from multipaxos.instruments.simulation.addresses import Ask, Configuration
-from multipaxos.runtime.address import Address, address_or_none
-from multipaxos.runtime.config import Config, ServerConfig
-from multipaxos.runtime.messenger.peer_messenger import PeerMessenger
-from multipaxos.runtime.messenger.peers import SocketAddress
-from multipaxos.runtime.messenger.stream_sender import Message
+from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.runtime.peers.resolver import SocketAddress
+from multipaxos.runtime.peers.stream_sender import Message
 from multipaxos.speed.express import Express
 
 ENVELOPE_BYTES = 400

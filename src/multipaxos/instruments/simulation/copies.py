@@ -24,7 +24,7 @@ class Copies(ClusterObserver):
     Servers keep their peers' votes only in memory, and no cluster is safe from a stale copy that it
     cannot detect. So a copy is restored only if enough peers know of later votes, and those peers
     must stay up until the server has asked them. Replies to an earlier start are dropped, as a real
-    server's messenger drops them (:mod:`multipaxos.runtime.messenger.questions`).
+    server's messenger drops them (:mod:`multipaxos.runtime.peers.questions`).
 
     State: a copy of each disk; the recent saves of each life, if it observes the cluster; and the
     server that has yet to check its restored copy.

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from multipaxos.chain.effects import Answer, Outbox, Timer
 from multipaxos.chain.events import Event
 from multipaxos.chain.messages import Envelope
-from multipaxos.runtime import observing
-from multipaxos.runtime.observing import Call
+from multipaxos.runtime.monitoring import observers as observing
+from multipaxos.runtime.monitoring.observers import Call
 
 
 class ClusterObserver:

@@ -11,7 +11,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.invariants.cluster import ServerCheck
 from multipaxos.instruments.simulation.disk import Disk
 from multipaxos.instruments.simulation.observation import calls_of
-from multipaxos.runtime.observing import Call, together
+from multipaxos.runtime.monitoring.observers import Call, together
 from multipaxos.trace import TraceEvent, TraceObserver
 from multipaxos.trace.file import format_line
 

@@ -35,7 +35,7 @@ from multipaxos.machines.charter import Charter
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.observing import together
+from multipaxos.runtime.monitoring.observers import together
 from multipaxos.trace import Silence, TraceObserver
 from multipaxos.trace.quorums import told_quorums
 

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, ClassVar
 
 from multipaxos.chain.links import Outcome
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.observing import Observers
+from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.trace import TraceObserver
 
 if TYPE_CHECKING:
-    from multipaxos.runtime.client_port.port import CallObserver
+    from multipaxos.runtime.redis.port.port import CallObserver
     from multipaxos.runtime.server import Server
 
 

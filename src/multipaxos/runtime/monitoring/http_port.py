@@ -10,7 +10,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request
 from typing_extensions import override
 
-from multipaxos.runtime.bounded_http import BoundedConnections, Bounds
+from multipaxos.runtime.monitoring.bounded_http import BoundedConnections, Bounds
 
 CONNECTIONS_MAX = 50
 IDLE_SECONDS_MAX = 120

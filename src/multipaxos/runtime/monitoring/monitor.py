@@ -7,13 +7,13 @@ from prometheus_client import ProcessCollector
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
+from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.runtime.address import Address
 from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
 from multipaxos.runtime.monitoring.metrics import Metrics
+from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.monitoring.readings import Readings
-from multipaxos.runtime.observing import Observers
 from multipaxos.trace import TraceObserver
 
 if TYPE_CHECKING:

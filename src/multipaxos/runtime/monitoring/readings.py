@@ -14,8 +14,8 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.quota import MIB, size_of
-from multipaxos.runtime.messenger.arrivals import Refusal
-from multipaxos.runtime.vitals import room_for
+from multipaxos.runtime.node.health import room_for
+from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.strategies.comparison import differing_peers
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Readings(Collector):
         yield _gauge(
             "behind_seconds",
             "How long ago the others had a link that this server has not reached yet.",
-            server.vitals.lag.behind_seconds,
+            server.health.lag.behind_seconds,
         )
         yield _gauge(
             "differing_peers",
@@ -78,7 +78,7 @@ class Readings(Collector):
             "clock_difference",
             "How much faster this server's clock runs than another's: 0.01 is 1 %.",
             "peer",
-            server.vitals.clocks.differences(),
+            server.health.clocks.differences(),
         )
         yield _gauge(
             "clock_rate_error",

@@ -14,9 +14,9 @@ state, defeats the check. A server whose state may be old must start without it:
 a majority before it votes.
 """
 
+from multipaxos.configuration.state_directory import default_directory
 from multipaxos.runtime.storage.json_storage import JsonStorage
 from multipaxos.runtime.storage.log_storage import LogStorage
 from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
-from multipaxos.runtime.user_state import default_directory
 
 __all__ = ["JsonStorage", "LogStorage", "SqliteStorage", "default_directory"]

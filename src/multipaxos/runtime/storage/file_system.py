@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple, Protocol
 
-from multipaxos.runtime.forking import let_go, tell_after_fork
 from multipaxos.runtime.ports import StorageError
+from multipaxos.system.forking import let_go, tell_after_fork
 
 LOCK_BYTES_MAX = 200
 BLOCK_BYTES = 2**20

@@ -22,10 +22,10 @@ from OpenSSL.SSL import (
 from twisted.internet.interfaces import IOpenSSLServerConnectionCreator
 from zope.interface import implementer  # type: ignore[import-untyped]
 
-from multipaxos.runtime.address import ConfigError
-from multipaxos.runtime.reactor import DelayedCall, Scheduler
-from multipaxos.runtime.tls.files import TlsFiles
-from multipaxos.runtime.tls.pem import read_certificates, read_pair
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.pem import read_certificates, read_pair
+from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
 
 CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """The ciphers for TLS 1.2: only those with forward secrecy."""

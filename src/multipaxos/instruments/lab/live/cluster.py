@@ -10,7 +10,7 @@ from multipaxos.instruments.diagram.reading import with_choices
 from multipaxos.instruments.lab.live.stream import Stream
 from multipaxos.instruments.lab.live.wishes import DEEDS, Ask, Strike, Trouble, WishError, wish_of
 from multipaxos.instruments.lab.run import Run, run_of_trace
-from multipaxos.runtime.messenger.faults import NetworkFaults
+from multipaxos.runtime.peers.faults import NetworkFaults
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.runtime.messenger.faults import NetworkFaults, faults_of
+from multipaxos.runtime.peers.faults import NetworkFaults, faults_of
 
 VALUE_LENGTH_MAX = 1_000
 

@@ -12,7 +12,7 @@ from twisted.python.threadpool import ThreadPool
 from multipaxos.instruments.lab.service import Service
 from multipaxos.instruments.lab.web.guard import Guard
 from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages, Reply
-from multipaxos.runtime.bounded_http import BoundedConnections, Bounds
+from multipaxos.runtime.monitoring.bounded_http import BoundedConnections, Bounds
 
 HOST = "127.0.0.1"
 CONNECTIONS_MAX = 50

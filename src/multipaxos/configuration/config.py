@@ -1,0 +1,319 @@
+"""
+A cluster's servers, addresses and settings: built in, or read from a TOML file.
+
+    cluster = "main"
+    client_password_file = "password"   # optional: clients must know what is in there
+    cluster_key_file = "cluster.key"    # optional: servers seal their messages with it
+
+    [servers.A]
+    peer = "10.0.0.1:7101"      # UDP and TCP, for the other servers
+    client = "10.0.0.1:7001"    # TCP, for clients
+    metrics = "10.0.0.1:9101"   # optional: HTTP, for Prometheus and for checks of its health
+
+    [settings]                  # optional: any of multipaxos.chain.settings.Settings
+    lease_seconds = 2.0
+
+    [history]                   # optional
+    links_max = 10000
+
+    [limits]                    # optional
+    value_bytes_max = 2097152
+
+    [tls]                       # optional: TLS for clients; see runtime.tls.files
+    certificate_file = "server.crt"
+    key_file = "server.key"
+    ca_file = "ca.crt"
+"""
+
+import tomllib
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, fields
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+
+from multipaxos.chain.settings import Membership, Settings
+from multipaxos.configuration.address import Address, ConfigError, parse_address
+from multipaxos.configuration.keys import HISTORY_MAX, keys_under
+from multipaxos.configuration.password import read_password
+from multipaxos.configuration.tls_files import TlsFiles, read_tls
+from multipaxos.configuration.toml_values import (
+    read_integer,
+    read_rate_error,
+    read_seconds,
+    read_table,
+    refuse_unknown,
+)
+from multipaxos.runtime.codec import (
+    VALUE_BYTES_DEFAULT,
+    VALUE_BYTES_MAX,
+    is_cluster_name,
+    is_uid,
+)
+from multipaxos.text_file import TextFileError, read_text, user_path
+
+__all__ = ["Address", "Config", "ConfigError", "ServerConfig", "built_in_config", "load_config"]
+
+SERVERS_MAX = 9
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerConfig:
+    """
+    One server's addresses: *peer* for other servers, *client* for clients.
+
+    The optional *metrics* address serves metrics and health checks over HTTP.
+    """
+
+    uid: str
+    peer: Address
+    client: Address
+    metrics: Address | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Config:
+    """
+    A cluster's configuration, which all its servers and clients should share.
+
+    Clients must know *client_password*, unless it is None. *value_bytes_max* limits a value's size,
+    as measured by :func:`multipaxos.runtime.codec.value_bytes`. Servers seal their messages with
+    the keys in *cluster_key_file*, which clients do not need. Clients use TLS if *tls* is set.
+    *path* is the configuration file, if any.
+    """
+
+    cluster: str
+    servers: Mapping[str, ServerConfig]
+    settings: Settings = field(default_factory=Settings)
+    history_max: int = HISTORY_MAX
+    client_password: str | None = field(default=None, repr=False)
+    value_bytes_max: int = VALUE_BYTES_DEFAULT
+    cluster_key_file: Path | None = None
+    tls: TlsFiles | None = None
+    path: Path | None = field(default=None, compare=False)
+
+    def server(self, uid: str) -> ServerConfig:
+        """Return the server *uid*, or raise a ConfigError that lists the known servers."""
+        try:
+            return self.servers[uid]
+        except KeyError:
+            known = ", ".join(self.servers)
+            raise ConfigError(f"the cluster has no server {uid!r}, only {known}") from None
+
+    def membership(self, uid: str) -> Membership:
+        """Return the cluster as its server *uid* sees it."""
+        self.server(uid)
+        return Membership(cluster=self.cluster, uid=uid, servers=tuple(self.servers))
+
+
+def built_in_config(
+    servers: int = 3,
+    *,
+    cluster: str = "main",
+    peer_port: int = 7101,
+    client_port: int = 7001,
+    settings: Settings | None = None,
+) -> Config:
+    """
+    Return a cluster of *servers* on this machine: A, B, C ... on loopback.
+
+    Their ports count up from *peer_port* and *client_port*.
+    """
+    if not 1 <= servers <= SERVERS_MAX:
+        raise ConfigError(f"a cluster has 1 to {SERVERS_MAX} servers, not {servers}")
+    return Config(
+        cluster=cluster,
+        servers={
+            uid: ServerConfig(
+                uid=uid,
+                peer=Address(host="127.0.0.1", port=peer_port + place),
+                client=Address(host="127.0.0.1", port=client_port + place),
+            )
+            for place, uid in enumerate("ABCDEFGHI"[:servers])
+        },
+        settings=settings or Settings(),
+    )
+
+
+def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
+    """
+    Return the cluster that the TOML file *path* describes; ConfigError says what is wrong.
+
+    If *reads_password* is false, the password file need not exist.
+    """
+    try:
+        file = user_path(path)
+        return _read_config(tomllib.loads(read_text(file)), file, reads_password=reads_password)
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    except TextFileError as error:
+        raise ConfigError(f"the file {path} is not text: {error}") from error
+    except (ValueError, RecursionError) as error:
+        # This includes integers with more digits than Python will parse.
+        raise ConfigError(f"the file {path} is not TOML: {error}") from error
+    except ConfigError as error:
+        raise ConfigError(f"in {path}: {error}") from error
+
+
+# ----------------------------------------------------------------------------------------- the file
+
+
+def _read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
+    refuse_unknown(document, keys_under(""), "")
+    history = read_table(document.get("history", {}), "[history]")
+    refuse_unknown(history, keys_under("history."), "history.")
+    limits = read_table(document.get("limits", {}), "[limits]")
+    refuse_unknown(limits, keys_under("limits."), "limits.")
+    return Config(
+        cluster=_read_cluster(document),
+        servers=_read_servers(document),
+        settings=_read_settings(read_table(document.get("settings", {}), "[settings]")),
+        history_max=read_integer(
+            history.get("links_max", HISTORY_MAX), "history.links_max", minimum=0
+        ),
+        client_password=_read_password(document, path.parent, reads=reads_password),
+        value_bytes_max=read_integer(
+            limits.get("value_bytes_max", VALUE_BYTES_DEFAULT),
+            "limits.value_bytes_max",
+            minimum=1,
+            maximum=VALUE_BYTES_MAX,
+        ),
+        cluster_key_file=_read_path(document, "cluster_key_file", path.parent, "cluster.key"),
+        tls=read_tls(document, path.parent),
+        path=path,
+    )
+
+
+def _read_password(document: Mapping[str, object], directory: Path, *, reads: bool) -> str | None:
+    key = "client_password_file"
+    path = _read_path(document, key, directory, "password")
+    return read_password(path, key) if path is not None and reads else None
+
+
+def _read_path(
+    document: Mapping[str, object], key: str, directory: Path, example: str
+) -> Path | None:
+    if key not in document:
+        return None
+    name = document[key]
+    if not isinstance(name, str) or not name or "\0" in name:
+        raise ConfigError(f'{key} must name a file, as in {key} = "{example}", not {name!r}')
+    return user_path(name, directory)
+
+
+def _read_cluster(document: Mapping[str, object]) -> str:
+    if "cluster" not in document:
+        raise ConfigError('cluster is missing: name the cluster, as in cluster = "main"')
+    cluster = document["cluster"]
+    if not isinstance(cluster, str) or not is_cluster_name(cluster):
+        raise ConfigError(
+            f"cluster must be 1 to 32 letters, digits, '_', '-' or '.', not {cluster!r}"
+        )
+    return cluster
+
+
+def _read_servers(document: Mapping[str, object]) -> Mapping[str, ServerConfig]:
+    tables = read_table(document.get("servers", {}), "[servers]")
+    if not 1 <= len(tables) <= SERVERS_MAX:
+        raise ConfigError(
+            f"[servers] must list 1 to {SERVERS_MAX} servers, not {len(tables)}: "
+            "write one table [servers.A] for each"
+        )
+    servers = {uid: _read_server(uid, table) for uid, table in tables.items()}
+    _refuse_shared(servers)
+    _refuse_mixed(servers)
+    return servers
+
+
+def _read_server(uid: str, value: object) -> ServerConfig:
+    if not is_uid(uid):
+        raise ConfigError(
+            f"servers.{uid!r} is not a valid server name: use 1 to 16 letters, digits, '_' or '-'"
+        )
+    table = read_table(value, f"[servers.{uid}]")
+    refuse_unknown(table, keys_under("servers.UID."), f"servers.{uid}.")
+    return ServerConfig(
+        uid=uid,
+        peer=_read_address(table, "peer", uid),
+        client=_read_address(table, "client", uid),
+        metrics=_read_address(table, "metrics", uid) if "metrics" in table else None,
+    )
+
+
+def _read_address(table: Mapping[str, object], name: str, uid: str) -> Address:
+    key = f"servers.{uid}.{name}"
+    if name not in table:
+        raise ConfigError(f'{key} is missing: write {name} = "host:port" below [servers.{uid}]')
+    text = table[name]
+    if not isinstance(text, str):
+        raise ConfigError(f'{key} must be a text "host:port", not {text!r}')
+    return parse_address(text, key)
+
+
+def _refuse_mixed(servers: Mapping[str, ServerConfig]) -> None:
+    versions: dict[int, str] = {}
+    for uid, server in servers.items():
+        with suppress(ValueError):  # A host name may have addresses of both versions.
+            versions.setdefault(ip_address(server.peer.host).version, uid)
+    if len(versions) > 1:
+        raise ConfigError(
+            f"servers.{versions[4]}.peer is an IPv4 address and servers.{versions[6]}.peer an "
+            "IPv6 address: use the same kind for all"
+        )
+
+
+def _refuse_shared(servers: Mapping[str, ServerConfig]) -> None:
+    # A peer address also accepts TCP, so it cannot double as a client address.
+    key_of: dict[Address, str] = {}
+    for uid, server in servers.items():
+        addresses = {"peer": server.peer, "client": server.client, "metrics": server.metrics}
+        for key, address in addresses.items():
+            ours = f"servers.{uid}.{key}"
+            if address is not None and key_of.setdefault(address, ours) != ours:
+                raise ConfigError(
+                    f"{key_of[address]} and {ours} are both {address}: every address may be used "
+                    "only once"
+                )
+
+
+# ------------------------------------------------------------------------------------- the settings
+
+
+def _read_settings(table: Mapping[str, object]) -> Settings:
+    known = {known_field.name: known_field.type for known_field in fields(Settings)}
+    refuse_unknown(table, tuple(known), "settings.")
+    numbers = {
+        name: _setting(known[name], name)(value, f"settings.{name}")
+        for name, value in table.items()
+    }
+    settings = Settings(**numbers)  # type: ignore[arg-type]
+    _check_settings(settings)
+    return settings
+
+
+def _setting(kind: object, name: str) -> Callable[[object, str], float]:
+    """Return the parser for the setting *name*, whose type is *kind*."""
+    if kind is int:
+        return partial(read_integer, minimum=1)
+    return read_rate_error if name == "clock_rate_error" else read_seconds
+
+
+def _check_settings(settings: Settings) -> None:
+    """Refuse settings that are valid separately but conflict with each other."""
+    if settings.backoff_seconds_min > settings.backoff_seconds_max:
+        raise ConfigError(
+            "settings.backoff_seconds_min must not be above settings.backoff_seconds_max, "
+            f"which is {settings.backoff_seconds_max:g}"
+        )
+    if settings.queue_max >= settings.sessions_max:
+        raise ConfigError(
+            f"settings.queue_max, {settings.queue_max}, must be below settings.sessions_max, "
+            f"{settings.sessions_max}: otherwise more requests could wait than the chain remembers"
+        )
+    if settings.renewal_head_start_seconds >= settings.held_lease_seconds:
+        raise ConfigError(
+            "settings.renewal_head_start_seconds must be below the "
+            f"{settings.held_lease_seconds:g} seconds that a master may trust its lease "
+            "(settings.lease_seconds minus the clock error)"
+        )

@@ -1,0 +1,69 @@
+"""The TLS settings of a configuration: the paths of its files."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
+from pathlib import Path
+from typing import Any, Self
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.toml_values import read_table, refuse_unknown
+from multipaxos.text_file import user_path
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsFiles:
+    """
+    The identity of one end of a connection, and whom it trusts. All files are PEM.
+
+    *certificate_file* holds this machine's certificate, then any intermediates; *key_file* holds
+    its key, unless that is in the same file. Clients trust the CA in *ca_file*, or the system's
+    CAs. With a *client_ca_file*, servers require a client certificate from that CA. With *https*,
+    the metrics port also uses TLS, without client certificates.
+    """
+
+    certificate_file: Path | None = None
+    key_file: Path | None = None
+    ca_file: Path | None = None
+    client_ca_file: Path | None = None
+    https: bool = False
+
+    def absolute(self) -> Self:
+        """Return the same files with absolute paths."""
+        paths: dict[str, Any] = {key: path.absolute() for key, path in self._paths().items()}
+        return replace(self, **paths)
+
+    def stamp(self) -> tuple[tuple[int, ...] | None, ...]:
+        """Return metadata of the files that reveals a change without reading them."""
+        return tuple(_stamp(path) for path in self._paths().values())
+
+    def _paths(self) -> dict[str, Path]:
+        return {key: path for key in KEYS if isinstance(path := getattr(self, key), Path)}
+
+
+KEYS = tuple(field.name for field in fields(TlsFiles))
+HTTPS = "https"
+
+
+def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None:
+    """Return the files in the table ``[tls]``, relative to *directory*; None without the table."""
+    if "tls" not in document:
+        return None
+    table = read_table(document["tls"], "[tls]")
+    refuse_unknown(table, KEYS, "tls.")
+    is_https = table.get(HTTPS, False)
+    if not isinstance(is_https, bool):
+        raise ConfigError(f"tls.{HTTPS} must be true or false, not {is_https!r}")
+    names = {key: name for key, name in table.items() if key != HTTPS}
+    for key, name in names.items():
+        if not isinstance(name, str) or not name or "\0" in name:
+            raise ConfigError(f'tls.{key} must name a file, as in {key} = "ca.crt", not {name!r}')
+    files: dict[str, Any] = {key: user_path(str(name), directory) for key, name in names.items()}
+    return TlsFiles(**files, https=is_https)
+
+
+def _stamp(path: Path) -> tuple[int, ...] | None:
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_mtime_ns, found.st_ctime_ns, found.st_size, found.st_ino

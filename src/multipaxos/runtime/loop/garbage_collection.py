@@ -1,0 +1,77 @@
+"""
+Schedules garbage collection in a server's process, so that its pauses stay short.
+
+A server creates few reference cycles, so scanning its state is mostly wasted work. With Python's
+default threshold of 700 objects, a busy server spends an eighth of its time on that.
+
+Python collects young objects when it has allocated enough more than it has freed. A write frees as
+many nodes of the state as it allocates. So under load the whole state becomes young unnoticed, and
+the next collection scans all of it: half a second for a million keys.
+"""
+
+import gc
+import sys
+from collections.abc import Callable
+from math import inf
+
+from multipaxos.runtime.loop.reactor import Scheduler
+
+LARGE_KEYS = 50_000
+"""A smaller state is scanned quickly, so Python may choose the time."""
+THRESHOLDS = (50_000, 4, 300)
+THRESHOLDS_WHILE_LARGE = (50_000, 4, 2**30)
+"""With these, Python never begins a full collection."""
+YOUNG_SECONDS = 0.1
+"""How often the young objects of a large state are collected."""
+REVIEW_SECONDS = 5.0
+"""How often memory is counted, and how often a small state is checked for growth."""
+GROWTH = 2
+"""A full collection is due when memory per key has grown by this factor."""
+
+
+class Collector:
+    """
+    While the state is large, collects young objects often, and old ones only if garbage piles up.
+
+    State: the *fewest* memory blocks per key since the last full collection, and when to count them
+    again.
+    """
+
+    def __init__(
+        self,
+        clock: Scheduler,
+        keys: Callable[[], int],
+        *,
+        blocks: Callable[[], int] = sys.getallocatedblocks,
+    ) -> None:
+        """Watch a state with this many *keys*, in a process that uses this many *blocks*."""
+        self._clock = clock
+        self._keys = keys
+        self._blocks = blocks
+        self._fewest = inf
+        self._review_at = -inf
+
+    def start(self) -> None:
+        """Exempt all present objects from collection, and begin."""
+        gc.freeze()
+        gc.enable()
+        self._look()
+
+    def _look(self) -> None:
+        keys = self._keys()
+        if keys < LARGE_KEYS:
+            self._clock.callLater(REVIEW_SECONDS, self._look)
+            gc.set_threshold(*THRESHOLDS)
+            return
+        self._clock.callLater(YOUNG_SECONDS, self._look)
+        gc.set_threshold(*THRESHOLDS_WHILE_LARGE)
+        gc.collect(1)
+        if self._clock.seconds() >= self._review_at:
+            self._review_at = self._clock.seconds() + REVIEW_SECONDS
+            self._review(self._blocks() / keys)
+
+    def _review(self, blocks_per_key: float) -> None:
+        self._fewest = min(self._fewest, blocks_per_key)
+        if blocks_per_key > GROWTH * self._fewest:
+            gc.collect(2)
+            self._fewest = inf

@@ -1,0 +1,77 @@
+"""Long work in slices: in between, the reactor serves everybody else."""
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
+
+from multipaxos.machines.walks import Steps
+from multipaxos.runtime.loop.reactor import Scheduler
+
+T = TypeVar("T")
+
+SLICE_SECONDS = 0.003
+WORKS_MAX = 4
+"""How many jobs run interleaved. The others have not started, and hold no memory."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Work(Generic[T]):
+    steps: Steps[T]
+    on_done: Callable[[T], None]
+
+
+class Slices:
+    """
+    Runs jobs in turns, each for a few milliseconds per reactor iteration.
+
+    State: the jobs *in hand* and those *waiting*; whether the next turn is scheduled.
+    """
+
+    def __init__(self, clock: Scheduler) -> None:
+        """Begin without jobs. *clock* measures and schedules the slices."""
+        self._clock = clock
+        self._in_hand: deque[_Work[Any]] = deque()
+        self._waiting: deque[_Work[Any]] = deque()
+        self._is_planned = False
+
+    def begin(self, steps: Steps[T], on_done: Callable[[T], None]) -> Callable[[], None]:
+        """
+        Run *steps*, starting with the next turn, and call *on_done* with their result.
+
+        Return a function that cancels them.
+        """
+        work = _Work(steps, on_done)
+        self._waiting.append(work)
+        self._plan()
+
+        def cancel() -> None:
+            for works in (self._in_hand, self._waiting):
+                if work in works:
+                    works.remove(work)
+
+        return cancel
+
+    def _plan(self) -> None:
+        while self._waiting and len(self._in_hand) < WORKS_MAX:
+            self._in_hand.append(self._waiting.popleft())
+        if self._in_hand and not self._is_planned:
+            self._is_planned = True
+            self._clock.callLater(0, self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._is_planned = False
+        if not self._in_hand:
+            return
+        work = self._in_hand.popleft()
+        until = self._clock.seconds() + SLICE_SECONDS
+        try:
+            next(work.steps)
+            while self._clock.seconds() < until:
+                next(work.steps)
+        except StopIteration as end:
+            self._plan()
+            work.on_done(end.value)
+        else:
+            self._in_hand.append(work)
+            self._plan()

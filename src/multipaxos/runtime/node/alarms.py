@@ -1,0 +1,143 @@
+"""
+The alarms that a server reports in its status.
+
+The names and the thresholds are those of the rules for Prometheus, packaging/monitoring/alarms.yml,
+which also say what to do.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
+
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import quota_mib_of
+from multipaxos.machines.quota import MIB, size_of
+from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Room, room_for
+from multipaxos.runtime.node.status import phase
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.strategies.comparison import differing_peers
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.server import Server
+
+BEHIND_SECONDS = 60.0
+SLOW_SAVES = 0.01
+"""The fraction of saves that may be slow."""
+SLOW_SAVES_FEW = 3
+"""How many slow saves are always tolerated: a checkpoint may take long."""
+CLOCKS = 2
+"""Two clocks may differ by twice the error of one."""
+CLOCK_NOISE = 0.001
+"""An extra margin for clock rates, because the readings travel through a network."""
+MISFITS = (
+    Refusal.UNSEALED,
+    Refusal.UNKNOWN_KEY,
+    Refusal.OTHER_CLUSTER,
+    Refusal.OTHER_RECEIVER,
+    Refusal.UNKNOWN_SENDER,
+    Refusal.WRONG_ADDRESS,
+    Refusal.WRONG_SPEAKER,
+)
+"""Reasons for refusing a message that point to a wrong configuration."""
+MISFITS_FEW = 20
+"""How many such messages are tolerated within a few minutes."""
+CERTIFICATE_DAYS = 14
+"""How many days before its expiry a certificate should be renewed."""
+FREE_PART = 0.05
+FREE_BYTES = 5e9
+"""A disk is nearly full if its free space is below both limits."""
+STATES_FREE = 2
+"""How many more copies of the state must fit on the disk."""
+FULL_PART = 0.8
+"""The state is nearly full if it takes this part of its quota, or of its share of the memory."""
+
+
+def alarms_of(server: "Server") -> dict[str, str]:
+    """Return the active alarms of *server*, by name."""
+    return dict(_alarms_of(server))
+
+
+def _alarms_of(server: "Server") -> Iterator[tuple[str, str]]:
+    why_not_ready = server.why_not_ready()
+    # If it is not serving yet, its phase already says so.
+    if why_not_ready is not None and phase(server.replica) == "serving":
+        yield "MultipaxosServerMissing", f"does not take part: {why_not_ready}"
+    behind_seconds = server.health.lag.behind_seconds
+    if behind_seconds > BEHIND_SECONDS:
+        yield (
+            "MultipaxosServerBehind",
+            f"is behind: the others had a link {behind_seconds:.0f} s ago that it has not reached",
+        )
+    yield from _slow_saves(server.health.saves.growth())
+    others = ", ".join(differing_peers(server.replica))
+    if others:
+        yield (
+            "MultipaxosStatesDiffer",
+            f"keeps another state than {others}, though they applied the same links",
+        )
+    yield from _drift(server.health.clocks.differences(), server.replica.settings.clock_rate_error)
+    yield from _misfits(server.health.refused.growth())
+    refused_files = "; ".join(server.refused_files())
+    if refused_files:
+        yield "MultipaxosFilesRefused", f"does not use what was changed: {refused_files}"
+    if server.certificate is not None:
+        yield from _old_certificate(server.certificate.ends - datetime.now(UTC))
+    yield from _full_state(server.replica, server.requests.headroom.state_bytes_max)
+    room = room_for(server.options.state_path)
+    if room is not None and is_nearly_full(room):
+        free, state = room.free_bytes / 1e9, room.state_bytes / 1e9
+        yield (
+            "MultipaxosDiskNearlyFull",
+            f"has {free:.1f} GB of disk left, and a state of {state:.1f} GB",
+        )
+
+
+def _full_state(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[str, str]]:
+    used_mib = size_of(replica.snapshot.value) / MIB
+    quota_mib = quota_mib_of(replica.snapshot.charter)
+    if quota_mib and used_mib > FULL_PART * quota_mib:
+        said = f"has a state of {used_mib:.1f} MiB, and a quota of {quota_mib} MiB"
+        yield "MultipaxosQuotaNearlyReached", said
+    if used_mib > FULL_PART * bytes_max / MIB:
+        yield (
+            "MultipaxosMemoryNearlyFull",
+            f"has a state of {used_mib:.1f} MiB, and memory for one of {bytes_max // MIB} MiB",
+        )
+
+
+def _slow_saves(saves: Mapping[bool, int]) -> Iterator[tuple[str, str]]:
+    slow, count = saves[True], saves[True] + saves[False]
+    if slow >= SLOW_SAVES_FEW and slow > SLOW_SAVES * count:
+        yield (
+            "MultipaxosSlowSaves",
+            f"saves slowly: {slow} of its last {count} saves took more than {SLOW_SAVE_SECONDS} s",
+        )
+
+
+def _drift(differences: Mapping[str, float], error: float) -> Iterator[tuple[str, str]]:
+    for uid, difference in differences.items():
+        if abs(difference) > CLOCKS * error + CLOCK_NOISE:
+            how = "faster" if difference > 0 else "slower"
+            said = f"has a clock that runs {abs(difference):.1%} {how} than that of {uid}"
+            yield "MultipaxosClocksDrift", f"{said}, and each may be wrong by {error:.1%}"
+
+
+def _old_certificate(left: timedelta) -> Iterator[tuple[str, str]]:
+    if left.days < CERTIFICATE_DAYS:
+        when = "has ended" if left.days < 0 else f"ends in {left.days} days"
+        yield "MultipaxosCertificateEnds", f"shows clients a certificate that {when}"
+
+
+def _misfits(refused: Counter[Refusal]) -> Iterator[tuple[str, str]]:
+    counts = {refusal: refused[refusal] for refusal in MISFITS if refused[refusal] >= MISFITS_FEW}
+    if counts:
+        reasons = ", ".join(f"{refusal} ({count} times)" for refusal, count in counts.items())
+        yield "MultipaxosMessagesRefused", f"refuses messages: {reasons}"
+
+
+def is_nearly_full(room: Room) -> bool:
+    """Tell whether a disk has too little *room* for a server to go on for long."""
+    return room.free_bytes < STATES_FREE * room.state_bytes or room.free_bytes < min(
+        FREE_BYTES, FREE_PART * room.size_bytes
+    )

@@ -1,0 +1,107 @@
+"""
+Joint requests: commands of several clients go through the chain as one request.
+
+They share its overhead: an id, a session, a place in the queue, a part of a message. A client that
+gives its request an id may retry under that id, so such requests go alone.
+"""
+
+import secrets
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+from typing import Generic, TypeVar
+
+from multipaxos.chain.links import Outcome, RequestID
+from multipaxos.machines import pipelines
+from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
+from multipaxos.machines.state_machine import Command, StateMachine
+
+K = TypeVar("K")
+
+READS_MAX = 16
+"""The master may have to send all their results in one message, which holds this many values."""
+
+
+class Coalescer(Generic[K]):
+    """
+    Joins commands, each of which has a key that says who asked.
+
+    State: the commands that *wait*; the joint requests *under way*, each with its commands and the
+    keys of those who gave up; and the ids that are free for the next ones.
+    """
+
+    def __init__(
+        self, machine: StateMachine, tell: Callable[[dict[K, Command], Outcome], None]
+    ) -> None:
+        """Join commands of *machine*; *tell* gets those of a joint request with its outcome."""
+        self.waits: dict[K, Command] = {}
+        self._machine = machine
+        self._tell = tell
+        self._under_way: dict[RequestID, tuple[dict[K, Command], set[K]]] = {}
+        self._free_ids: list[RequestID] = []
+
+    def pop(self, at_most: int) -> dict[K, Command]:
+        """Remove and return the oldest *at_most* commands that wait."""
+        if len(self.waits) > at_most:
+            return {key: self.waits.pop(key) for key in list(islice(self.waits, max(0, at_most)))}
+        waits, self.waits = self.waits, {}
+        return waits
+
+    def join(self, commands: dict[K, Command]) -> Iterator[tuple[RequestID, Command, None]]:
+        """Yield *commands* as few requests, as the protocol takes them."""
+        groups = [(commands, False)] if len(commands) == 1 else self._groups(commands)
+        for group, are_reads in groups:
+            client, number = (
+                self._free_ids.pop() if self._free_ids else (f"joint-{secrets.token_hex(8)}", 0)
+            )
+            joint, each = RequestID(client, number + 1), tuple(group.values())
+            self._under_way[joint] = group, set()
+            yield joint, each[0] if len(each) == 1 else pipelines.pack(each, reads=are_reads), None
+
+    def answer(self, request_id: RequestID, outcome: Outcome) -> bool:
+        """Tell the *outcome* of a joint request; return False if *request_id* is not one."""
+        joined = self._under_way.pop(request_id, None)
+        if joined is None:
+            return False
+        self._free_ids.append(request_id)
+        self._tell(joined[0], outcome)
+        return True
+
+    def leave(self, key: K, withdraw: Callable[[RequestID], None]) -> Command | None:
+        """
+        Return the command of a client that gives up; None if it has none here.
+
+        A joint request that nobody waits for any more is given to *withdraw*.
+        """
+        for joint, (commands, gone) in self._under_way.items():
+            if key in commands:
+                gone.add(key)
+                if len(gone) == len(commands):
+                    # Its id is never used again: it may be proposed already.
+                    del self._under_way[joint]
+                    withdraw(joint)
+                return commands[key]
+        return self.waits.pop(key, None)
+
+    def _groups(self, commands: dict[K, Command]) -> Iterator[tuple[dict[K, Command], bool]]:
+        """Yield groups of writes, then groups of reads, which a master answers without a link."""
+        is_read = self._machine.is_read
+        reads = {key: command for key, command in commands.items() if is_read(command)}
+        writes = {key: commands[key] for key in commands if key not in reads} if reads else commands
+        yield from ((group, False) for group in _split(writes, PIPELINE_COMMANDS_MAX))
+        yield from ((group, True) for group in _split(reads, READS_MAX))
+
+
+def _split(commands: dict[K, Command], at_most: int) -> list[dict[K, Command]]:
+    """Return *commands* in short groups of *at_most*; a long command is a group by itself."""
+    characters = sum(map(len, chain.from_iterable(commands.values())))
+    if 0 < len(commands) <= at_most and characters <= PIPELINE_CHARACTERS_MAX:
+        return [commands]
+    groups: list[dict[K, Command]] = []
+    for key, command in commands.items():
+        length = sum(map(len, command))
+        characters += length
+        if not groups or characters > PIPELINE_CHARACTERS_MAX or len(groups[-1]) == at_most:
+            groups.append({})
+            characters = length
+        groups[-1][key] = command
+    return groups

@@ -1,0 +1,157 @@
+"""Reads that look at all keys, answered by the server that is asked."""
+
+import secrets
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+from typing import Any, Protocol, TypeAlias
+
+from multipaxos.chain.effects import Applied, Changes
+from multipaxos.chain.links import Chosen, Outcome, RequestID
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.walks import ScanOrder, Steps, is_walk, scans, walk
+from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
+from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.redis.port.backups import LOOK
+
+_Read: TypeAlias = tuple[RequestID, Command, int, Callable[[Outcome], None]]
+"""A read's id, its command, the link that it must see, and its callback."""
+
+LOOK_SECONDS = 0.005
+"""How often a server checks whether it has reached the link that a read must see."""
+ORDER_SECONDS = 60.0
+"""How long the order of the keys is kept after the last step of a scan."""
+
+
+class Asking(Protocol):
+    """Submits requests to the protocol, and withdraws them."""
+
+    def submit(
+        self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None], /
+    ) -> None:
+        """Submit *command*, and call *on_outcome* with its outcome."""
+
+    def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None], /) -> None:
+        """Remove the callback."""
+
+    def withdraw(self, request_id: RequestID, /) -> None:
+        """Stop proposing the request."""
+
+
+class LongReads:
+    """
+    Answers long reads from this server's own state, in slices, even on a follower.
+
+    First a short read takes the usual path. Its link was the newest at some instant after the long
+    read arrived, so the state after that link, or any later one, is new enough (Linearizable, I11;
+    Ongaro, Consensus, 2014, 6.4: a follower asks for the read index). States are immutable, so the
+    read holds its state while further links are applied.
+
+    State: the function that *ends* each pending read; and the *order* of the keys during a scan.
+    """
+
+    def __init__(
+        self,
+        replica: BaseReplicatedValue,
+        asking: Asking,
+        slices: Slices,
+        clock: Scheduler,
+        change_log: ChangeLog,
+    ) -> None:
+        """Read from the state of *replica*; during a scan, *change_log* tells of new keys."""
+        self._replica = replica
+        self._asking = asking
+        self._slices = slices
+        self._clock = clock
+        self._change_log = change_log
+        self._client = f"look-{secrets.token_hex(8)}"
+        self._numbers = count(1)
+        self._ends: dict[RequestID, Callable[[], None]] = {}
+        self._order: ScanOrder | None = None
+        self._letting_go: DelayedCall | None = None
+
+    def takes(self, command: Command) -> bool:
+        """Tell whether *command* is a long read."""
+        return is_walk(self._replica.newest_machine, command)
+
+    def begin(
+        self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None]
+    ) -> None:
+        """Run *command* and call *on_outcome*. A retry does not start a second read."""
+        if request_id in self._ends:
+            return
+
+        def confirmed(outcome: Outcome) -> None:
+            if isinstance(outcome, Chosen):
+                # Deferred: the driver is still inside the event that gave this answer.
+                self._wait(0, (request_id, command, outcome.link, on_outcome))
+            else:
+                del self._ends[request_id]
+                on_outcome(outcome)
+
+        def withdraw() -> None:
+            self._asking.forget(confirming, confirmed)
+            self._asking.withdraw(confirming)
+
+        confirming = RequestID(self._client, next(self._numbers))
+        self._ends[request_id] = withdraw
+        self._asking.submit(confirming, LOOK, confirmed)
+
+    def _wait(self, seconds: float, read: _Read) -> None:
+        self._ends[read[0]] = self._clock.callLater(seconds, lambda: self._look(read)).cancel
+
+    def _look(self, read: _Read) -> None:
+        request_id, command, link, on_outcome = read
+        if self._replica.instance <= link:
+            # A peer answered with a link that has not arrived here yet.
+            self._wait(LOOK_SECONDS, read)
+            return
+
+        def tell(outcome: Outcome) -> None:
+            del self._ends[request_id]
+            on_outcome(outcome)
+
+        self._ends[request_id] = self._slices.begin(self.steps(command), tell)
+
+    def end(self, request_id: RequestID) -> None:
+        """Cancel a read that no client waits for."""
+        end = self._ends.pop(request_id, None)
+        if end is not None:
+            end()
+
+    def steps(self, command: Command) -> Steps[Chosen]:
+        """Read from the local state as of the first step, however stale it is."""
+        replica = self._replica
+        state, link, time = replica.snapshot.value, replica.instance - 1, replica.time_to_read_at()
+        order = self._keep_order(state) if scans(command) else None
+        result = yield from walk(replica.machine, state, command, time=time, order=order)
+        return Chosen(link=link, result=result)
+
+    def close(self) -> None:
+        """Cancel all reads, and drop the order of the keys."""
+        for request_id in tuple(self._ends):
+            self.end(request_id)
+        self._let_go()
+
+    def _keep_order(self, state: Any) -> ScanOrder:
+        if self._letting_go is not None and self._letting_go.active():
+            self._letting_go.cancel()
+        self._letting_go = self._clock.callLater(ORDER_SECONDS, self._let_go)
+        if self._order is None:
+            self._order = ScanOrder(state)
+            self._change_log.on_link = partial(self._add_keys, self._order)
+        return self._order
+
+    def _add_keys(self, order: ScanOrder, news: Changes | Applied) -> None:
+        keys = news.machine.keys_of_all(news.commands) if isinstance(news, Applied) else None
+        if keys is not None:
+            order.add(keys)
+        if keys is None or order.is_outgrown:
+            self._let_go()
+
+    def _let_go(self) -> None:
+        self._order = self._change_log.on_link = None
+        if self._letting_go is not None and self._letting_go.active():
+            self._letting_go.cancel()

@@ -1,0 +1,261 @@
+"""The requests of a server's clients, on their way to the protocol and back."""
+
+import secrets
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import chain
+from typing import Any, TypeAlias, TypeVar
+
+from multipaxos.chain.effects import Answer
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.pipelines import inner, knows_fingerprints, with_durations, without_bounds
+from multipaxos.machines.quota import may_grow, padding_of, size_of
+from multipaxos.machines.state_machine import Command, Result
+from multipaxos.machines.walks import MAY_WALK
+from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.coalescing import Coalescer
+from multipaxos.runtime.node.long_reads import LongReads
+from multipaxos.runtime.node.memory import Headroom, memory_bytes
+from multipaxos.runtime.redis.port.replies import results_of
+from multipaxos.trace import TraceObserver
+
+K = TypeVar("K")
+_Request: TypeAlias = tuple[RequestID, Command, int | None]
+
+GATHERED_MAX = 64
+"""
+This many requests go to the protocol without waiting for the end of the reactor's turn.
+
+The other servers then work on them while this one reads the rest.
+"""
+ROOM_SECONDS = 0.002
+"""How often requests that wait for room in the protocol's queue are offered again."""
+
+ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
+SHORT_OF_MEMORY = Refused(
+    reason="this server's memory has no room for a larger state: delete keys, or give it more"
+)
+
+
+class Requests:
+    """
+    Hands what arrives in one turn of the reactor to the protocol, as one event.
+
+    State: who is *waiting* for the outcome of which request; the requests *gathered* for the next
+    event, and those *held* back; the *sources* of joint requests; whether a hand-over *is planned*;
+    and the *traced* requests that have not returned.
+    """
+
+    driver: Driver
+    """Set by the server before the first request: the driver is made with :meth:`answer`."""
+    is_held: Callable[[RequestID, Command], bool] | None = None
+    """If set, it tells which requests wait for :meth:`release`."""
+
+    def __init__(
+        self,
+        replica: BaseReplicatedValue,
+        clock: Scheduler,
+        slices: Slices,
+        change_log: ChangeLog,
+        *,
+        is_plain: bool,
+        trace: TraceObserver | None = None,
+    ) -> None:
+        """
+        Serve *replica*.
+
+        A server that *is plain* proposes each request by itself. The *trace* gets requests as
+        the protocol does, so a joint request is one call.
+        """
+        self.headroom = Headroom(memory_bytes())
+        self._replica = replica
+        self._clock = clock
+        self._trace = trace
+        self._traced: dict[RequestID, Command] = {}
+        self._last_read = RequestID(f"reader-{secrets.token_hex(8)}", 0)
+        self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
+        self._gathered: list[_Request] = []
+        self._held: list[_Request] = []
+        self._is_plain = is_plain
+        self._joint = Coalescer(inner(replica.newest_machine), self._tell_each)
+        self._sources: list[Coalescer[Any]] = [] if is_plain else [self._joint]
+        self._is_planned = False
+        self.long_reads = LongReads(replica, self, slices, clock, change_log)
+
+    def add_source(self, tell: Callable[[dict[K, Command], Outcome], None]) -> Coalescer[K]:
+        """Return a new place where commands wait for :meth:`hand_over`; *tell* gets outcomes."""
+        source = Coalescer(inner(self._replica.newest_machine), tell)
+        self._sources.append(source)
+        return source
+
+    def submit(
+        self,
+        request_id: RequestID,
+        command: Command,
+        on_outcome: Callable[[Outcome], None],
+        *,
+        since: int | None = None,
+        may_join: bool = False,
+    ) -> None:
+        """
+        Have *command* done, and call *on_outcome* with its outcome.
+
+        A request that *may join* others shares an id with them, so it cannot be retried. If the
+        protocol's queue is full, such a request waits, and others are refused.
+        """
+        self._waiting.setdefault(request_id, []).append(on_outcome)
+        if command[0] in MAY_WALK and self.long_reads.takes(command):
+            self._trace_call(request_id, command)
+            self.long_reads.begin(request_id, command, partial(self._tell, request_id))
+            return
+        if self.driver.is_busy and (found := self.read_at_once({request_id: command})):
+            outcome = Chosen(link=self._replica.instance - 1, result=found[request_id])
+            self._tell(request_id, outcome)
+            return
+        if may_join and not self._is_plain:
+            self._joint.waits[request_id] = command
+        else:
+            self._trace_call(request_id, command)
+            self._gathered.append((request_id, command, since))
+        # The next turn begins at once: a lone request does not wait for company.
+        self._plan(0)
+        if len(self._gathered) + len(self._joint.waits) >= GATHERED_MAX:
+            self.hand_over()
+
+    def release(self) -> None:
+        """Offer the held requests again, after those that were gathered so far."""
+        self._gathered += self._held
+        self._held = []
+        self._plan(0)
+
+    def _plan(self, seconds: float) -> None:
+        if not self._is_planned:
+            self._is_planned = True
+            self._clock.callLater(seconds, partial(self.hand_over, as_planned=True))
+
+    def hand_over(self, *, as_planned: bool = False) -> None:
+        """Give the protocol what was gathered; during a save, the driver's next pause does."""
+        if as_planned:
+            self._is_planned = False
+        if self.driver.is_saving:
+            return
+        replica, gathered, self._gathered = self._replica, self._gathered, []
+        room = self.headroom.room(size_of(replica.snapshot.value))
+        for source in self._sources:
+            if not source.waits:
+                continue
+            taken = len(replica.queue) + len(gathered) + len(self._held)
+            commands = source.pop(replica.queue_max - taken)
+            # When memory is short, a deletion must not be refused with another client's write.
+            groups = [commands] if room > 0 else [dict([item]) for item in commands.items()]
+            for joint in chain.from_iterable(map(source.join, groups)):
+                self._trace_call(*joint[:2])
+                gathered.append(joint)
+            if source.waits:
+                self._plan(ROOM_SECONDS)
+        if self.is_held is not None:
+            offered, gathered = gathered, []
+            for request in offered:
+                (self._held if self.is_held(*request[:2]) else gathered).append(request)
+        gathered = self._understood(list(self._that_fit(gathered, room)))
+        if gathered:
+            self.driver.run(replica.propose_updates, gathered)
+
+    def _that_fit(self, requests: Iterable[_Request], room: int) -> Iterator[_Request]:
+        """Yield *requests*, but refuse writes once the state has no *room* left in memory."""
+        machine = self._replica.newest_machine
+        for request in requests:
+            request_id, command, _ = request
+            padding = padding_of(command)
+            # Of another machine's commands, nobody knows which make room.
+            if padding >= room and machine.is_built_in and may_grow(machine, command):
+                self.answer(Answer(request_id=request_id, outcome=SHORT_OF_MEMORY))
+            else:
+                room -= padding
+                yield request
+
+    def _understood(self, requests: list[_Request]) -> list[_Request]:
+        """Return *requests* in a form that all servers know: older ones may still be members."""
+        replica = self._replica
+        if replica.founding is not None and replica.snapshot.charter is None:
+            requests = [(name, without_bounds(asked), since) for name, asked, since in requests]
+        is_outdated = replica.founding is None or not knows_fingerprints(replica.machine)
+        if is_outdated and replica.newest_machine.is_built_in:
+            requests = [(name, with_durations(asked), since) for name, asked, since in requests]
+        return requests
+
+    def answer(self, answer: Answer) -> None:
+        """Pass an *answer* of the protocol on to those who wait for it."""
+        self._trace_return(answer.request_id, answer.outcome)
+        for source in self._sources:
+            if source.answer(answer.request_id, answer.outcome):
+                return
+        self._tell(answer.request_id, answer.outcome)
+
+    def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
+        """Do not call *on_outcome* for the request, which goes on all the same."""
+        waiting = self._waiting.get(request_id, [])
+        if on_outcome in waiting:
+            waiting.remove(on_outcome)
+        if not waiting:
+            self._waiting.pop(request_id, None)
+            self.long_reads.end(request_id)
+            self._trace_return(request_id, ABANDONED)
+
+    def withdraw(self, request_id: RequestID) -> None:
+        """Drop a request, unless the protocol has proposed it already."""
+        self._gathered = [each for each in self._gathered if each[0] != request_id]
+        self._held = [each for each in self._held if each[0] != request_id]
+        if self._joint.leave(request_id, self.withdraw) is None:
+            self._trace_return(request_id, ABANDONED)
+            self.driver.run(self._replica.withdraw_update, request_id)
+
+    def read_at_once(self, commands: Mapping[K, Command]) -> dict[K, Result]:
+        """Return the results of those *commands* that are reads and need not wait."""
+        trace = self._trace
+        if trace is None:
+            return self.driver.read_at_once(commands)
+        # The process may be paused after the read, so its call must carry an earlier time.
+        called_at = trace.seconds()
+        found = self.driver.read_at_once(commands)
+        ids = {key: self._id_of_read(key) for key in found}
+        for key, request_id in ids.items():
+            trace.called(request_id, commands[key], called_at)
+        for key, request_id in ids.items():
+            outcome = Chosen(link=self._replica.instance - 1, result=found[key])
+            trace.returned(request_id, commands[key], outcome)
+        return found
+
+    def _id_of_read(self, key: object) -> RequestID:
+        """Return *key* if it is a request id; the reads of a front have none."""
+        if isinstance(key, RequestID):
+            return key
+        self._last_read = RequestID(self._last_read.client, self._last_read.sequence + 1)
+        return self._last_read
+
+    def _trace_call(self, request_id: RequestID, command: Command) -> None:
+        if self._trace is not None:
+            self._traced[request_id] = command
+            self._trace.called(request_id, command)
+
+    def _trace_return(self, request_id: RequestID, outcome: Outcome) -> None:
+        if self._trace is not None and request_id in self._traced:
+            self._trace.returned(request_id, self._traced.pop(request_id), outcome)
+
+    def _tell_each(self, commands: dict[RequestID, Command], outcome: Outcome) -> None:
+        if not isinstance(outcome, Chosen) or len(commands) == 1:
+            for request_id in commands:
+                self._tell(request_id, outcome)
+            return
+        for request_id, result in zip(commands, results_of(outcome, len(commands)), strict=True):
+            self._tell(request_id, Chosen(link=outcome.link, result=result))
+
+    def _tell(self, request_id: RequestID, outcome: Outcome) -> None:
+        self._trace_return(request_id, outcome)
+        # Nobody waits if the client went away.
+        for on_outcome in self._waiting.pop(request_id, ()):
+            on_outcome(outcome)

@@ -1,0 +1,212 @@
+"""A server's status and history, as JSON."""
+
+import json
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from immutables import Map
+
+from composable_paxos import LOWEST, PeerID, ProposalID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import DecidedLink
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.configuration.address import Address, address_or_none
+from multipaxos.configuration.config import Config
+from multipaxos.machines.charter import Charter
+from multipaxos.runtime.node.majority import link_at
+from multipaxos.runtime.peers.arrivals import Refusal
+from multipaxos.runtime.peers.faults import NetworkFaults
+from multipaxos.trace import plain, quoted
+
+HISTORY_BYTES_MAX = 16 * 2**20
+"""The size limit of a history reply."""
+HISTORY_LINKS_AT_FIRST = 256
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Addresses:
+    """A server's *peer* and *client* addresses; None if unknown."""
+
+    peer: Address | None
+    client: Address | None
+
+    def plain(self) -> dict[str, str | None]:
+        """Return the addresses as strings."""
+        return {
+            "peer": None if self.peer is None else str(self.peer),
+            "client": None if self.client is None else str(self.client),
+        }
+
+
+NOWHERE = Addresses(peer=None, client=None)
+
+
+def addresses(
+    charter: Charter | None, config: Config, peer_in_use: Callable[[PeerID], Address | None]
+) -> dict[PeerID, Addresses]:
+    """Return each server's addresses: the charter's, unless its peer address is not in use."""
+    found = {uid: Addresses(peer=at.peer, client=at.client) for uid, at in config.servers.items()}
+    for member in () if charter is None else charter.members:
+        told = Addresses(peer=address_or_none(member.peer), client=address_or_none(member.client))
+        if member.uid not in found or (told.peer and told.peer == peer_in_use(member.uid)):
+            found[member.uid] = told
+    return found
+
+
+def status(
+    replica: BaseReplicatedValue,
+    *,
+    seconds_left: Callable[[Timer], float],
+    silence_seconds: Mapping[str, float | None],
+    refused: Counter[Refusal],
+    faults: NetworkFaults | None,
+    addresses: Mapping[PeerID, Addresses],
+    alarms: Mapping[str, str],
+    cluster_keys: Sequence[str],
+) -> str:
+    """
+    Return the server's status as JSON.
+
+    *seconds_left* queries the driver's timers. *silence_seconds* has the time since each peer was
+    last heard from, or None if it never was. *refused* counts refused messages by reason. *faults*
+    are the injected network faults, or None if injection is off. *addresses* covers all servers,
+    *alarms* are the active alarms, and *cluster_keys* names the valid keys.
+    """
+    acceptor = replica.paxos.state
+    return json.dumps(
+        {
+            "uid": replica.uid,
+            "cluster": replica.membership.cluster,
+            "chain": replica.chain_id,
+            "phase": phase(replica),
+            "link": replica.instance - 1,
+            "state": replica.machine.kind,
+            "machine_version": replica.newest_machine.version,
+            "value": replica.machine.summary(replica.snapshot.value),
+            "has_keys": isinstance(replica.snapshot.value, Map),
+            "master": replica.master,
+            "lease": _lease(replica, seconds_left),
+            "promised": _proposal(acceptor.promised_id),
+            "accepted": _proposal(acceptor.accepted_id),
+            "queue_length": len(replica.queue),
+            "peers": dict(silence_seconds),
+            "refused_datagrams": refused.total(),
+            "refused_by_reason": {reason.value: count for reason, count in refused.items()},
+            "cluster_keys": cluster_keys,
+            **_charter(replica.snapshot.charter, addresses),
+            "fault_layer": "off" if faults is None else faults.plain(),
+            "alarms": alarms,
+        }
+    )
+
+
+def members(
+    replica: BaseReplicatedValue,
+    *,
+    silence_seconds: Mapping[str, float | None],
+    addresses: Mapping[PeerID, Addresses],
+) -> str:
+    """
+    Return the members and their last known status, as JSON.
+
+    This is the cheap part of :func:`status`, whose docstring describes the arguments.
+    """
+    told = _charter(replica.snapshot.charter, addresses)
+    silence = {**silence_seconds, replica.uid: 0.0}
+    for member in told["members"] or ():
+        uid = member["uid"]
+        member["link"] = link_at(replica, uid)
+        member["silent_seconds"] = silence.get(uid)
+    if told["rules"] is not None:
+        # The client library of the second release fails on a rule that it does not know.
+        told["later_rules"] = {"quota_mib": told["rules"].pop("quota_mib")}
+    founding = replica.founding
+    about = {
+        "uid": replica.uid,
+        "cluster": replica.membership.cluster,
+        "chain": replica.chain_id,
+        "succeeds": "" if founding is None else founding.succeeds,
+        "link": replica.instance - 1,
+    }
+    return json.dumps({**about, **told})
+
+
+def _charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -> dict[str, Any]:
+    """Return the members and rules, named as in the commands that change them."""
+    if charter is None:
+        return {"members": None, "rules": None, "charter_since": None}
+    return {
+        "members": [
+            {
+                "uid": member.uid,
+                "votes": bool(member.birth),
+                "replaces": member.replaces or None,
+                **addresses.get(member.uid, NOWHERE).plain(),
+            }
+            for member in charter.members
+        ],
+        "rules": asdict(charter.rules),
+        "charter_since": charter.since,
+    }
+
+
+def phase(replica: BaseReplicatedValue) -> str:
+    """Describe the server's progress towards serving."""
+    if not replica.chain_id:
+        return f"no memory: waiting for {', '.join(replica.waits_for()) or 'nobody'}"
+    charter = replica.snapshot.charter
+    if charter is not None and charter.member(replica.uid) is None:
+        return "removed" if replica.was_member else "waits to be added"
+    if not replica.is_member:
+        return "joining"
+    if replica.instance < replica.votes_from:
+        return f"sitting out until link {replica.votes_from}"
+    return "serving"
+
+
+def position(replica: BaseReplicatedValue) -> str:
+    """Describe the link that the server has reached."""
+    if replica.memoryless:
+        return "no state yet"
+    if replica.instance == 0:
+        return "no link yet"
+    return f"link {replica.instance - 1}, {_value(replica)}"
+
+
+def _value(replica: BaseReplicatedValue) -> str:
+    value = replica.snapshot.value
+    if value is None or isinstance(value, str):
+        return quoted(value)
+    return replica.machine.summary(value) or "nothing"
+
+
+def history(newest: Callable[[int], Sequence[DecidedLink]], count: int) -> str:
+    """
+    Return the *newest* links as JSON: each with its number and what it holds, as in the trace.
+
+    Return at most *count* links, and fewer if they would exceed HISTORY_BYTES_MAX.
+    """
+    asked = min(count, HISTORY_LINKS_AT_FIRST)
+    while True:
+        links = newest(asked)
+        told = [json.dumps({"link": each.number, "holds": plain(each.link)}) for each in links]
+        if sum(map(len, told)) > HISTORY_BYTES_MAX or len(links) < asked or asked >= count:
+            break
+        asked = min(count, 4 * asked)
+    while len(told) > 1 and sum(map(len, told)) > HISTORY_BYTES_MAX:
+        del told[0]
+    return f"[{', '.join(told)}]"
+
+
+def _lease(
+    replica: BaseReplicatedValue, seconds_left: Callable[[Timer], float]
+) -> dict[str, object] | None:
+    kind = "respected" if replica.lease is None else "held"
+    seconds = seconds_left(replica.lease or Timer.FOREIGN_LEASE)
+    return {"kind": kind, "seconds_left": round(seconds, 3)} if seconds > 0 else None
+
+
+def _proposal(proposal_id: ProposalID) -> str | None:
+    return None if proposal_id == LOWEST else str(proposal_id)

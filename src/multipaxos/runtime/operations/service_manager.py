@@ -1,0 +1,146 @@
+"""
+Notifies a service manager such as systemd of a server's readiness, status and liveness.
+
+The protocol is sd_notify(3): NAME=value lines, sent as datagrams to the socket in NOTIFY_SOCKET.
+"""
+
+import socket
+from collections.abc import Callable, Mapping
+from threading import Thread
+from time import sleep
+from typing import TYPE_CHECKING
+
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.trace import printable
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.server import Server
+
+LOOK_SECONDS = 1.0
+"""The longest interval between status checks."""
+LOOKS_PER_ALARM = 60
+"""Alarms are refreshed less often, because the figures in them change constantly."""
+BEAT_SECONDS = 10.0
+"""The longest interval between heartbeats."""
+BEATS_PER_WATCHDOG = 4
+"""Heartbeats per watchdog timeout."""
+EXTENSION = "EXTEND_TIMEOUT_USEC=60000000"
+"""During start-up, each heartbeat extends the timeout to a minute from now."""
+
+
+class ServiceManager:
+    """
+    Reports the server's status to the service manager, if there is one.
+
+    The manager restarts a server whose event loop hangs. It must not restart one whose disk is
+    merely slow, which would then have to reload its whole state from that disk. So a thread sends
+    the heartbeats, provided that the loop has run since the last one or the server is waiting for
+    its disk.
+
+    State: the *server*, once its state is loaded; whether the loop has run; whether readiness has
+    been reported; the latest *status* and *alarms*; the number of checks; and whether a failure to
+    notify has been logged.
+    """
+
+    def __init__(
+        self, environment: Mapping[str, str], pid: int, complain: Callable[[str], object]
+    ) -> None:
+        """Read the manager's settings for process *pid* from *environment*; send nothing yet."""
+        self._address = environment.get("NOTIFY_SOCKET", "")
+        self._complain = complain
+        self.beat_seconds = BEAT_SECONDS
+        limit = environment.get("WATCHDOG_USEC", "").lstrip("0")
+        if limit.isdecimal() and environment.get("WATCHDOG_PID", str(pid)) == str(pid):
+            self.beat_seconds = min(BEAT_SECONDS, int(limit) / 1e6 / BEATS_PER_WATCHDOG)
+        self._server: Server | None = None
+        self._loop_has_run = False
+        self._is_ready = False
+        self._status = ""
+        self._alarms = ""
+        self._checks = 0
+        self._has_complained = False
+
+    @property
+    def is_there(self) -> bool:
+        """Whether a service manager expects notifications."""
+        return bool(self._address)
+
+    def begin(self) -> None:
+        """Start sending heartbeats."""
+        if self.is_there:
+            self.say("Loading its state.")
+            Thread(target=self._beat_forever, daemon=True, name="tell the service manager").start()
+
+    def follow(self, server: "Server", reactor: Scheduler) -> None:
+        """Start reporting the status of *server*."""
+        if self.is_there:
+            self._server = server
+            self._check(server, reactor)
+
+    def say(self, status: str) -> None:
+        """Set the *status* line that the manager displays."""
+        if status != self._status and self._notify(f"STATUS={printable(status)}"):
+            self._status = status
+
+    def stop(self) -> None:
+        """Report that the server is stopping."""
+        self._notify("STOPPING=1")
+
+    def beat(self) -> None:
+        """Send a heartbeat, unless the server is hung."""
+        is_at_disk = self._server is None or self._server.driver.is_saving
+        if self._loop_has_run or is_at_disk:
+            self._notify("WATCHDOG=1", *(() if self._is_ready else (EXTENSION,)))
+        if self._server is not None and is_at_disk and not self._loop_has_run:
+            self.say("Waiting for a slow disk.")
+        self._loop_has_run = False
+
+    def _beat_forever(self) -> None:
+        while True:
+            sleep(self.beat_seconds)
+            self.beat()
+
+    def _check(self, server: "Server", reactor: Scheduler) -> None:
+        self._loop_has_run = True
+        why_not = server.why_not_ready()
+        if why_not is None and not self._is_ready:
+            self._is_ready = self._notify("READY=1")
+        if self._checks % LOOKS_PER_ALARM == 0:
+            self._alarms = "".join(f" It {alarm}." for alarm in server.alarms().values())
+        self._checks += 1
+        self.say(
+            _serving_status(server) + self._alarms if why_not is None else f"Not ready: {why_not}."
+        )
+        seconds = min(LOOK_SECONDS, self.beat_seconds / 2)
+        reactor.callLater(seconds, lambda: self._check(server, reactor))
+
+    def _notify(self, *lines: str) -> bool:
+        """Send *lines* without blocking; return whether they were sent."""
+        if not self.is_there:
+            return False
+        # In Linux's abstract namespace, a leading @ stands for the NUL character.
+        address = "\0" * self._address.startswith("@") + self._address.removeprefix("@")
+        try:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+                manager.sendto("\n".join(lines).encode(), socket.MSG_DONTWAIT, address)
+        except BlockingIOError:
+            return False
+        except OSError as error:
+            if not self._has_complained:
+                self._has_complained = True
+                self._complain(
+                    "cannot notify the service manager: "
+                    f"NOTIFY_SOCKET is {self._address}, {error.strerror or error}"
+                )
+            return False
+        return True
+
+
+def _serving_status(server: "Server") -> str:
+    match server.replica.master:
+        case None:
+            return "Serving."
+        case uid if uid == server.uid:
+            return "Serving as the master."
+        case uid:
+            return f"Serving. The master is {uid}."

@@ -1,0 +1,143 @@
+"""Where the other servers are: by the chain, by the configuration, or by their own messages."""
+
+from collections.abc import Callable
+
+from composable_paxos import PeerID
+from multipaxos.chain.messages import Envelope
+from multipaxos.configuration.address import Address, address_or_none
+from multipaxos.machines.charter import Charter
+from multipaxos.runtime.loop.reactor import Reactor
+from multipaxos.runtime.peers.readiness import Position
+from multipaxos.runtime.peers.resolver import PeerAddresses, SocketAddress
+
+STRANGERS_MAX = 32
+"""How many strangers' addresses are kept, so that stray traffic cannot fill the memory."""
+
+
+class AddressBook:
+    """
+    Decides where messages to a server go, and from where they may come.
+
+    The chain's address for a member counts. The *configured* one is a fallback, because an operator
+    may move a server with its state, and edit the files: it is used while the server answers there.
+    It is no fallback for a member that is expected, or for a server without state that competes
+    with one at the chain's address.
+
+    Both sources can be out of date, since the members change while a server is down or loses its
+    disk. So a *stranger*, whom neither knows at its address, is heard if it may know better: see
+    :meth:`meets_stranger`. *position* returns this server's own.
+
+    State: the addresses from both sources; the *expected* members; the source by which each peer
+    was last *heard*, and the peers that were ever *confirmed* at the chain's address; and the
+    strangers' addresses since the members last changed, and which of them are *answering* there.
+    """
+
+    def __init__(self, configured: PeerAddresses, position: Callable[[], Position]) -> None:
+        self._configured = configured
+        self._of_chain = configured.empty_copy()
+        self._position = position
+        self._expected: set[PeerID] = set()
+        self._heard: dict[PeerID, PeerAddresses] = {}
+        self._confirmed: set[PeerID] = set()
+        self._strangers: dict[PeerID, SocketAddress] = {}
+        self.answering: set[PeerID] = set()
+
+    def start(self, reactor: Reactor, family: int) -> None:
+        """Resolve host names in *family*, and keep refreshing them on *reactor*."""
+        self._configured.start(reactor, family)
+        self._of_chain.start(reactor, family)
+
+    def stop(self) -> None:
+        """Stop resolving names."""
+        self._configured.stop()
+        self._of_chain.stop()
+
+    def doubt(self) -> None:
+        """Resolve the names again soon: a peer may have moved."""
+        self._configured.doubt()
+        self._of_chain.doubt()
+
+    def follow(self, charter: Charter, own: PeerID) -> None:
+        """Take the addresses in *charter*. Removed members keep theirs, to learn of the removal."""
+        told = {m.uid: address_or_none(m.peer) for m in charter.members if m.uid != own}
+        changed = self._of_chain.update({uid: at for uid, at in told.items() if at is not None})
+        self._expected = {member.uid for member in charter.members if not member.birth}
+        self._confirmed -= changed
+        for uid in changed | self._expected:
+            self._heard.pop(uid, None)
+        self._strangers.clear()
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def destinations(self, uid: PeerID) -> tuple[SocketAddress, ...]:
+        """Return where to send messages to *uid*: several addresses while it is in doubt."""
+        heard = self._heard.get(uid)
+        if heard is not None and uid not in self._strangers:
+            return heard.known[uid][:1]
+        found = [at for source in self._sources(uid) for at in source.known.get(uid, ())[:1]]
+        if uid in self._strangers:
+            found.append(self._strangers[uid])
+        return tuple(dict.fromkeys(found))
+
+    def trouble(self, uid: PeerID) -> str:
+        """Explain why *uid* has no destination."""
+        return next(iter(self._sources(uid)), self._configured).trouble(uid)
+
+    def address_of(self, uid: PeerID) -> Address | None:
+        """Return the address of *uid* as it is written; None if neither source has one."""
+        source = self._heard.get(uid) or next(iter(self._sources(uid)), None)
+        return None if source is None else source.written(uid)
+
+    # -- receiving ---------------------------------------------------------------------------------
+
+    def knows(self, envelope: Envelope, host: str, port: int | None) -> bool:
+        """Tell whether the sender of *envelope* lives at *host* and *port*; None is any port."""
+        uid = envelope.sender
+        heard = self._heard.get(uid)
+        if heard is None or not heard.has(uid, host, port):
+            found = [source for source in self._sources(uid) if source.has(uid, host, port)]
+            is_rival = uid in self._confirmed and not envelope.chain_id
+            if not found or (is_rival and found[0] is self._configured):
+                return False
+            # Without a port, it may be open which of two addresses is in use.
+            if port is not None or len(found) == 1:
+                self._heard[uid] = found[0]
+                if found[0] is self._of_chain:
+                    self._confirmed.add(uid)
+        if port is not None:
+            self._strangers.pop(uid, None)
+        return True
+
+    def meets_stranger(self, envelope: Envelope, host: str, port: int | None) -> bool:
+        """
+        Tell whether a sender that is not known at its address may know better; if so, note it.
+
+        It must keep a chain. If its name is known, that must be a later state of this server's own
+        chain, unless there is none: otherwise it is the one that is out of date. The *port* is None
+        for most messages on a stream, which count once another has told it.
+        """
+        uid = envelope.sender
+        chain_id, instance = self._position()
+        is_ahead = envelope.chain_id == chain_id and envelope.instance > instance
+        may_know_better = is_ahead or not chain_id or not self._sources(uid)
+        if not (envelope.chain_id and may_know_better and uid != envelope.receiver):
+            return False
+        if port is None:
+            return uid in self._strangers and self._strangers[uid][0] == host
+        if uid not in self._strangers and len(self._strangers) >= STRANGERS_MAX:
+            return False
+        if self._strangers.get(uid) != (host, port):
+            self._strangers[uid] = (host, port)
+            self.answering.discard(uid)
+        return True
+
+    def is_known_host(self, host: str) -> bool:
+        """Tell whether some peer, or a stranger that answers, has the address *host*."""
+        strangers = tuple(at for uid, at in self._strangers.items() if uid in self.answering)
+        known = (*self._configured.known.values(), *self._of_chain.known.values(), strangers)
+        return any(host == each for found in known for each, _ in found)
+
+    def _sources(self, uid: PeerID) -> list[PeerAddresses]:
+        """Return the sources that count for *uid*, the chain first."""
+        sources = [source for source in (self._of_chain, self._configured) if uid in source]
+        return sources[:1] if uid in self._expected else sources

@@ -1,0 +1,45 @@
+"""The reasons for dropping a peer message, and the transports' interface to the messenger."""
+
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Protocol, TypeAlias
+
+from multipaxos.runtime.peers.resolver import SocketAddress
+
+Arrived: TypeAlias = tuple[bytes, SocketAddress]
+"""A message, and where it came from."""
+
+
+class Refusal(StrEnum):
+    """Why a message, or a connection for messages, was dropped."""
+
+    UNSEALED = "unsealed"
+    UNKNOWN_KEY = "unknown key"
+    BROKEN_SEAL = "broken seal"
+    MALFORMED = "malformed"
+    OTHER_CLUSTER = "other cluster"
+    OTHER_RECEIVER = "other receiver"
+    UNKNOWN_SENDER = "unknown sender"
+    WRONG_ADDRESS = "wrong address"
+    WRONG_SPEAKER = "wrong speaker"
+    LATE_ANSWER = "late answer"
+    CROWDED = "too many connections"
+    UNSENDABLE = "unsendable"
+    UNREACHABLE = "unreachable"
+    DISPLACED = "displaced"
+
+
+class Arrivals(Protocol):
+    """What the TCP connections between servers need of their messenger."""
+
+    def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
+        """Deliver or refuse the messages that *arrived*."""
+
+    def seal(self, text: bytes, receiver: str) -> list[bytes]:
+        """Seal *text* for *receiver*; during key rotation there may be several copies."""
+
+    def is_known_host(self, host: str) -> bool:
+        """Return whether some other server of the cluster has the address *host*."""
+
+    def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
+        """Count and report a dropped message from or to *where*."""

@@ -1,0 +1,75 @@
+"""
+Framing for TCP: each message is prefixed with its length in four big-endian bytes.
+
+Twisted's Int32StringReceiver reads the same format, but copies its whole buffer for each chunk that
+arrives: a 64 MiB frame would block the server for 15 seconds.
+"""
+
+import struct
+
+from multipaxos.runtime.peers.seals import SEAL_BYTES
+
+DATAGRAM_BYTES_MAX = 65_507
+"""The largest UDP payload over IPv4: 65,535 bytes minus the IP (20) and UDP (8) headers."""
+MESSAGE_BYTES_MAX = 80 * 2**20
+"""
+The size limit of a message, excluding its seal.
+
+It fits a catch-up with the largest value and the longest result in every session.
+"""
+
+FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + SEAL_BYTES
+
+_LENGTH = struct.Struct("!I")
+
+
+class FrameTooLongError(Exception):
+    """A frame's announced length exceeds the limit."""
+
+
+def header(message: bytes) -> bytes:
+    """Return the length prefix for *message*."""
+    assert len(message) <= FRAME_BYTES_MAX
+    return _LENGTH.pack(len(message))
+
+
+class FrameReader:
+    """
+    Splits a byte stream into messages.
+
+    State: the unconsumed bytes. Memory grows with the bytes received, not with the announced
+    length.
+    """
+
+    def __init__(self) -> None:
+        """Start with an empty buffer."""
+        self._buffer = bytearray()
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of what has not been returned yet."""
+        return len(self._buffer)
+
+    def feed(self, received: bytes) -> None:
+        """Add the bytes that were *received*."""
+        self._buffer += received
+
+    def next_message(self) -> bytes | None:
+        """
+        Return the next message, or None while it is not complete.
+
+        Raises FrameTooLongError as soon as a length above FRAME_BYTES_MAX is read; nothing after
+        it can be read.
+        """
+        if len(self._buffer) < _LENGTH.size:
+            return None
+        (length,) = _LENGTH.unpack_from(self._buffer)
+        if length > FRAME_BYTES_MAX:
+            raise FrameTooLongError(f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}")
+        end = _LENGTH.size + length
+        if len(self._buffer) < end:
+            return None
+        with memoryview(self._buffer) as whole:
+            message = bytes(whole[_LENGTH.size : end])
+        del self._buffer[:end]
+        return message

@@ -1,0 +1,332 @@
+"""
+The messenger of a real server: small messages over UDP, large ones (or all) over TCP.
+
+Both transports use the host and port of the configured peer address.
+"""
+
+import socket
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from random import Random, SystemRandom
+from typing import Any
+
+from twisted.internet.error import CannotListenError
+from twisted.internet.protocol import DatagramProtocol
+from typing_extensions import override
+
+from composable_paxos import Accept, Prepare
+from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
+from multipaxos.configuration.config import Address, Config
+from multipaxos.machines.charter import Charter
+from multipaxos.runtime.codec import (
+    MalformedDatagramError,
+    decode_envelope,
+    encode_envelope,
+    templates,
+)
+from multipaxos.runtime.loop.reactor import Reactor
+from multipaxos.runtime.peers.address_book import AddressBook
+from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
+from multipaxos.runtime.peers.questions import Questions, port_in
+from multipaxos.runtime.peers.readiness import Position
+from multipaxos.runtime.peers.resolver import PeerAddresses, SocketAddress, look_up_own
+from multipaxos.runtime.peers.seals import MARK, SealError, Seals
+from multipaxos.runtime.peers.stream_port import StreamPort
+from multipaxos.runtime.peers.stream_sender import Message, StreamSender
+
+BUFFER_BYTES = 4 * 2**20
+"""The requested socket buffer size; the system may grant less. Datagrams that overflow are lost."""
+PACKET_BYTES_MAX = 65_536
+"""Larger than any valid datagram, so that an oversized one is detected instead of truncated."""
+AT_ONCE_MAX = 64
+"""The limit on datagrams read per reactor turn, so that other sockets are not starved."""
+
+
+_MARKED = (WhereAreYou, IAmAt)
+
+
+class ListenError(Exception):
+    """The configured address cannot be listened on; the message says why."""
+
+
+class PeerMessenger:
+    """
+    Sends and receives envelopes as the server *uid* of the cluster in *config*.
+
+    *on_envelopes* receives incoming messages in batches. With *tcp_only* the messenger sends no
+    datagrams but still accepts them, so servers need not agree on this setting.
+
+    An incoming message must be well-formed, belong to this cluster, be addressed to this server,
+    and come in its sender's own name, from an address that the *address book* accepts; *position*
+    returns this server's chain and link for that, and *ask* has it ask a stranger where it is. This
+    keeps out stray messages. With a cluster key, the *seals* also keep out attackers: a message
+    without a valid seal is not even parsed.
+
+    State: counts of *refused* messages by reason, including those that could not be sent. A refusal
+    never raises or stops the server; *on_refused* receives the reason and the remote address.
+    """
+
+    def __init__(  # noqa: PLR0913 - its callbacks and options
+        self,
+        config: Config,
+        uid: str,
+        on_envelopes: Callable[[Sequence[Envelope]], None],
+        on_refused: Callable[[str, str], None],
+        *,
+        position: Callable[[], Position] = lambda: ("", 0),
+        ask: Callable[[str], None] = lambda _: None,
+        addresses: PeerAddresses | None = None,
+        tcp_only: bool = False,
+        uses_templates: bool = False,
+        rng: Random | None = None,
+    ) -> None:
+        self._uid = uid
+        self._own = config.server(uid).peer
+        configured = addresses or PeerAddresses(
+            {peer: server.peer for peer, server in config.servers.items() if peer != uid}
+        )
+        self.address_book = AddressBook(configured, position)
+        self._cluster = config.cluster
+        self._encode = templates.encode_envelope if uses_templates else encode_envelope
+        self._decode = templates.decode_envelope if uses_templates else decode_envelope
+        self.seals = Seals(config.cluster, uid)
+        self._questions = Questions(self._own.port)
+        self._on_envelopes = on_envelopes
+        self._on_refused = on_refused
+        self._ask = ask
+        self.refused: Counter[Refusal] = Counter()
+        self.udp = Datagrams(self)
+        self.stream_port = StreamPort(self)
+        self._stream_sender = StreamSender(self, rng or SystemRandom())
+        self._datagram_bytes_max = 0 if tcp_only else DATAGRAM_BYTES_MAX
+
+    def listen(self, reactor: Reactor, address: Address | None = None) -> None:
+        """
+        Start listening on *address*, or raise ListenError.
+
+        The default is the configured peer address.
+        """
+        address = address or self._own
+        transport = "UDP"
+        try:
+            family, own = look_up_own(address)
+            self.udp.listen(reactor, own)
+            transport = "TCP"
+            self.stream_port.listen(reactor, own)
+        except (OSError, CannotListenError) as error:
+            self.udp.close()
+            raise ListenError(
+                f"server {self._uid} cannot listen on {transport} {address}: "
+                f"{why_not_listening(error)}"
+            ) from error
+        self._stream_sender.start(reactor, own[0])
+        self.address_book.start(reactor, family)
+
+    def close(self) -> None:
+        """Stop receiving and sending."""
+        self.address_book.stop()
+        self._stream_sender.close()
+        self.stream_port.close()
+        self.udp.close()
+
+    def follow(self, charter: Charter) -> None:
+        """Take the addresses of the chain's members from its *charter*."""
+        self.address_book.follow(charter, self._uid)
+
+    def send(self, envelope: Envelope) -> None:
+        """Send *envelope*, or count it as refused. Never raises."""
+        receiver = envelope.receiver
+        addresses = self.address_book.destinations(receiver)
+        if not addresses:
+            reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
+            self.refuse(Refusal.UNREACHABLE, reason, receiver)
+            return
+        if isinstance(envelope.message, _MARKED):
+            envelope = self._questions.marked(envelope)
+        try:
+            text = self._encode(envelope)
+        except MalformedDatagramError as error:
+            self.refuse(Refusal.UNSENDABLE, f"cannot be sent: {error}", addresses[0])
+            return
+        if len(text) + self.seals.extra_bytes <= self._datagram_bytes_max:
+            for datagram in self.seals.seal(text, receiver) if self.seals.extra_bytes else (text,):
+                for address in addresses:
+                    self.udp.send(datagram, receiver, address)
+        elif len(text) <= MESSAGE_BYTES_MAX:
+            # A catch-up supersedes any earlier one.
+            message = Message(text=text, supersedes=isinstance(envelope.message, CatchUp))
+            self._stream_sender.send(message, receiver, *addresses)
+        else:
+            reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
+            self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
+
+    def seal(self, text: bytes, receiver: str) -> list[bytes]:
+        """Seal *text* for *receiver*; during key rotation there may be several copies."""
+        return self.seals.seal(text, receiver)
+
+    def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
+        """
+        Deliver or refuse the messages that *arrived*, each with its source address.
+
+        A message that came *by stream* may be longer than a datagram, and from any port.
+        """
+        envelopes = []
+        for message, source in arrived:
+            envelope = self._open(message, source, by_stream=by_stream)
+            if envelope is not None:
+                envelopes.append(envelope)
+        if envelopes:
+            self._on_envelopes(envelopes)
+
+    def is_known_host(self, host: str) -> bool:
+        """Return whether some other server of the cluster has the address *host*."""
+        return self.address_book.is_known_host(host)
+
+    def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
+        """Count and report a dropped message from or to *where*."""
+        self.refused[refusal] += 1
+        if refusal is Refusal.WRONG_ADDRESS:
+            self.address_book.doubt()
+        text = where if isinstance(where, str) else str(Address(host=where[0], port=where[1]))
+        self._on_refused(reason, text)
+
+    def _open(self, message: bytes, source: SocketAddress, *, by_stream: bool) -> Envelope | None:
+        """Return the envelope in *message*, or None if it is refused."""
+        if len(message) > DATAGRAM_BYTES_MAX and not by_stream:
+            reason = f"malformed datagram: {len(message)} bytes, more than {DATAGRAM_BYTES_MAX}"
+            self.refuse(Refusal.MALFORMED, reason, source)
+            return None
+        try:
+            is_bare = not (self.seals.extra_bytes or message.startswith(MARK))
+            text, key = (message, None) if is_bare else self.seals.open(message)
+            envelope = self._decode(text)
+        except SealError as error:
+            self.refuse(error.refusal, str(error), source)
+            return None
+        except MalformedDatagramError as error:
+            self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
+            return None
+        fault = self._find_fault(envelope, source, by_stream=by_stream)
+        if fault is not None:
+            self.refuse(*fault, source)
+            return None
+        if not is_bare:
+            self.seals.note(envelope.sender, key)
+        if not isinstance(envelope.message, _MARKED):
+            return envelope
+        unmarked = self._questions.unmarked(envelope)
+        if unmarked is None:
+            reason = f"an answer of {envelope.sender} to a question from before this start"
+            self.refuse(Refusal.LATE_ANSWER, reason, source)
+        return unmarked
+
+    def _find_fault(
+        self, envelope: Envelope, source: SocketAddress, *, by_stream: bool
+    ) -> tuple[Refusal, str] | None:
+        if envelope.cluster != self._cluster:
+            return Refusal.OTHER_CLUSTER, f"a message from another cluster, {envelope.cluster}"
+        if envelope.receiver != self._uid:
+            return Refusal.OTHER_RECEIVER, f"a message to {envelope.receiver}, not {self._uid}"
+        sender = envelope.sender
+        if not self._is_heard(envelope, source, by_stream=by_stream):
+            where = self.address_book.address_of(sender)
+            if where is None:
+                return Refusal.UNKNOWN_SENDER, f"{sender} is not another server of this cluster"
+            return Refusal.WRONG_ADDRESS, f"{sender} sends from {where}, not from this address"
+        message = envelope.message
+        if isinstance(message, Prepare | Accept):
+            speaker = message.proposal_id.uid
+        else:
+            speaker = getattr(message, "acceptor", sender)
+        if speaker != sender:
+            return Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}"
+        return None
+
+    def _is_heard(self, envelope: Envelope, source: SocketAddress, *, by_stream: bool) -> bool:
+        book, host = self.address_book, source[0]
+        port = port_in(envelope) if by_stream else source[1]
+        if book.knows(envelope, host, port):
+            return True
+        if book.meets_stranger(envelope, host, port) and self._vet(envelope):
+            return True
+        # Behind a proxy, a peer's own port is not the one that we know.
+        return by_stream and book.knows(envelope, host, None)
+
+    def _vet(self, envelope: Envelope) -> bool:
+        """
+        Tell whether to hear a stranger: only its questions, until it has answered one of ours.
+
+        So no stray datagram can change a server's state.
+        """
+        book, uid = self.address_book, envelope.sender
+        book.doubt()
+        if isinstance(envelope.message, IAmAt) and self._questions.unmarked(envelope) is not None:
+            book.answering.add(uid)
+        if uid in book.answering:
+            return True
+        self._ask(uid)
+        return isinstance(envelope.message, WhereAreYou)
+
+
+class Datagrams(DatagramProtocol):
+    """Sends datagrams, and passes incoming ones to *arrivals*."""
+
+    def __init__(self, arrivals: Arrivals) -> None:
+        self._arrivals = arrivals
+        self._port: Any = None
+        self._socket: socket.socket | None = None
+
+    def listen(self, reactor: Reactor, own: SocketAddress) -> None:
+        """Start listening on *own*, or raise OSError or CannotListenError."""
+        host, port = own
+        self._port = reactor.listenUDP(port, self, interface=host, maxPacketSize=PACKET_BYTES_MAX)
+        self._port.maxThroughput = 1  # We drain the socket ourselves, then yield.
+        handle = self._socket = self._port.getHandle()
+        for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
+            with suppress(OSError):
+                handle.setsockopt(socket.SOL_SOCKET, option, BUFFER_BYTES)
+
+    def close(self) -> None:
+        """Stop receiving and sending."""
+        port, self._port, self._socket = self._port, None, None
+        if port is not None:
+            port.stopListening()
+
+    def send(self, datagram: bytes, receiver: str, address: SocketAddress) -> None:
+        """Send *datagram* to *receiver* at *address*, or count it as refused."""
+        reason = "the socket is closed"
+        if self._socket is not None:
+            try:
+                # Twisted's transport would parse the address four times first.
+                self._socket.sendto(datagram, address)
+            except OSError as error:
+                reason = error.strerror or str(error)
+            else:
+                return
+        sentence = f"cannot reach {receiver}: {reason}"
+        self._arrivals.refuse(Refusal.UNREACHABLE, sentence, address)
+
+    @override
+    def datagramReceived(self, datagram: bytes, addr: SocketAddress) -> None:
+        """
+        Handle *datagram* together with those queued behind it. Called by the reactor.
+
+        Messages pile up while a server saves. If each caused its own save, a server with a slow
+        disk would never catch up.
+        """
+        arrived = [(datagram, addr)]
+        try:
+            while self._socket is not None and len(arrived) < AT_ONCE_MAX:
+                text, source = self._socket.recvfrom(PACKET_BYTES_MAX)
+                arrived.append((text, source[:2]))
+        except OSError:
+            pass  # Nothing more waits.
+        self._arrivals.receive(arrived)
+
+
+def why_not_listening(error: OSError | CannotListenError) -> str:
+    """Return the operating system's reason why listening failed."""
+    cause = error.socketError if isinstance(error, CannotListenError) else error
+    return (cause.strerror if isinstance(cause, OSError) else None) or str(cause)

@@ -1,0 +1,130 @@
+"""
+Seals on peer messages: without the key, nobody can read or forge one.
+
+A sealed message is::
+
+    MPX1 | name of the key, 4 bytes | nonce, 12 bytes | text, encrypted | tag, 16 bytes
+
+The associated data is the cluster's name and the receiver, both known to the receiver before it
+decrypts. The sender is inside the text. Each receiver therefore needs its own seal, which costs
+nothing extra, because each text already names a single receiver.
+"""
+
+from typing import TYPE_CHECKING
+
+from multipaxos.configuration.cluster_key import NAME_BYTES, NO_KEY, ClusterKey, Keys
+from multipaxos.runtime.peers.arrivals import Refusal
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.peers.cipher import Cipher
+
+MARK = b"MPX1"
+"""No JSON text starts with these bytes."""
+NONCE_BYTES = 12
+TAG_BYTES = 16
+_HEAD_BYTES = len(MARK) + NAME_BYTES
+SEAL_BYTES = _HEAD_BYTES + NONCE_BYTES + TAG_BYTES
+"""The size overhead of a seal."""
+TRIED_BYTES_MAX = 65_507
+"""Longer messages are not duplicated to probe for a newer key."""
+
+
+class SealError(Exception):
+    """A message has no valid seal; *refusal* classifies the reason."""
+
+    def __init__(self, refusal: Refusal, reason: str) -> None:
+        super().__init__(reason)
+        self.refusal = refusal
+
+
+class Seals:
+    """
+    Seals messages as the server *uid* of *cluster*, and opens those that are sealed for it.
+
+    During key rotation, servers get a new key at different times. So each message is sealed with
+    the newest key that its receiver has been seen to use. Once per turn (about a second), a copy
+    also goes out under each newer key. A peer that has that key sees a duplicate and replies with
+    the key; other peers drop the copy. Paxos tolerates both duplication and loss.
+
+    State: the valid *keys*; the newest key that each peer has used, overall and in this turn; and
+    the peers that were sent copies in this turn.
+    """
+
+    def __init__(self, cluster: str, uid: str, keys: Keys = NO_KEY) -> None:
+        """Begin with *keys*."""
+        self._cluster = cluster
+        self._own_binding = self._binding(uid)
+        self._used: dict[str, ClusterKey | None] = {}
+        self._used_now: dict[str, ClusterKey | None] = {}
+        self._tried: set[str] = set()
+        self.take(keys)
+
+    def take(self, keys: Keys) -> None:
+        """Switch to *keys*; raise ConfigError if they cannot be used."""
+        self._ciphers = _ciphers_of(keys)
+        self.keys = keys
+        self.extra_bytes = 0 if keys == NO_KEY else SEAL_BYTES
+        """How much longer a seal makes a message; 0 if there is no key."""
+
+    def turn(self) -> None:
+        """Start a new turn, following any peer that has reverted to an older key."""
+        self._used |= self._used_now
+        self._used_now.clear()
+        self._tried.clear()
+
+    def seal(self, text: bytes, receiver: str) -> list[bytes]:
+        """Seal *text* for *receiver*; a short text may also get copies under newer keys."""
+        keys = self.keys
+        if len(keys) > 1:
+            place = self._place(self._used.get(receiver))
+            newer = keys[place + 1 :]
+            keys = keys[place : place + 1]
+            if newer and len(text) <= TRIED_BYTES_MAX and receiver not in self._tried:
+                self._tried.add(receiver)
+                keys += newer
+        return [text if key is None else self._sealed(text, receiver, key) for key in keys]
+
+    def open(self, message: bytes) -> tuple[bytes, ClusterKey | None]:
+        """Return the text of *message* and its key; raise SealError if the seal is invalid."""
+        if not message.startswith(MARK):
+            if self.keys[0] is None:
+                return message, None
+            raise SealError(Refusal.UNSEALED, "a message without a seal")
+        name = message[len(MARK) : _HEAD_BYTES]
+        if name not in self._ciphers:
+            reason = f"a message sealed with key {name.hex()}, which this server does not have"
+            raise SealError(Refusal.UNKNOWN_KEY, reason)
+        key, cipher = self._ciphers[name]
+        text = cipher.decrypt(message[_HEAD_BYTES:], self._own_binding)
+        if text is None:
+            reason = (
+                "a message with a broken seal: damaged, forged, or for another server or cluster"
+            )
+            raise SealError(Refusal.BROKEN_SEAL, reason)
+        return text, key
+
+    def note(self, sender: str, key: ClusterKey | None) -> None:
+        """Note that *sender* has used *key*."""
+        if len(self.keys) > 1:
+            for used in (self._used, self._used_now):
+                if sender not in used or self._place(used[sender]) < self._place(key):
+                    used[sender] = key
+
+    def _place(self, key: ClusterKey | None) -> int:
+        return self.keys.index(key) if key in self.keys else 0
+
+    def _sealed(self, text: bytes, receiver: str, key: ClusterKey) -> bytes:
+        name = bytes.fromhex(key.name)
+        return MARK + name + self._ciphers[name][1].encrypt(text, self._binding(receiver))
+
+    def _binding(self, receiver: str) -> bytes:
+        return f"{self._cluster}/{receiver}".encode()
+
+
+def _ciphers_of(keys: Keys) -> dict[bytes, tuple[ClusterKey, "Cipher"]]:
+    """Return each key with its cipher, indexed by the key's name on the wire."""
+    if keys == NO_KEY:
+        return {}
+    from multipaxos.runtime.peers.cipher import Cipher  # noqa: PLC0415 - slow import
+
+    return {bytes.fromhex(key.name): (key, Cipher(key.secret)) for key in keys if key}

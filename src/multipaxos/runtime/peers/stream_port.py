@@ -1,0 +1,135 @@
+"""The TCP port for peers, which receives the messages that are not sent as datagrams."""
+
+from typing import Any, cast
+
+from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.python.failure import Failure
+from typing_extensions import override
+
+from multipaxos.runtime.loop.reactor import DelayedCall, Reactor, TcpTransport
+from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
+from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, FrameReader, FrameTooLongError
+from multipaxos.runtime.peers.resolver import SocketAddress
+
+CONNECTIONS_MAX = 64
+"""Two for each of at most eight peers, plus room for stale connections from crashed servers."""
+STRANGERS_MAX = 8
+"""The limit on connections from unknown hosts, which may be members that were added since."""
+SILENCE_SECONDS_MAX = 300.0
+"""The idle timeout of a connection."""
+
+READ_BYTES = 2 * 2**20
+"""How much is read at a time. With Twisted's 64 KiB, a large value takes many turns."""
+
+
+class StreamPort(Factory):
+    """
+    Accepts receive-only connections from peers.
+
+    State: the open *connections*. Each buffers a partial message, so their number is limited.
+    Unknown hosts get only a few, for short messages.
+    """
+
+    noisy = False
+
+    def __init__(self, arrivals: Arrivals, *, connections_max: int = CONNECTIONS_MAX) -> None:
+        """Pass incoming messages to *arrivals*; allow at most *connections_max* connections."""
+        self.arrivals = arrivals
+        self.connections: set[StreamConnection] = set()
+        self.connections_max = connections_max
+        self._port: Any = None
+        self._reactor: Reactor | None = None
+
+    def listen(self, reactor: Reactor, own: SocketAddress) -> None:
+        """Start listening on *own*, or raise OSError or CannotListenError."""
+        host, port = own
+        self._reactor = reactor
+        self._port = reactor.listenTCP(port, self, interface=host)
+
+    def close(self) -> None:
+        """Stop listening, and close all connections."""
+        port, self._port = self._port, None
+        if port is not None:
+            port.stopListening()
+        for connection in tuple(self.connections):
+            connection.abort()
+
+    @override
+    def buildProtocol(self, addr: Any) -> Protocol | None:
+        """Return a connection for *addr*, or None to refuse it."""
+        source = (addr.host, addr.port)
+        strangers = sum(connection.is_stranger for connection in self.connections)
+        if strangers >= STRANGERS_MAX and not self.arrivals.is_known_host(addr.host):
+            reason = "a connection from an address that no other server of this cluster has"
+            self.arrivals.refuse(Refusal.WRONG_ADDRESS, reason, source)
+            return None
+        if len(self.connections) >= self.connections_max:
+            reason = f"more than {self.connections_max} connections"
+            self.arrivals.refuse(Refusal.CROWDED, reason, source)
+            return None
+        assert self._reactor is not None, "connections arrive only while listening"
+        return StreamConnection(self, source, self._reactor)
+
+
+class StreamConnection(Protocol):
+    """One connection from a peer. State: the partly received message."""
+
+    def __init__(self, port: StreamPort, source: SocketAddress, reactor: Reactor) -> None:
+        """Create a connection from *source* to *port*, not yet connected."""
+        self._stream_port = port
+        self._source = source
+        self._reactor = reactor
+        self._reader = FrameReader()
+        self._time_out: DelayedCall | None = None
+
+    @property
+    def is_stranger(self) -> bool:
+        """Whether no known server has the host at the other end."""
+        return not self._stream_port.arrivals.is_known_host(self._source[0])
+
+    @override
+    def connectionMade(self) -> None:
+        """Register the connection."""
+        self._stream_port.connections.add(self)
+        cast("Any", self.transport).bufferSize = READ_BYTES
+        self._restart_time_out()
+
+    @override
+    def dataReceived(self, data: bytes) -> None:
+        """Buffer *data* and deliver the complete messages."""
+        self._restart_time_out()
+        self._reader.feed(data)
+        arrivals = self._stream_port.arrivals
+        arrived: list[Arrived] = []
+        try:
+            while (message := self._reader.next_message()) is not None:
+                arrived.append((message, self._source))
+        except FrameTooLongError as error:
+            arrivals.receive(arrived, by_stream=True)
+            arrivals.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", self._source)
+            self.abort()
+        else:
+            arrivals.receive(arrived, by_stream=True)
+            if self._reader.buffered_bytes > DATAGRAM_BYTES_MAX and self.is_stranger:
+                reason = "a long message from an address that no other server of this cluster has"
+                arrivals.refuse(Refusal.WRONG_ADDRESS, reason, self._source)
+                self.abort()
+
+    @override
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        """Unregister the connection, discarding any partial message."""
+        self._stop_time_out()
+        self._stream_port.connections.discard(self)
+
+    def abort(self) -> None:
+        """Close now."""
+        self._stop_time_out()
+        cast("TcpTransport", self.transport).abortConnection()
+
+    def _restart_time_out(self) -> None:
+        self._stop_time_out()
+        self._time_out = self._reactor.callLater(SILENCE_SECONDS_MAX, self.abort)
+
+    def _stop_time_out(self) -> None:
+        if self._time_out is not None and self._time_out.active():
+            self._time_out.cancel()

@@ -1,0 +1,1 @@
+"""Turns the bytes of a request into an action, and results into replies."""

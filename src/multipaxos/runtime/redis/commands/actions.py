@@ -1,0 +1,325 @@
+"""A client's session, the server's role, and the actions that a connection can perform."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple, TypeAlias
+
+from multipaxos.chain.links import RequestID
+from multipaxos.configuration.address import Address
+from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.runtime.node.change_log import Position
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.resp import Encoding
+from multipaxos.runtime.redis.commands.script_messages import Call, Compile
+
+TELLING_STATUS = frozenset({"TYPE"})
+"""Commands that reply with a simple string, like ``OK``, instead of a bulk string."""
+
+DRAWN = frozenset({"RANDOMKEY"})
+"""Commands that need a random number, which must be the same on all servers."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Session:
+    """
+    The per-connection state that commands can read or change.
+
+    *number* counts connections from 1 since the server started; *peer* and *own* are the remote and
+    local addresses. A client *is trusted* once it has authenticated, or if there is no password.
+    Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets *is_spoilt*.
+    *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
+    *transaction_bytes* is the size of the conditions and the queue. The client is subscribed to
+    *channels*, and to those that match *patterns*.
+    """
+
+    number: int = 0
+    peer: str = ""
+    own: str = ""
+    is_trusted: bool = True
+    encoding: Encoding = field(default_factory=Encoding)
+    queued: "Queued | None" = None
+    is_spoilt: bool = False
+    watched: Mapping[str, Command] | None = field(default_factory=dict)
+    transaction_bytes: int = 0
+    channels: tuple[str, ...] = ()
+    patterns: tuple[str, ...] = ()
+    name: str = ""
+    library_name: str = ""
+    library_version: str = ""
+
+    @property
+    def subscriptions(self) -> int:
+        """The number of channels and patterns."""
+        return len(self.channels) + len(self.patterns)
+
+    @property
+    def is_only_listening(self) -> bool:
+        """Whether the client could not tell a command's reply from a message, as in RESP2."""
+        return bool(self.channels or self.patterns) and self.encoding.version < resp.NEWER_VERSION
+
+    def begun_anew(self, *, is_trusted: bool) -> "Session":
+        """Return the session as it was when the connection was made."""
+        return replace(
+            self,
+            is_trusted=is_trusted,
+            encoding=Encoding(),
+            channels=(),
+            patterns=(),
+            name="",
+            library_name="",
+            library_version="",
+        ).without_transaction()
+
+    def without_transaction(self) -> "Session":
+        """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
+        return replace(self, queued=None, is_spoilt=False, watched={}, transaction_bytes=0)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rules:
+    """
+    The settings shared by a server's clients: the state *machine* and the limits.
+
+    Each argument may take up to *value_bytes_max* bytes as JSON. If *password* is None, clients
+    need not authenticate. *names* maps the common spellings of the machine's commands to their
+    canonical names.
+    """
+
+    machine: StateMachine
+    value_bytes_max: int
+    password: str | None = field(default=None, repr=False)
+    connections_max: int = 0
+    names: Mapping[bytes, str] = field(init=False, repr=False)
+
+    def __post_init__(self) -> None:
+        """Index the machine's commands by their upper-case and lower-case names."""
+        plain = self.machine.forms.keys() - TELLING_STATUS - DRAWN
+        cases = {written.encode(): name for name in plain for written in (name, name.lower())}
+        object.__setattr__(self, "names", cases)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Role:
+    """
+    A server's role: it either proposes requests itself or forwards them to a master.
+
+    *master* is the master's client address, or None if no other server is master. *is_followed*
+    holds while its lease is respected. *link* is the newest link that the server knows.
+    """
+
+    link: int
+    master: Address | None = None
+    is_followed: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Say:
+    """Reply at once."""
+
+    reply: resp.Reply
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Become:
+    """Switch to *session*, and send *reply*, which is in that session's encoding."""
+
+    session: Session
+    reply: resp.Reply
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Welcome:
+    """Switch to *session*, and send the reply to HELLO."""
+
+    session: Session
+
+
+class Propose(NamedTuple):
+    """
+    Hand *command* to the protocol; when it is chosen, reply with its result in *encoding*.
+
+    If *encoding* is None, the reply also includes the link and preserves the result's exact type.
+
+    If *request_id* is None, the connection assigns one. *since*, if the client supplies it, is the
+    earliest link that could contain the request.
+    """
+
+    request_id: RequestID | None
+    command: Command
+    encoding: Encoding | None
+    since: int | None = None
+
+
+class Evaluate(NamedTuple):
+    """Perform *step* with a script: its *source*, or the cached one if that is None."""
+
+    step: Call | Compile
+    source: bytes | None
+
+    @property
+    def size(self) -> int:
+        """About how many bytes the request has."""
+        arguments = self.step.arguments if isinstance(self.step, Call) else ()
+        return len(self.source or b"") + len(arguments) + sum(map(len, arguments))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadStale:
+    """Reply with the result of *command* on this server's local state, however stale."""
+
+    command: Command
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Watch:
+    """
+    Dedicate the connection to streaming the changes after *position*.
+
+    The watch covers *key*, all keys that start with *prefix*, or everything.
+    """
+
+    position: Position
+    key: str | None
+    prefix: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class TellStatus:
+    """Reply with the server's status."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TellMembers:
+    """Reply with the chain's members and rules; with *asks_around*, also probe the members."""
+
+    asks_around: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GoOnAlone:
+    """Continue as the only member of *chain_id*, whose majority is permanently lost."""
+
+    chain_id: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TellHistory:
+    """Reply with the newest *count* links."""
+
+    count: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TellBackup:
+    """Start a backup and reply with a link that it covers; with *is_next*, send its next part."""
+
+    is_next: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TellInfo:
+    """Reply with these *sections* of INFO, or with all if the set is empty."""
+
+    sections: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TellClients:
+    """Reply with one line per connection, optionally only for those in *numbers*."""
+
+    numbers: frozenset[int] | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TellSentinel:
+    """Answer the Sentinel subcommand *question*, about *service* if given."""
+
+    question: str
+    service: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TellScripts:
+    """Reply which of these *digests* the script cache has."""
+
+    digests: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class FlushScripts:
+    """Empty the script cache."""
+
+
+@dataclass(frozen=True, slots=True)
+class TellRole:
+    """Reply with this server's role."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WatchKeys:
+    """Watch *keys* for a transaction by recording their fingerprints."""
+
+    keys: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Execute:
+    """Perform *actions* atomically, unless a watched key has changed."""
+
+    actions: tuple["Action", ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Greet:
+    """
+    Reply with the link in progress if this is server *uid* of *cluster*, or if *uid* is None.
+
+    Otherwise reply with this server's identity and close the connection.
+    """
+
+    cluster: str | None = None
+    uid: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Quit:
+    """Reply and close the connection."""
+
+    reply: resp.Reply
+
+
+Action: TypeAlias = (
+    Say
+    | Become
+    | Welcome
+    | Propose
+    | Evaluate
+    | ReadStale
+    | Watch
+    | TellStatus
+    | TellMembers
+    | GoOnAlone
+    | TellHistory
+    | TellBackup
+    | TellInfo
+    | TellClients
+    | TellRole
+    | TellSentinel
+    | TellScripts
+    | FlushScripts
+    | WatchKeys
+    | Execute
+    | Greet
+    | Quit
+)
+
+Queued: TypeAlias = tuple[()] | tuple["Queued", Action]
+"""Queued actions as a linked list, newest first, so that adding one takes constant time."""
+
+
+NO_MAJORITY = "too few servers answer to decide anything"
+"""The reason given for a CLUSTERDOWN error, or for an unknown outcome."""
+
+
+class RefusedError(Exception):
+    """The request is invalid; the message is the error reply."""

@@ -1,0 +1,328 @@
+"""
+Interprets client requests: bytes in, actions out, no I/O.
+
+Connection and server commands follow Redis. The state machine defines its own commands, and
+``MULTIPAXOS`` covers the rest.
+"""
+
+from collections import deque
+from collections.abc import Mapping, Sequence
+
+from multipaxos.machines.patterns import matcher
+from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
+from multipaxos.machines.state_machine import Command, CommandForm
+from multipaxos.machines.texts import text_of
+from multipaxos.machines.walks import WALKING
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import (
+    TELLING_STATUS,
+    Action,
+    Evaluate,
+    Propose,
+    Quit,
+    RefusedError,
+    Rules,
+    Say,
+    Session,
+)
+from multipaxos.runtime.redis.commands.command_table import (
+    Container,
+    Entry,
+    Request,
+    Table,
+    interpret_by,
+    shown,
+)
+from multipaxos.runtime.redis.commands.own_commands import MULTIPAXOS, machine_command
+from multipaxos.runtime.redis.commands.redis_commands import (
+    OPEN_TO_STRANGERS,
+    REDIS_COMMANDS,
+)
+from multipaxos.runtime.redis.commands.request_reader import (
+    LIMITS_OF_STRANGERS,
+    RequestError,
+    RequestReader,
+    TooLargeError,
+    limits_for,
+)
+from multipaxos.runtime.redis.commands.script_commands import SCRIPT_COMMANDS
+from multipaxos.runtime.redis.commands.script_messages import Call
+from multipaxos.runtime.redis.commands.sentinel import SENTINEL_COMMANDS
+from multipaxos.runtime.redis.commands.subscriptions import (
+    SUBSCRIPTION_COMMANDS,
+    check_for_listener,
+)
+from multipaxos.runtime.redis.commands.transactions import AT_ONCE, TRANSACTION_COMMANDS, queue
+
+_OF_BROWSERS = frozenset({"POST", "HOST:"})
+
+
+class Intake(RequestReader):
+    """
+    Reads actions, and finds those that may go through the chain together.
+
+    State, in addition to the reader's: the client's *session*, and the actions read *ahead*.
+    *bytes_max* is the size limit of a request.
+    """
+
+    def __init__(self, rules: Rules, session: Session) -> None:
+        """Start with an empty buffer, for a client with this *session*."""
+        self.rules = rules
+        self.ahead: deque[Action] = deque()
+        self._limits_of_trusted = limits_for(rules.value_bytes_max)
+        self.bytes_max = self._limits_of_trusted.request_bytes_max
+        super().__init__()
+        self.become(session)
+
+    def become(self, session: Session) -> None:
+        """Switch to *session*. Nothing may have been read ahead."""
+        self.session = session
+        self.limits = self._limits_of_trusted if session.is_trusted else LIMITS_OF_STRANGERS
+
+    def next_action(self) -> Action | None:
+        """Return the next action, or None if it is incomplete; a protocol error yields Quit."""
+        if self.ahead:
+            return self.ahead.popleft()
+        try:
+            request = self.next_request()
+        except TooLargeError as error:
+            return Say(reply=resp.error(f"REFUSED {error}"))
+        except RequestError as error:
+            return Quit(reply=resp.error(f"ERR {error}"))
+        if request is None:
+            return None
+        return interpret(request, session=self.session, rules=self.rules)
+
+    def gather(self, first: Propose) -> list[Propose]:
+        """
+        Return *first* and the following commands that can go through the chain with it.
+
+        These are pipelined commands without an id of their own. A read that scans all keys goes
+        alone, so that it delays nothing else.
+        """
+        gathered = [first]
+        if first.command[0] in WALKING:
+            return gathered
+        room = PIPELINE_CHARACTERS_MAX - _characters(first)
+        while first.encoding is not None and len(gathered) < PIPELINE_COMMANDS_MAX and room > 0:
+            action = self.next_action()
+            if (
+                not isinstance(action, Propose)
+                or action.encoding is None
+                or action.command[0] in WALKING
+            ):
+                self.put_back([action] if action else [])
+                break
+            gathered.append(action)
+            room -= _characters(action)
+        return gathered
+
+    def gather_scripts(self, first: Evaluate) -> list[Evaluate]:
+        """Return *first* and the calls of scripts that follow it. Those put back go one by one."""
+        gathered, room = [first], PIPELINE_CHARACTERS_MAX - first.size
+        if self.ahead or self.session.watched or not isinstance(first.step, Call):
+            return gathered
+        while len(self) and len(gathered) < PIPELINE_COMMANDS_MAX and room > 0:
+            action = self.next_action()
+            if not (isinstance(action, Evaluate) and isinstance(action.step, Call)):
+                self.put_back([action] if action else [])
+                break
+            gathered.append(action)
+            room -= action.size
+        return gathered
+
+    def put_back(self, actions: Sequence[Action]) -> None:
+        """Make *actions* the next ones."""
+        self.ahead.extendleft(reversed(actions))
+
+
+def _characters(propose: Propose) -> int:
+    return sum(map(len, propose.command))
+
+
+def interpret(request: Sequence[bytes], *, session: Session, rules: Rules) -> Action:
+    """
+    Return the action for *request*; an invalid request gets an error reply.
+
+    *session* describes the client, and *rules* the available commands.
+    """
+    is_ordinary = session.is_trusted and not session.is_only_listening
+    command = plain_command(request, rules) if is_ordinary else None
+    if command is not None:
+        propose = Propose(None, command, session.encoding)
+        return propose if session.queued is None else queue(propose, session)
+    name, *arguments = request
+    try:
+        action = _interpret(name, arguments, session, rules)
+    except RefusedError as refused:
+        action = Say(reply=resp.error(str(refused)))
+    if session.queued is None or shown(name).upper() in AT_ONCE:
+        return action
+    return queue(action, session)
+
+
+def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
+    """Return the state machine's command in *request*; None if it needs a closer look."""
+    name, whole = rules.names.get(request[0]), b"".join(request)
+    # As JSON, no character takes more bytes than a control character, which takes six.
+    if name is None or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
+        return None
+    # Nearly all requests are plain ASCII, which is decoded faster.
+    command = (name, *map(bytes.decode if whole.isascii() else text_of, request[1:]))
+    command = rules.machine.bounded(command, rules.value_bytes_max)
+    return command if rules.machine.refusal(command) is None else None
+
+
+def _interpret(name: bytes, arguments: Sequence[bytes], session: Session, rules: Rules) -> Action:
+    known = shown(name).upper()
+    if known in _OF_BROWSERS:
+        # A cross-protocol attack: a web page can make a browser send commands in an HTTP body.
+        return Quit(reply=b"")
+    if not session.is_trusted and known not in OPEN_TO_STRANGERS:
+        raise RefusedError("NOAUTH Authentication required.")
+    machine = rules.machine
+    if session.is_only_listening and (known in TABLE or known in machine.forms):
+        check_for_listener(known)
+    is_of_state = known in YIELDING and known in machine.forms and not machine.is_built_in
+    action = None if is_of_state else interpret_by(TABLE, known, Request(arguments, session, rules))
+    if action is not None:
+        return action
+    encoding = session.encoding
+    if known in TELLING_STATUS:
+        encoding = resp.StatusEncoding(encoding.version)
+    return Propose(None, machine_command(name, arguments, rules), encoding)
+
+
+# ----------------------------------------------------------------------------------------- COMMAND
+
+
+def _forms(rules: Rules) -> Mapping[str, CommandForm]:
+    """Return the syntax of each top-level command."""
+    any_arguments = CommandForm(usage="", arguments_min=1, arguments_max=None)
+    own = {
+        name: entry.form if isinstance(entry, Entry) else any_arguments
+        for name, entry in TABLE.items()
+    }
+    return {**rules.machine.forms, **own}
+
+
+def _command_info(request: Request) -> Action:
+    forms = _forms(request.rules)
+    names = [shown(name).upper() for name in request.arguments] or list(forms)
+    rows = [
+        _row(name, forms[name], is_of_state=name not in TABLE)
+        if name in forms
+        else request.session.encoding.null
+        for name in names
+    ]
+    return Say(reply=resp.array(rows))
+
+
+def _command_docs(request: Request) -> Action:
+    forms, encoding = _forms(request.rules), request.session.encoding
+    names = [shown(name).upper() for name in request.arguments] or list(forms)
+    docs = {
+        name.lower(): documentation(forms[name], encoding, is_of_state=name not in TABLE)
+        for name in names
+        if name in forms
+    }
+    return Say(reply=encoding.mapping(docs))
+
+
+def _command_list(request: Request) -> Action:
+    names = sorted(name.lower() for name in _forms(request.rules))
+    match [shown(word) for word in request.arguments]:
+        case []:
+            found = names
+        case [by, "pattern" | "PATTERN", pattern] if by.upper() == "FILTERBY":
+            found = [name for name in names if matcher(pattern)(name)]
+        case _:
+            raise RefusedError("ERR syntax error")
+    return Say(reply=resp.array([resp.bulk(name) for name in found]))
+
+
+def _command_getkeys(request: Request) -> Action:
+    name, *arguments = request.arguments
+    machine, known = request.rules.machine, shown(name).upper()
+    if known not in _forms(request.rules):
+        raise RefusedError("ERR Invalid command specified")
+    if known in TABLE or machine.forms[known].first_key is None:
+        raise RefusedError("ERR The command has no key arguments")
+    if not machine.forms[known].fits(len(arguments)):
+        raise RefusedError("ERR Invalid number of arguments specified for command")
+    keys = machine.keys((known, *map(text_of, arguments)))
+    return Say(reply=resp.array([resp.bulk(key) for key in keys]))
+
+
+def _command_count(request: Request) -> Action:
+    return Say(reply=resp.integer(len(_forms(request.rules))))
+
+
+def _row(name: str, form: CommandForm, *, is_of_state: bool) -> resp.Reply:
+    """Return a row of Redis' table of commands: name, arity, flags, which arguments are keys."""
+    least = 1 + form.arguments_min
+    arity = least if form.arguments_max == form.arguments_min else -least
+    if is_of_state:
+        flags = ["readonly"] if form.reads else ["write", "denyoom"]
+    else:
+        flags = ["loading", "stale", "fast"]
+    # Redis counts the name as position 0; negative positions need no shift.
+    first = 0 if form.first_key is None else form.first_key + 1
+    last = form.last_key + (form.last_key >= 0) if first else 0
+    step = form.key_step if first else 0
+    return resp.array(
+        [
+            resp.bulk(name.lower()),
+            resp.integer(arity),
+            resp.array([resp.simple(flag) for flag in flags]),
+            *map(resp.integer, (first, last, step)),
+            # Categories, tips, key specifications and subcommands are left empty.
+            *[resp.array([])] * 4,
+        ]
+    )
+
+
+def documentation(form: CommandForm, encoding: resp.Encoding, *, is_of_state: bool) -> resp.Reply:
+    """Return a command's entry for COMMAND DOCS."""
+    group = "generic" if is_of_state else "connection"
+    return encoding.mapping({"summary": resp.bulk(form.usage), "group": resp.bulk(group)})
+
+
+TABLE: Table = {
+    **REDIS_COMMANDS,
+    **TRANSACTION_COMMANDS,
+    **SCRIPT_COMMANDS,
+    **SENTINEL_COMMANDS,
+    **SUBSCRIPTION_COMMANDS,
+    "COMMAND": Container(
+        {
+            "COUNT": Entry(CommandForm(usage="COMMAND COUNT"), _command_count),
+            "GETKEYS": Entry(
+                CommandForm(
+                    usage="COMMAND GETKEYS command argument [argument ...]",
+                    arguments_min=2,
+                    arguments_max=None,
+                ),
+                _command_getkeys,
+            ),
+            "LIST": Entry(
+                CommandForm(usage="COMMAND LIST [FILTERBY PATTERN pattern]", arguments_max=3),
+                _command_list,
+            ),
+            "DOCS": Entry(
+                CommandForm(usage="COMMAND DOCS [command ...]", arguments_max=None), _command_docs
+            ),
+            "INFO": Entry(
+                CommandForm(usage="COMMAND INFO [command ...]", arguments_max=None), _command_info
+            ),
+        },
+        alone=Entry(CommandForm(usage="COMMAND"), _command_info),
+    ),
+    "MULTIPAXOS": MULTIPAXOS,
+}
+"""The commands available with every state machine. They take precedence over the machine's."""
+
+YIELDING = frozenset(
+    {"TIME", "UNWATCH", "WATCH", *SCRIPT_COMMANDS, *SENTINEL_COMMANDS, *SUBSCRIPTION_COMMANDS}
+)
+"""Commands added after the first release: a custom machine's command of the same name wins."""

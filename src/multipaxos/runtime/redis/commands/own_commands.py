@@ -1,0 +1,326 @@
+"""Commands that Redis lacks: requests with ids, stale reads and server status."""
+
+import secrets
+from collections.abc import Sequence
+from functools import partial
+
+import msgspec
+
+from multipaxos.chain.links import RequestID
+from multipaxos.configuration.address import ConfigError, parse_address
+from multipaxos.machines import pipelines
+from multipaxos.machines.charter import MULTIPAXOS as MULTIPAXOS_COMMAND
+from multipaxos.machines.pipelines import (
+    ALONE,
+    LEFT_OUT,
+    PIPELINE_COMMANDS_MAX,
+    READS,
+    TOGETHER,
+    TRANSACTION,
+    Pipelining,
+    knows_transactions,
+)
+from multipaxos.machines.sizes import characters_of
+from multipaxos.machines.state_machine import Command, CommandForm, Result, StateMachine
+from multipaxos.machines.texts import bytes_of, text_of
+from multipaxos.runtime.codec.wire import INTEGER_MAX
+from multipaxos.runtime.node.change_log import Position
+from multipaxos.runtime.redis.commands.actions import (
+    DRAWN,
+    Action,
+    GoOnAlone,
+    Greet,
+    Propose,
+    ReadStale,
+    RefusedError,
+    Rules,
+    TellBackup,
+    TellHistory,
+    TellMembers,
+    TellStatus,
+    Watch,
+)
+from multipaxos.runtime.redis.commands.command_table import (
+    Container,
+    Entry,
+    Request,
+    client_id,
+    integer,
+    shown,
+    unknown_command,
+    values,
+)
+from multipaxos.system.clock import wall_milliseconds
+
+HISTORY_COUNT_MAX = 100_000
+
+
+def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Command:
+    """Return a validated state machine command, or raise RefusedError."""
+    known = shown(name).upper()
+    if known == MULTIPAXOS_COMMAND and shown(b"".join(arguments[:1])).upper() == TOGETHER:
+        return shared_pipeline(arguments[1:], rules)
+    if known == MULTIPAXOS_COMMAND:
+        return change_command(arguments, rules)
+    if known == TRANSACTION and knows_transactions(rules.machine):
+        transaction = (known, *values(arguments, rules.value_bytes_max))
+        return _checked(transaction, Pipelining(rules.machine), rules)
+    if known not in rules.machine.forms:
+        raise unknown_command(name, arguments)
+    if known in DRAWN and not arguments:
+        arguments = [b"%d" % secrets.randbits(32)]
+    return _checked((known, *values(arguments, rules.value_bytes_max)), rules.machine, rules)
+
+
+def _checked(command: Command, machine: StateMachine, rules: Rules) -> Command:
+    command = machine.dated(command, wall_milliseconds())
+    fault = machine.refusal(command)
+    if fault is not None:
+        raise RefusedError(fault)
+    return machine.bounded(command, rules.value_bytes_max)
+
+
+def change_command(arguments: Sequence[bytes], rules: Rules) -> Command:
+    """Return a command that changes members or rules; the chain decides whether it is allowed."""
+    words = values(arguments, rules.value_bytes_max)
+    command = (MULTIPAXOS_COMMAND, *(word.upper() for word in words[:2]), *words[2:])
+    fault = fault_of(command, rules.machine)
+    if fault is not None:
+        raise RefusedError(fault)
+    return command
+
+
+def fault_of(command: Command, machine: StateMachine) -> str | None:
+    """
+    Return the error reply for an invalid change of members or rules, or None.
+
+    This checks only what the chain cannot: the addresses, and the available versions of *machine*.
+    """
+    match command:
+        case (_, "MEMBERS", "ADD", _, _, peer, client, *_) | (
+            (_, "MEMBERS", "REPLACE", _, _, _, peer, client, *_)
+        ):
+            return _fault_of_addresses(peer, client)
+        case (_, "RULES", "SET", _, "machine_version", version) if version.isdecimal():
+            if int(version[:10]) > machine.version:
+                return (
+                    f"ERR this server's {machine.kind} has no version {version[:10]}, only up to "
+                    f"{machine.version}: upgrade all servers first"
+                )
+            return None
+        case (_, "MEMBERS" | "RULES", *_):
+            return None
+        case _:
+            return "ERR MEMBERS or RULES must follow"
+
+
+def _fault_of_addresses(peer: str, client: str) -> str | None:
+    try:
+        parse_address(peer, "the peer address")
+        parse_address(client, "the client address")
+    except ConfigError as error:
+        return f"ERR {error}"
+    return None
+
+
+def _propose(request: Request) -> Action:
+    client, sequence, since, name, *arguments = request.arguments
+    return Propose(
+        request_id=RequestID(client_id(client), integer(sequence, "sequence", INTEGER_MAX)),
+        since=integer(since, "since", INTEGER_MAX, minimum=0),
+        command=machine_command(name, arguments, request.rules),
+        encoding=None,
+    )
+
+
+def _read_stale(request: Request) -> Action:
+    name, *arguments = request.arguments
+    command = machine_command(name, arguments, request.rules)
+    if not request.rules.machine.is_read(command):
+        raise RefusedError(f"ERR '{command[0].lower()}' is not a read, so it cannot be stale")
+    return ReadStale(command=command)
+
+
+def _watch(request: Request) -> Action:
+    link, place, *words = request.arguments
+    position = Position(
+        integer(link, "link", INTEGER_MAX, minimum=0),
+        integer(place, "index", INTEGER_MAX, minimum=0),
+    )
+    texts = values(words, request.rules.value_bytes_max)
+    match texts:
+        case (word, prefix) if word.upper() == "PREFIX":
+            return Watch(position=position, key=None, prefix=prefix)
+        case (_, _):
+            raise RefusedError("ERR syntax error")
+        case _:
+            return Watch(position=position, key=texts[0] if texts else None)
+
+
+def _greet(request: Request) -> Action:
+    match request.arguments:
+        case []:
+            return Greet()
+        case [cluster, uid]:
+            return Greet(cluster=shown(cluster), uid=shown(uid))
+        case _:
+            raise RefusedError("ERR syntax error")
+
+
+def _members(request: Request) -> Action:
+    words = [shown(word).upper() for word in request.arguments]
+    if words in ([], ["CHECK"]):
+        return TellMembers(asks_around=bool(words))
+    return _change(request, b"MEMBERS")
+
+
+def _recover(request: Request) -> Action:
+    return GoOnAlone(chain_id=shown(request.arguments[0]))
+
+
+def _change(request: Request, word: bytes) -> Action:
+    return Propose(
+        request_id=None,
+        command=change_command((word, *request.arguments), request.rules),
+        encoding=None,
+    )
+
+
+def _tell_status(_: Request) -> Action:
+    return TellStatus()
+
+
+def _tell_history(request: Request) -> Action:
+    return TellHistory(count=integer(request.arguments[0], "count", HISTORY_COUNT_MAX))
+
+
+def _tell_backup(request: Request) -> Action:
+    words = [shown(word).upper() for word in request.arguments]
+    if words not in ([], ["NEXT"]):
+        raise RefusedError("ERR syntax error")
+    return TellBackup(is_next=bool(words))
+
+
+MULTIPAXOS = Container(
+    {
+        "PROPOSE": Entry(
+            CommandForm(
+                usage="MULTIPAXOS PROPOSE client sequence since command [argument ...]",
+                arguments_min=4,
+                arguments_max=None,
+            ),
+            _propose,
+        ),
+        "STALE": Entry(
+            CommandForm(
+                usage="MULTIPAXOS STALE command [argument ...]",
+                arguments_min=1,
+                arguments_max=None,
+                reads=True,
+            ),
+            _read_stale,
+        ),
+        "WATCH": Entry(
+            CommandForm(
+                usage="MULTIPAXOS WATCH link index [key | PREFIX prefix]",
+                arguments_min=2,
+                arguments_max=4,
+                reads=True,
+            ),
+            _watch,
+        ),
+        "MEMBERS": Entry(
+            CommandForm(
+                usage="MULTIPAXOS MEMBERS [word [argument ...]]",
+                arguments_max=None,
+            ),
+            _members,
+        ),
+        "RULES": Entry(
+            CommandForm(
+                usage="MULTIPAXOS RULES SET since name value", arguments_min=4, arguments_max=4
+            ),
+            partial(_change, word=b"RULES"),
+        ),
+        "RECOVER": Entry(
+            CommandForm(usage="MULTIPAXOS RECOVER chain", arguments_min=1, arguments_max=1),
+            _recover,
+        ),
+        "HELLO": Entry(
+            CommandForm(usage="MULTIPAXOS HELLO [cluster uid]", arguments_max=2, reads=True),
+            _greet,
+        ),
+        "STATUS": Entry(CommandForm(usage="MULTIPAXOS STATUS", reads=True), _tell_status),
+        "HISTORY": Entry(
+            CommandForm(
+                usage="MULTIPAXOS HISTORY count", arguments_min=1, arguments_max=1, reads=True
+            ),
+            _tell_history,
+        ),
+        "BACKUP": Entry(
+            CommandForm(usage="MULTIPAXOS BACKUP [NEXT]", arguments_max=1, reads=True), _tell_backup
+        ),
+    }
+)
+
+
+# -- the commands of many callers of one program, under one id -------------------------------------
+
+BATCH_CHARACTERS_MAX = 64 * 1024
+"""The approximate size limit of a batch of read results; the remaining reads are retried alone."""
+
+_commands = msgspec.json.Decoder(list[tuple[str, ...]])
+
+
+def shared_pipeline(arguments: Sequence[bytes], rules: Rules) -> Command:
+    """
+    Return the pipeline in *arguments*, or raise RefusedError if none of it can run.
+
+    ``MULTIPAXOS PROPOSE client sequence since MULTIPAXOS TOGETHER commands`` carries the commands
+    as a JSON list of lists of strings. Each gets its own result. One that is invalid or cannot be
+    batched does not affect the others: its result is :data:`~multipaxos.machines.pipelines.ALONE`.
+    """
+    if len(arguments) != 1 or len(arguments[0]) > rules.value_bytes_max:
+        raise RefusedError("ERR the commands must be one JSON text, no longer than a value")
+    try:
+        commands = _commands.decode(arguments[0])
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise RefusedError(f"ERR these are no commands: {error}") from error
+    if len(commands) > PIPELINE_COMMANDS_MAX:
+        raise RefusedError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
+    if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
+        commands = [*map(_as_sent, commands)]
+    machine, now = pipelines.inner(rules.machine), wall_milliseconds()
+    checked = [_shareable(command, machine, now) for command in commands]
+    is_any_known = any(command is not LEFT_OUT for command in checked)
+    if not is_any_known or (LEFT_OUT in checked and machine.refusal(LEFT_OUT) != ALONE.text):
+        # A custom machine may accept the placeholder, or refuse it with a different error.
+        raise RefusedError("ERR these commands cannot be done together")
+    bounded = [machine.bounded(command, rules.value_bytes_max) for command in checked]
+    return pipelines.pack(bounded, reads=all(map(machine.is_read, bounded)))
+
+
+def within_bounds(command: Command, result: Result) -> Result:
+    """Return the *result* of *command*, cut to the size limit if it is a batch of reads."""
+    if command[0] != READS or not isinstance(result, tuple):
+        return result
+    room, kept = BATCH_CHARACTERS_MAX, []
+    for one in result:
+        kept.append(one if room > 0 else ALONE)
+        room -= characters_of(one)
+    return tuple(kept)
+
+
+def _shareable(command: Command, machine: StateMachine, now: int) -> Command:
+    """Return *command*, timestamped if necessary, or LEFT_OUT if it cannot be batched."""
+    if not command or command[0] in DRAWN:
+        return LEFT_OUT
+    if machine.refusal(command) is None:
+        return command
+    command = machine.dated(command, now)
+    return command if machine.refusal(command) is None else LEFT_OUT
+
+
+def _as_sent(command: Command) -> Command:
+    """Normalize *command*, so that equal bytes are represented by equal strings."""
+    return tuple(text if text.isascii() else text_of(bytes_of(text)) for text in command)

@@ -1,0 +1,199 @@
+"""
+Encodes replies in the Redis protocols RESP2 and RESP3.
+
+Requests are parsed by :mod:`multipaxos.runtime.redis.commands.request_reader`.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TypeAlias, assert_never
+
+import msgspec
+from typing_extensions import override
+
+from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE, characters_of
+from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.values import result_to_plain
+
+Reply: TypeAlias = bytes
+Pieces: TypeAlias = Iterator[bytes]
+"""A reply that is encoded as it is written. An empty piece lets other work go first."""
+
+ITEMS_TOGETHER = 1000
+"""Long lists are encoded in pieces of at most this many items, ..."""
+PIECE_CHARACTERS = 64 * 1024
+"""... and of about this many characters, unless one item has more."""
+
+VERSIONS = (2, 3)
+NEWER_VERSION = 3
+
+
+def simple(text: str) -> Reply:
+    """Encode a simple string, such as ``OK``."""
+    return b"+%b\r\n" % text.encode()
+
+
+def error(text: str) -> Reply:
+    """Encode an error, whose first word is its code; line breaks become spaces."""
+    line = text.replace("\r", " ").replace("\n", " ")
+    return b"-%b\r\n" % line.encode(errors="backslashreplace")
+
+
+def integer(number: int) -> Reply:
+    """Encode an integer."""
+    return b":%d\r\n" % number
+
+
+def bulk(content: str | bytes) -> Reply:
+    """Encode a bulk string."""
+    if isinstance(content, str):
+        content = content.encode() if content.isascii() else bytes_of(content)
+    return b"$%d\r\n%b\r\n" % (len(content), content)
+
+
+def array_header(count: int) -> Reply:
+    """Encode the beginning of an array, which *count* replies must follow."""
+    return b"*%d\r\n" % count
+
+
+def array(replies: Sequence[Reply]) -> Reply:
+    """Combine encoded *replies* into an array."""
+    return b"*%d\r\n%b" % (len(replies), b"".join(replies))
+
+
+OK = simple("OK")
+NO_ARRAY = b"*-1\r\n"
+"""RESP2's null array: the reply of an aborted EXEC."""
+NOTHING = b"_\r\n"
+"""RESP3's null."""
+
+
+@dataclass(frozen=True, slots=True)
+class Encoding:
+    """Encodes the replies that differ between RESP2 and RESP3."""
+
+    version: int = VERSIONS[0]
+
+    @property
+    def null(self) -> Reply:
+        """The null reply."""
+        return NOTHING if self.version >= NEWER_VERSION else b"$-1\r\n"
+
+    def bulk(self, text: str | None) -> Reply:
+        """Encode text of any content; None is the null reply."""
+        return self.null if text is None else bulk(text)
+
+    def mapping(self, replies: Mapping[str, Reply]) -> Reply:
+        """Encode *replies* as a map, or in RESP2 as an array of alternating names and replies."""
+        items = b"".join(bulk(name) + reply for name, reply in replies.items())
+        if self.version >= NEWER_VERSION:
+            return b"%%%d\r\n%b" % (len(replies), items)
+        return b"*%d\r\n%b" % (2 * len(replies), items)
+
+    def verbatim(self, text: str) -> Reply:
+        """Encode *text* as a verbatim string, for display."""
+        if self.version < NEWER_VERSION:
+            return bulk(text)
+        encoded = b"txt:" + text.encode()
+        return b"=%d\r\n%b\r\n" % (len(encoded), encoded)
+
+    def result(self, told: Result) -> Reply:
+        """Encode a state machine's result: True as ``OK``, False and None as the null reply."""
+        match told:
+            case str():
+                return bulk(told)
+            case bool():
+                return OK if told else self.null
+            case int():
+                return integer(told)
+            case None:
+                return self.null
+            case Failure(text=text):
+                return error(f"UNKNOWN {RESULT_LOST}" if told == TOO_LARGE else text)
+            case tuple():
+                return b"*%d\r\n%b" % (len(told), self.items(told))
+            case _:
+                assert_never(told)
+
+    def pieces(self, told: Result) -> Pieces:
+        """Encode a result of any size."""
+        if not isinstance(told, tuple) or is_short(told):
+            yield self.result(told)
+            return
+        yield b""
+        yield array_header(len(told))
+        for run in _runs_of(told):
+            yield from self.pieces(run[0]) if len(run) == 1 else (self.items(run), b"")
+
+    def items(self, told: tuple[Result, ...]) -> bytes:
+        """Encode the items of a list, without its header."""
+        if {*map(type, told)} == {str}:
+            # The fast path for the most common list takes a third of the time.
+            texts = "".join([f"${len(text)}\r\n{text}\r\n" for text in told])  # type: ignore[arg-type]
+            if texts.isascii():
+                return texts.encode()
+        return b"".join(map(self.result, told))
+
+
+@dataclass(frozen=True, slots=True)
+class StatusEncoding(Encoding):
+    """The encoding for a command whose result is a status."""
+
+    @override
+    def result(self, told: Result) -> Reply:
+        """Encode text as a simple string."""
+        return simple(told) if isinstance(told, str) else super().result(told)
+
+
+def link_and_result(link: int, result: Result) -> Reply:
+    """Encode *link*, followed by *result* as JSON, which preserves its exact type."""
+    return array([integer(link), bulk(msgspec.json.encode(result_to_plain(result)))])
+
+
+def link_and_pieces(link: int, result: Result) -> Reply | Pieces:
+    """Encode a result of any size as :func:`link_and_result` does."""
+    return link_and_result(link, result) if is_short(result) else _link_and_pieces(link, result)
+
+
+def is_short(result: Result) -> bool:
+    """Tell whether *result* is encoded in one piece."""
+    if type(result) is not tuple:
+        return True
+    return len(result) <= ITEMS_TOGETHER and characters_of(result) <= PIECE_CHARACTERS
+
+
+def _link_and_pieces(link: int, result: Result) -> Pieces:
+    # The length comes first. To encode twice takes less memory than to keep the text.
+    size = 0
+    for piece in _json_pieces(result):
+        size += len(piece)
+        yield b""
+    yield b"*2\r\n%b$%d\r\n" % (integer(link), size)
+    yield from _json_pieces(result)
+    yield b"\r\n"
+
+
+def _json_pieces(result: Result) -> Pieces:
+    if not isinstance(result, tuple) or is_short(result):
+        yield msgspec.json.encode(result_to_plain(result))
+        return
+    for place, run in enumerate(_runs_of(result)):
+        yield b"," if place else b"["
+        if len(run) == 1:
+            yield from _json_pieces(run[0])
+        else:
+            are_texts = {*map(type, run)} == {str}
+            yield msgspec.json.encode(run if are_texts else result_to_plain(run))[1:-1]
+    yield b"]"
+
+
+def _runs_of(items: tuple[Result, ...]) -> Iterator[tuple[Result, ...]]:
+    """Yield *items* in runs that are short, or have only one item."""
+    for begin in range(0, len(items), ITEMS_TOGETHER):
+        run = items[begin : begin + ITEMS_TOGETHER]
+        if len(run) == 1 or is_short(run):
+            yield run
+        else:
+            yield from _runs_of(run[: len(run) // 2])
+            yield from _runs_of(run[len(run) // 2 :])

@@ -1,0 +1,113 @@
+"""
+Emulates Redis Sentinel: reports the master's address. :mod:`subscriptions` announces a new one.
+
+Sentinel clients fail over unmodified. They treat our servers as sentinels, and the cluster's name
+as the service name.
+"""
+
+from functools import partial
+from typing import Protocol
+
+from multipaxos.configuration.address import Address
+from multipaxos.machines.state_machine import CommandForm
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import Action, Role, Session, TellSentinel
+from multipaxos.runtime.redis.commands.command_table import Container, Entry, Request, Table, shown
+
+
+class Source(Protocol):
+    """Provides information about the cluster."""
+
+    @property
+    def cluster(self) -> str:
+        """The cluster's name."""
+
+    def role(self) -> Role:
+        """Return this server's role."""
+
+    def client_addresses(self) -> dict[str, Address]:
+        """Return each server's client address."""
+
+
+def _tell(question: str, request: Request) -> Action:
+    name = shown(request.arguments[0]) if request.arguments else None
+    return TellSentinel(question=question, service=name)
+
+
+def _form(question: str, *, has_name: bool) -> CommandForm:
+    usage = f"SENTINEL {question}{' cluster' * has_name}"
+    return CommandForm(usage=usage, arguments_min=has_name, arguments_max=has_name)
+
+
+_QUESTIONS = {
+    "GET-MASTER-ADDR-BY-NAME": True,
+    "MASTER": True,
+    "MASTERS": False,
+    "REPLICAS": True,
+    "SENTINELS": True,
+    "SLAVES": True,
+}
+"""The subcommands, and whether each names a service."""
+
+
+SENTINEL_COMMANDS: Table = {
+    "SENTINEL": Container(
+        {
+            question: Entry(_form(question, has_name=has_name), partial(_tell, question))
+            for question, has_name in _QUESTIONS.items()
+        }
+    ),
+}
+"""The commands and their syntax."""
+
+
+def sentinel_reply(asked: TellSentinel, source: Source, session: Session) -> resp.Reply:
+    """Return the reply to a SENTINEL subcommand."""
+    own = own_address(session)
+    master = master_of(source, own)
+    encoding = session.encoding
+    if asked.service not in (None, source.cluster):
+        is_address = asked.question == "GET-MASTER-ADDR-BY-NAME"
+        return encoding.null if is_address else resp.error("ERR No such master with that name")
+    others = [address for address in source.client_addresses().values() if address != own]
+    replicas = [address for address in (own, *others) if address != master]
+    state = partial(_state, encoding=encoding, source=source, others=len(others))
+    match asked.question:
+        case "GET-MASTER-ADDR-BY-NAME":
+            return resp.array([resp.bulk(master.host), resp.bulk(str(master.port))])
+        case "MASTER":
+            return state(master, flags="master")
+        case "MASTERS":
+            return resp.array([state(master, flags="master")])
+        case "SENTINELS":
+            return resp.array([state(address, flags="sentinel") for address in others])
+        case _:
+            return resp.array([state(address, flags="slave") for address in replicas])
+
+
+def master_of(source: Source, own: Address) -> Address:
+    """Return where clients should write: the master, or this server if there is none."""
+    role = source.role()
+    return role.master if role.master is not None and role.is_followed else own
+
+
+def _state(
+    address: Address, *, flags: str, encoding: resp.Encoding, source: Source, others: int
+) -> resp.Reply:
+    told = {
+        "name": source.cluster if flags == "master" else f"{address.host}:{address.port}",
+        "ip": address.host,
+        "port": address.port,
+        "runid": f"{address.host}:{address.port}",
+        "flags": flags,
+        "num-slaves": others,
+        "num-other-sentinels": others,
+        "quorum": (others + 1) // 2 + 1,
+    }
+    return encoding.mapping({name: resp.bulk(str(value)) for name, value in told.items()})
+
+
+def own_address(session: Session) -> Address:
+    """Return the address that the client of *session* connected to."""
+    host, _, port = session.own.rpartition(":")
+    return Address(host=host.strip("[]"), port=int(port))

@@ -1,0 +1,166 @@
+"""
+Transactions: MULTI, EXEC, DISCARD and WATCH.
+
+Commands between MULTI and EXEC are queued, and go through the chain as one. WATCH records the
+fingerprints of keys, never their values. They are read again atomically with each later command of
+the client, so the transaction fails if the client could have seen a different value, however
+briefly.
+"""
+
+from dataclasses import replace
+
+from multipaxos.machines import pipelines
+from multipaxos.machines.state_machine import Command, CommandForm
+from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import (
+    Action,
+    Become,
+    Evaluate,
+    Execute,
+    GoOnAlone,
+    Greet,
+    Propose,
+    Queued,
+    Quit,
+    ReadStale,
+    RefusedError,
+    Say,
+    Session,
+    TellBackup,
+    TellMembers,
+    Watch,
+    WatchKeys,
+    Welcome,
+)
+from multipaxos.runtime.redis.commands.command_table import Entry, Request, Table, values
+
+SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED")
+"""Prefixes of the errors that abort a transaction; other errors become their command's reply."""
+AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
+"""Commands that are never queued."""
+
+WATCHED_KEYS_MAX = 16 * 1024
+"""The limit on a connection's watched keys. Each of its commands looks at all of them."""
+COMMAND_OVERHEAD_BYTES = 200
+"""About how much memory a queued command takes beside its words."""
+
+QUEUED = resp.simple("QUEUED")
+TOO_MUCH_QUEUED = resp.error(
+    f"REFUSED the transaction is too large: at most {COMMAND_BYTES_MAX} bytes fit, so EXEC will "
+    "do nothing"
+)
+
+_ALONE = (
+    Become,
+    Welcome,
+    Greet,
+    Watch,
+    Quit,
+    Execute,
+    WatchKeys,
+    GoOnAlone,
+    TellBackup,
+)
+"""Actions not allowed in a transaction: they change the connection or use the protocol directly."""
+
+
+def queue(action: Action, session: Session) -> Action:
+    """Return the action that queues *action* in the transaction of *session*, or rejects it."""
+    fault = None
+    if isinstance(action, Say) and action.reply.startswith(b"-"):
+        fault = action.reply if action.reply[1:].decode().startswith(SPOILING) else None
+    elif (
+        isinstance(action, _ALONE)
+        or (isinstance(action, Propose) and action.encoding is None)
+        or (isinstance(action, TellMembers) and action.asks_around)
+    ):
+        fault = resp.error("ERR this is not allowed in a transaction")
+    size = session.transaction_bytes + _size_of(action)
+    if size > COMMAND_BYTES_MAX:
+        fault = TOO_MUCH_QUEUED
+    if fault is not None or session.is_spoilt:
+        # EXEC will do nothing, so nothing is kept.
+        spoilt = replace(session.without_transaction(), queued=(), is_spoilt=True)
+        return Become(session=spoilt, reply=fault or QUEUED)
+    assert session.queued is not None, "a transaction has begun"
+    queued: Queued = (session.queued, action)
+    return Become(session=replace(session, queued=queued, transaction_bytes=size), reply=QUEUED)
+
+
+def size_in_transaction(command: Command) -> int:
+    """Return what *command* counts towards the limit of a transaction."""
+    return COMMAND_OVERHEAD_BYTES + len(command) + sum(map(value_bytes, command))
+
+
+def _size_of(action: Action) -> int:
+    match action:
+        case Propose(command=command) | ReadStale(command=command):
+            return size_in_transaction(command)
+        case Evaluate():
+            return COMMAND_OVERHEAD_BYTES + action.size
+        case Say(reply=reply):
+            return COMMAND_OVERHEAD_BYTES + len(reply)
+        case _:
+            return COMMAND_OVERHEAD_BYTES + len(repr(action))
+
+
+def _actions(queued: Queued) -> tuple[Action, ...]:
+    newest_first = []
+    while queued:
+        queued, action = queued
+        newest_first.append(action)
+    return tuple(reversed(newest_first))
+
+
+# ----------------------------------------------------------------------------------------- commands
+
+
+def _multi(request: Request) -> Action:
+    if request.session.queued is not None:
+        raise RefusedError("ERR MULTI calls can not be nested")
+    return Become(session=replace(request.session, queued=()), reply=resp.OK)
+
+
+def _exec(request: Request) -> Action:
+    session = request.session
+    if session.queued is None:
+        raise RefusedError("ERR EXEC without MULTI")
+    if not session.is_spoilt:
+        return Execute(actions=_actions(session.queued))
+    reply = resp.error("EXECABORT Transaction discarded because of previous errors.")
+    return Become(session=session.without_transaction(), reply=reply)
+
+
+def _discard(request: Request) -> Action:
+    if request.session.queued is None:
+        raise RefusedError("ERR DISCARD without MULTI")
+    return Become(session=request.session.without_transaction(), reply=resp.OK)
+
+
+def _watch(request: Request) -> Action:
+    if request.session.queued is not None:
+        raise RefusedError("ERR WATCH inside MULTI is not allowed")
+    if not pipelines.knows_transactions(request.rules.machine):
+        raise RefusedError("ERR this state machine has no keys to watch")
+    keys = values(request.arguments, request.rules.value_bytes_max)
+    if len({*keys, *(request.session.watched or ())}) > WATCHED_KEYS_MAX:
+        raise RefusedError(f"REFUSED a connection watches at most {WATCHED_KEYS_MAX} keys")
+    return WatchKeys(keys=keys)
+
+
+def _unwatch(request: Request) -> Action:
+    if request.session.queued is not None:
+        return Say(reply=resp.OK)
+    return Become(session=request.session.without_transaction(), reply=resp.OK)
+
+
+TRANSACTION_COMMANDS: Table = {
+    "DISCARD": Entry(CommandForm(usage="DISCARD"), _discard),
+    "EXEC": Entry(CommandForm(usage="EXEC"), _exec),
+    "MULTI": Entry(CommandForm(usage="MULTI"), _multi),
+    "UNWATCH": Entry(CommandForm(usage="UNWATCH"), _unwatch),
+    "WATCH": Entry(
+        CommandForm(usage="WATCH key [key ...]", arguments_min=1, arguments_max=None), _watch
+    ),
+}

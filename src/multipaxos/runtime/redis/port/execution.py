@@ -1,0 +1,149 @@
+"""Takes WATCH and EXEC through the chain. :mod:`transactions` reads and queues the commands."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, cast
+
+from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.machines import pipelines
+from multipaxos.machines.state_machine import Command, Failure, Result
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import Action, Evaluate, Execute, Propose, Session
+from multipaxos.runtime.redis.commands.transactions import size_in_transaction
+from multipaxos.runtime.redis.port.evaluation import error_of, job_of
+from multipaxos.runtime.redis.port.proposals import replies_to
+from multipaxos.runtime.redis.port.replies import Question, not_done, reply_at_once
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.redis.port.connection import ClientConnection
+    from multipaxos.runtime.redis.port.port import ClientPort
+
+# ------------------------------------------------------------------------------------- watched keys
+
+
+def watch_keys(connection: "ClientConnection", keys: Sequence[str]) -> None:
+    """Look at *keys*, and record the conditions that they are unchanged."""
+    session, look = connection.intake.session, _look_at(connection, keys)
+
+    def reply_to(outcome: Outcome) -> resp.Reply:
+        if not isinstance(outcome, Chosen):
+            return not_done(outcome)
+        if isinstance(outcome.result, Failure):
+            return session.encoding.result(outcome.result)
+        connection.intake.become(_noted(session, look, outcome.result))
+        return resp.OK
+
+    connection.proposals.submit(look, reply_to)
+
+
+def propose_beside_watch(connection: "ClientConnection", propose: Propose) -> None:
+    """Propose one request, and check in the same step whether a watched key has changed."""
+    session, look = connection.intake.session, _look_at(connection, ())
+
+    def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
+        seen = None
+        if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
+            result, seen = outcome.result
+            outcome = Chosen(link=outcome.link, result=result)
+        connection.intake.become(_noted(session, look, seen))
+        return replies_to([propose], outcome)
+
+    connection.proposals.submit(connection.proposals.pack([propose.command, look]), reply_to)
+
+
+def _look_at(connection: "ClientConnection", keys: Sequence[str]) -> Command:
+    """Return the command that looks at *keys* and at all keys that are already watched."""
+    # Until all members are upgraded, the chain can only compare values.
+    machine = connection.port.service.replica.machine
+    name = "FINGERPRINT" if pipelines.knows_fingerprints(machine) else "MGET"
+    return (name, *dict.fromkeys((*(connection.intake.session.watched or {}), *keys)))
+
+
+def _noted(session: Session, look: Command, seen: Result) -> Session:
+    """Return *session* updated with what a *look* has *seen*; an error spoils the watch."""
+    if session.watched is not None and isinstance(seen, tuple):
+        found = zip(look[1:], seen, strict=True)
+        watched = {key: _condition(look[0], key, result) for key, result in found}
+        if session.watched.items() <= watched.items():
+            size = sum(map(size_in_transaction, watched.values()))
+            return replace(session, watched=watched, transaction_bytes=size)
+    return replace(session, watched=None, transaction_bytes=0)
+
+
+def _condition(name: str, key: str, result: Result) -> Command:
+    if name == "FINGERPRINT":
+        return pipelines.expect((name, key), (result,))
+    return pipelines.expect_value(key, result if isinstance(result, str) else None)
+
+
+# --------------------------------------------------------------------------------------------- EXEC
+
+
+def execute(connection: "ClientConnection", transaction: Execute) -> None:
+    """Propose the commands of *transaction* as one, if there are any, and reply to EXEC."""
+    session, port, actions = connection.intake.session, connection.port, transaction.actions
+    connection.intake.become(session.without_transaction())
+    port.requests += len(actions)
+    commands = [action.command for action in actions if isinstance(action, Propose)]
+
+    def reply_with(result: Result) -> resp.Reply | resp.Pieces:
+        if isinstance(result, tuple):
+            return _replies(actions, iter(result), port, session)
+        return _aborted(session) if result is None else session.encoding.result(result)
+
+    def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
+        return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
+
+    if session.watched is not None and any(isinstance(action, Evaluate) for action in actions):
+        _execute_scripts(connection, actions, session)
+        return
+    if session.watched is None or not (session.watched or commands):
+        connection.output.send(reply_with(None if session.watched is None else ()))
+        return
+    machine = port.service.replica.machine
+    # At the quota, a pipeline may be applied in part, but a transaction never is.
+    may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
+    if session.watched or may_exceed:
+        command = pipelines.pack_conditional(session.watched.values(), commands)
+    else:
+        command = connection.proposals.pack(commands)
+    connection.proposals.submit(command, reply_to)
+
+
+def _execute_scripts(
+    connection: "ClientConnection", actions: Sequence[Action], session: Session
+) -> None:
+    """Have a transaction that holds scripts run by their worker, with its other commands."""
+    job = job_of([each for each in actions if isinstance(each, Propose | Evaluate)], session)
+
+    def reply_to(outcome: Outcome) -> resp.Reply:
+        error = error_of(outcome)
+        if error is not None or job.replies is None:
+            return error or _aborted(session)
+        replies = iter(job.replies)
+        return resp.array(
+            [
+                next(replies)
+                if isinstance(action, Propose | Evaluate)
+                else reply_at_once(cast("Question", action), connection.port, session)
+                for action in actions
+            ]
+        )
+
+    connection.proposals.run(job, reply_to)
+
+
+def _aborted(session: Session) -> resp.Reply:
+    return resp.NO_ARRAY if session.encoding.version < resp.NEWER_VERSION else resp.NOTHING
+
+
+def _replies(
+    actions: Sequence[Action], results: Iterator[Result], port: "ClientPort", session: Session
+) -> resp.Pieces:
+    yield resp.array_header(len(actions))
+    for action in actions:
+        if isinstance(action, Propose):
+            assert action.encoding is not None, "only requests without an id are queued"
+            yield from action.encoding.pieces(next(results))
+        else:
+            yield reply_at_once(cast("Question", action), port, session)

@@ -1,0 +1,91 @@
+"""Writes a connection's replies. A long one is encoded only as fast as the client reads it."""
+
+from collections.abc import Callable
+
+from multipaxos.machines.walks import Steps
+from multipaxos.runtime.loop.reactor import TcpTransport, send
+from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.redis.commands import resp
+
+
+class Output:
+    """
+    The way from a connection to its client.
+
+    State: whether the transport's buffer *is full*; the *rest* of a reply that comes in pieces, and
+    the function that cancels the work on it; and the size of the last write.
+    """
+
+    def __init__(self, tcp: TcpTransport, slices: Slices, on_end: Callable[[], None]) -> None:
+        """Write to *tcp*; *on_end* is called when a reply that took several *slices* is out."""
+        self.is_full = False
+        self._tcp = tcp
+        self._slices = slices
+        self._on_end = on_end
+        self._rest: resp.Pieces | None = None
+        self._cancel: Callable[[], None] | None = None
+        self._last_bytes = 0
+
+    @property
+    def is_writing(self) -> bool:
+        """Whether a reply is under way, so that no other may begin."""
+        return self._rest is not None
+
+    @property
+    def held_bytes(self) -> int:
+        """About how much waits in the transport's buffer: the write that filled it."""
+        return self._last_bytes if self.is_full else 0
+
+    def send(self, reply: resp.Reply | resp.Pieces) -> None:
+        """Write *reply*, or as much of it as is at hand."""
+        if isinstance(reply, bytes):
+            self._last_bytes = len(reply)
+            send(self._tcp, reply)
+            return
+        self._rest = reply
+        self._write_some()
+        self._go_on()
+
+    def pause(self) -> None:
+        """Encode no more: the client is not reading."""
+        self.is_full = True
+
+    def resume(self) -> None:
+        """Go on: the buffer has drained."""
+        self.is_full = False
+        self._go_on()
+
+    def stop(self) -> None:
+        """Drop the rest of the reply."""
+        if self._cancel is not None:
+            self._cancel()
+        self._rest = self._cancel = None
+
+    def _write_some(self) -> None:
+        """Write the next pieces as one, up to a size or to an empty one."""
+        assert self._rest is not None, "a reply is under way"
+        together, size = [], 0
+        for piece in self._rest:
+            together.append(piece)
+            size += len(piece)
+            if not piece or size >= resp.PIECE_CHARACTERS:
+                break
+        else:
+            self._rest = None
+        if size:
+            self.send(b"".join(together))
+
+    def _go_on(self) -> None:
+        if self.is_writing and not self.is_full and self._cancel is None:
+            self._cancel = self._slices.begin(self._steps(), self._end_steps)
+
+    def _steps(self) -> Steps[None]:
+        while self.is_writing and not self.is_full:
+            self._write_some()
+            if self._rest is not None:
+                yield
+
+    def _end_steps(self, _: None) -> None:
+        self._cancel = None
+        if not self.is_writing:
+            self._on_end()

@@ -1,0 +1,167 @@
+"""A connection's requests to the protocol: one at a time, which keeps the replies in order."""
+
+import secrets
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import chain
+from typing import TYPE_CHECKING, TypeAlias
+
+from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.machines import pipelines
+from multipaxos.machines.state_machine import Command, Result
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import NO_MAJORITY, Propose
+from multipaxos.runtime.redis.commands.own_commands import within_bounds
+from multipaxos.runtime.redis.port.replies import not_done, results_of
+from multipaxos.runtime.redis.scripting.lane import Job
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.redis.port.port import ClientPort
+
+ReplyTo: TypeAlias = Callable[[Outcome], resp.Reply | resp.Pieces]
+"""Builds the reply to a request from its outcome."""
+
+SCRIPTS: Command = ("EVALSHA",)
+"""How a job appears in the metrics."""
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """
+    A request to the protocol: one *command* with one id, covering one or more *proposes*.
+
+    *reply_to*, if given, builds a custom reply. A request with a *job* runs scripts instead.
+    """
+
+    request_id: RequestID
+    command: Command
+    proposes: Sequence[Propose]
+    reply_to: ReplyTo | None = None
+    job: Job | None = None
+
+
+class Proposals:
+    """
+    Submits one client's commands, and turns their outcomes into replies.
+
+    State: the *pending* request, if any; and the id of the newest request that had none.
+    """
+
+    def __init__(
+        self, port: "ClientPort", on_reply: Callable[[resp.Reply | resp.Pieces], None]
+    ) -> None:
+        """Submit to the server of *port*; *on_reply* gets each reply."""
+        self.pending: Asked | None = None
+        self._port = port
+        self._on_reply = on_reply
+        # Requests without an id are sequential, so the connection can act as their client.
+        self._client = f"tcp-{secrets.token_hex(8)}"
+        self._sequence = 0
+
+    def pack(self, commands: Sequence[Command]) -> Command:
+        """Return *commands* as one pipeline."""
+        is_read = self._port.rules.machine.is_read
+        return pipelines.pack(commands, reads=all(map(is_read, commands)))
+
+    def submit_together(self, proposes: Sequence[Propose]) -> None:
+        """Submit *proposes* as one request, and reply to each."""
+        command = proposes[0].command
+        if len(proposes) > 1:
+            command = self.pack([each.command for each in proposes])
+        self._port.requests += len(pipelines.commands_of(command)) - 1
+        self._submit(command, proposes, None)
+
+    def submit(self, command: Command, reply_to: ReplyTo) -> None:
+        """Submit *command*, and reply with what *reply_to* makes of its outcome."""
+        self._submit(command, [Propose(None, command, None)], reply_to)
+
+    def run(self, job: Job, reply_to: ReplyTo) -> None:
+        """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
+        self._submit(SCRIPTS, [Propose(None, SCRIPTS, None)], reply_to, job)
+
+    def majority_lost(self) -> None:
+        """
+        Fail a pending request without a client-supplied id, which could otherwise wait forever.
+
+        A write's outcome is unknown: it may already be proposed, and be chosen when the peers
+        return. A read can safely be refused.
+        """
+        asked = self.pending
+        if asked is not None and asked.proposes[0].request_id is None:
+            self._withdraw(asked)
+            commands = pipelines.commands_of(asked.command)
+            is_read = all(map(self._port.rules.machine.is_read, commands))
+            self._answer(Refused(reason=NO_MAJORITY) if is_read else Unknown(reason=NO_MAJORITY))
+
+    def give_up(self) -> None:
+        """Stop waiting. A request that is already proposed continues: it may be chosen."""
+        asked, self.pending = self.pending, None
+        if asked is None:
+            return
+        self._withdraw(asked)
+        unknown = Unknown(reason="the connection closed before the answer came")
+        if self._port.observer is not None:
+            self._port.observer.returned(asked.request_id, asked.command, unknown)
+
+    def _submit(
+        self,
+        command: Command,
+        proposes: Sequence[Propose],
+        reply_to: ReplyTo | None,
+        job: Job | None = None,
+    ) -> None:
+        request_id, _, _, since = proposes[0]
+        is_named = request_id is not None
+        if request_id is None:
+            self._sequence += 1
+            request_id = RequestID(self._client, self._sequence)
+        self.pending = Asked(request_id, command, proposes, reply_to, job)
+        port = self._port
+        if port.observer is not None:
+            port.observer.called(request_id, command)
+        if not is_named and port.has_lost_majority and port.service.lacks_majority:
+            self._answer(Refused(reason=NO_MAJORITY))
+        elif job is not None:
+            port.service.scripts.run(job, self._answer)
+        else:
+            may_join = not is_named and reply_to is None and len(proposes) == 1
+            port.service.submit(request_id, command, self._answer, since=since, may_join=may_join)
+
+    def _answer(self, outcome: Outcome) -> None:
+        asked, self.pending = self.pending, None
+        assert asked is not None, "every answer has a request"
+        if self._port.observer is not None:
+            self._port.observer.returned(asked.request_id, asked.command, outcome)
+        if asked.reply_to is None:
+            self._on_reply(replies_to(asked.proposes, outcome))
+        else:
+            self._on_reply(asked.reply_to(outcome))
+
+    def _withdraw(self, asked: Asked) -> None:
+        if asked.job is not None:
+            self._port.service.scripts.withdraw(asked.job)
+            return
+        self._port.service.forget(asked.request_id, self._answer)
+        if asked.proposes[0].request_id is None:
+            # Only a request with a client-supplied id can be retried.
+            self._port.service.withdraw(asked.request_id)
+
+
+def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply | resp.Pieces:
+    """Return the replies to requests that went through the chain together with *outcome*."""
+    if not isinstance(outcome, Chosen):
+        return not_done(outcome) * len(proposes)
+    _, command, encoding, _ = proposes[0]
+    if encoding is None:
+        # A request with an id goes alone.
+        return resp.link_and_pieces(outcome.link, within_bounds(command, outcome.result))
+    if len(proposes) == 1:
+        is_short = resp.is_short(outcome.result)
+        return encoding.result(outcome.result) if is_short else encoding.pieces(outcome.result)
+    each: list[tuple[resp.Encoding, Result]] = [
+        (propose.encoding or encoding, result)
+        for propose, result in zip(proposes, results_of(outcome, len(proposes)), strict=True)
+    ]
+    if resp.is_short(outcome.result):
+        return b"".join([own.result(result) for own, result in each])
+    return chain.from_iterable(own.pieces(result) for own, result in each)

@@ -1,0 +1,282 @@
+"""
+Replies: to questions that need no link, and for the outcomes of requests.
+
+HELLO, ROLE and INFO describe the server in Redis' terms.
+"""
+
+import os
+import resource
+import sys
+from collections.abc import Mapping, Sequence
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeAlias
+
+from immutables import Map
+
+from multipaxos.chain.links import Chosen, Refused, Unknown
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.configuration.address import Address
+from multipaxos.machines.charter import quota_mib_of
+from multipaxos.machines.quota import MIB, size_of
+from multipaxos.machines.state_machine import Command, Result
+from multipaxos.runtime.node import status as report
+from multipaxos.runtime.node.majority import CannotGoOnError
+from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import (
+    NO_MAJORITY,
+    FlushScripts,
+    GoOnAlone,
+    ReadStale,
+    Role,
+    Say,
+    Session,
+    TellClients,
+    TellHistory,
+    TellInfo,
+    TellMembers,
+    TellRole,
+    TellScripts,
+    TellSentinel,
+    TellStatus,
+)
+from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
+from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.redis.port.port import ClientPort
+    from multipaxos.runtime.server import Server
+
+Info: TypeAlias = Mapping[str, Mapping[str, object]]
+"""The content of an INFO reply: sections by title, each with its fields."""
+
+Question: TypeAlias = (
+    Say
+    | ReadStale
+    | TellStatus
+    | TellMembers
+    | GoOnAlone
+    | TellHistory
+    | TellInfo
+    | TellClients
+    | TellRole
+    | TellSentinel
+    | TellScripts
+    | FlushScripts
+)
+
+
+def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
+    question: Question, port: "ClientPort", session: Session
+) -> resp.Reply:
+    """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
+    match question:
+        case Say(reply=reply):
+            return reply
+        case ReadStale(command=command):
+            return _stale(command, port.service)
+        case TellStatus():
+            return resp.bulk(port.service.status())
+        case TellMembers(asks_around=asks_around):
+            return resp.bulk(port.service.members(asks_around=asks_around))
+        case GoOnAlone(chain_id=chain_id):
+            return _go_on_alone(chain_id, port.service)
+        case TellHistory(count=count):
+            return _history(count, port.service)
+        case TellInfo(sections=sections):
+            return session.encoding.verbatim(info_text(port.info(), sections))
+        case TellClients(numbers=numbers):
+            return session.encoding.verbatim(_clients(port, numbers))
+        case TellSentinel():
+            return sentinel_reply(question, port.service, session)
+        case TellScripts(digests=digests):
+            known = map(port.service.scripts.cache.get, digests)
+            return resp.array([resp.integer(source is not None) for source in known])
+        case FlushScripts():
+            port.service.scripts.cache.clear()
+            return resp.OK
+        case TellRole():
+            return role_reply(port.service.role())
+
+
+def _clients(port: "ClientPort", numbers: frozenset[int] | None) -> str:
+    sessions = [connection.intake.session for connection in port.connections]
+    sessions.sort(key=attrgetter("number"))
+    return "".join(
+        f"{client_line(each)}\n" for each in sessions if numbers is None or each.number in numbers
+    )
+
+
+def _stale(command: Command, service: "Server") -> resp.Reply:
+    read = service.read_stale(command)
+    if read is None:
+        return resp.error("REFUSED this server has no memory yet")
+    return resp.link_and_result(read.link, read.result)
+
+
+def _go_on_alone(chain_id: str, service: "Server") -> resp.Reply:
+    try:
+        return resp.bulk(service.go_on_alone(chain_id))
+    except CannotGoOnError as error:
+        return resp.error(f"REFUSED {error}")
+
+
+def _history(count: int, service: "Server") -> resp.Reply:
+    try:
+        return resp.bulk(service.history(count))
+    except StorageError as error:
+        return resp.error(f"ERR {error}")
+
+
+# ---------------------------------------------------------------------------------- in Redis' terms
+
+
+def role_of(
+    replica: BaseReplicatedValue, clients_of: Mapping[str, Address], *, is_followed: bool
+) -> Role:
+    """
+    Return the role of *replica*.
+
+    *clients_of* has each server's client address. *is_followed* means that another server's lease
+    is running.
+    """
+    master = replica.master
+    return Role(
+        link=replica.instance - 1,
+        # The configuration may have changed since the chain named its master.
+        master=None if master in (None, replica.uid) else clients_of.get(master),
+        is_followed=is_followed,
+    )
+
+
+def info_of(
+    replica: BaseReplicatedValue,
+    role: Role,
+    *,
+    port: int,
+    uptime_seconds: float,
+    cached_scripts: int,
+) -> Info:
+    """Return the sections of INFO that are about the server whose clients connect to *port*."""
+    value = replica.snapshot.value
+    keys = len(value) if isinstance(value, Map) else 0
+    return {
+        "Server": {
+            "redis_version": REDIS_VERSION,
+            "redis_mode": "standalone",
+            "arch_bits": 64 if sys.maxsize > 2**32 else 32,
+            "process_id": os.getpid(),
+            "tcp_port": port,
+            "uptime_in_seconds": int(uptime_seconds),
+        },
+        "Memory": {"used_memory": _memory_bytes(), "number_of_cached_scripts": cached_scripts},
+        "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
+        "Replication": _replication(role),
+        "Cluster": {"cluster_enabled": 0},
+        "Keyspace": {"db0": f"keys={keys},expires=0,avg_ttl=0"} if keys else {},
+        "Multipaxos": {
+            "cluster": replica.membership.cluster,
+            "uid": replica.uid,
+            "chain": replica.chain_id or "",
+            "state_machine": replica.machine.kind,
+            "phase": report.phase(replica),
+            "link": role.link,
+            "master": replica.master or "",
+            "lease": _lease(replica, role),
+            "queue_length": len(replica.queue),
+            "quota_used_bytes": size_of(value),
+            "quota_bytes": MIB * quota_mib_of(replica.snapshot.charter),
+        },
+    }
+
+
+def _memory_bytes() -> int:
+    """Return this process's resident memory, or its peak if the current figure is unavailable."""
+    try:
+        pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+    return pages * resource.getpagesize()
+
+
+def info_text(info: Info, sections: frozenset[str]) -> str:
+    """Format the given *sections* of *info*, or all if none is given, as INFO does."""
+    parts = []
+    for title, fields in info.items():
+        if not sections or title.lower() in sections:
+            lines = [f"# {title}", *(f"{name}:{value}" for name, value in fields.items())]
+            parts.append("".join(f"{line}\r\n" for line in lines))
+    return "\r\n".join(parts)
+
+
+def welcome(session: Session, role: Role) -> resp.Reply:
+    """Return the reply to HELLO: this is Redis, as far as clients need to know."""
+    return session.encoding.mapping(
+        {
+            "server": resp.bulk("redis"),
+            "version": resp.bulk(REDIS_VERSION),
+            "proto": resp.integer(session.encoding.version),
+            "id": resp.integer(session.number),
+            "mode": resp.bulk("standalone"),
+            "role": resp.bulk("master" if role.master is None else "replica"),
+            "modules": resp.array([]),
+        }
+    )
+
+
+def role_reply(role: Role) -> resp.Reply:
+    """Return the reply to ROLE, with the link number as the replication offset."""
+    if role.master is None:
+        return resp.array([resp.bulk("master"), resp.integer(role.link), resp.array([])])
+    return resp.array(
+        [
+            resp.bulk("slave"),
+            resp.bulk(role.master.host),
+            resp.integer(role.master.port),
+            resp.bulk(_state(role)),
+            resp.integer(role.link),
+        ]
+    )
+
+
+def _replication(role: Role) -> dict[str, object]:
+    if role.master is None:
+        return {"role": "master", "connected_slaves": 0, "master_repl_offset": role.link}
+    return {
+        "role": "slave",
+        "slave_read_only": 0,
+        "master_host": role.master.host,
+        "master_port": role.master.port,
+        "master_link_status": "up" if role.is_followed else "down",
+        "slave_repl_offset": role.link,
+        "master_repl_offset": role.link,
+    }
+
+
+def _state(role: Role) -> str:
+    return "connected" if role.is_followed else "connect"
+
+
+def _lease(replica: BaseReplicatedValue, role: Role) -> str:
+    if replica.lease is not None:
+        return "held"
+    return "respected" if role.is_followed else "none"
+
+
+def results_of(outcome: Chosen, count: int) -> Sequence[Result]:
+    """Return the result of each of *count* commands that went through the chain as one."""
+    results = outcome.result
+    if count > 1 and isinstance(results, tuple) and len(results) == count:
+        return results
+    # There is one command; or the results were too long to remember, and each is told so.
+    return (results,) * count
+
+
+def not_done(outcome: Refused | Unknown) -> resp.Reply:
+    """Return the error for a request that was refused, or whose outcome is unknown."""
+    if isinstance(outcome, Unknown):
+        return resp.error(f"UNKNOWN {outcome.reason}")
+    if outcome.reason == NO_MAJORITY:
+        return resp.error(f"CLUSTERDOWN not done: {outcome.reason}")
+    return resp.error(f"REFUSED {outcome.reason}")

@@ -1,0 +1,172 @@
+"""Streams changes to a watching connection, in order."""
+
+from collections.abc import Callable
+
+import msgspec
+
+from multipaxos.machines.values import thaw
+from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
+from multipaxos.runtime.node.change_log import (
+    ChangeLog,
+    ChangesMissingError,
+    PlacedChange,
+    is_watched,
+)
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import Watch
+
+BYTES_TOGETHER = 4096
+"""The approximate size of each write to a lagging watcher; a change is never split."""
+BEAT_SECONDS = 1.0
+"""The heartbeat interval."""
+
+
+class WatchFeed:
+    """
+    Writes the changes that match a *watch*, and heartbeats.
+
+    Nothing is written while the feed is paused. Missed changes wait in the *log*; if they are
+    evicted, the watch ends with a gap. State: the number of the next change, maintained only while
+    the watcher lags; and whether the feed is scheduled, paused or over.
+
+    Invariant: a heartbeat follows all changes below the link that it names. The watcher relies on
+    that, and skips those links.
+    """
+
+    def __init__(
+        self,
+        log: ChangeLog,
+        watch: Watch,
+        *,
+        clock: Scheduler,
+        instance: Callable[[], int],
+        encoding: resp.Encoding,
+        write: Callable[[resp.Reply], object],
+        on_gap: Callable[[], None],
+        soon: Callable[[Callable[[], None]], None] = lambda action: action(),
+    ) -> None:
+        """
+        Find the starting point; raise ChangesMissingError if it is no longer in the log.
+
+        *write* sends to the watcher, and *on_gap* is called after a gap has been reported. *soon*
+        schedules a call for this watcher's turn.
+        """
+        self._log = log
+        self._watch = watch
+        self._clock = clock
+        self._instance = instance
+        self._encoding = encoding
+        self._write = write
+        self._on_gap = on_gap
+        self._position = watch.position
+        self._number = log.number_after(watch.position)
+        self._soon = soon
+        self._has_all = self._is_paused = self._is_over = self._is_due = False
+        self._beat: DelayedCall | None = None
+
+    def start(self) -> None:
+        """Send the backlog, then follow new changes."""
+        self._log.wake(self, self._hear, self._watch.key)
+        self._plan_beat()
+        self._tell()
+
+    def stop(self) -> None:
+        """End the watch."""
+        self._is_over = True
+        self._log.wake(self, None, self._watch.key)
+        if self._beat is not None and self._beat.active():
+            self._beat.cancel()
+        self._beat = None
+
+    def pause(self) -> None:
+        """Stop writing: the watcher is not reading."""
+        self._is_paused = True
+        self._lag_from(self._log.next_number)
+
+    def resume(self) -> None:
+        """Resume writing."""
+        self._is_paused = False
+        self._tell()
+
+    def _hear(self, first: int) -> None:
+        """Schedule a push for the link whose changes start at number *first*."""
+        self._lag_from(first)
+        if not self._is_due:
+            self._is_due = True
+            self._soon(self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._is_due = False
+        self._tell()
+
+    def _lag_from(self, number: int) -> None:
+        if self._has_all:
+            self._number, self._has_all = number, False
+
+    def _tell(self) -> None:
+        if not self._may_write():
+            return
+        try:
+            self._write_changes()
+            self._has_all = self._number == self._log.next_number and self._may_write()
+        except ChangesMissingError:
+            self.stop()
+            gap = resp.integer(self._log.complete_after.link)
+            self._write(resp.array([resp.bulk("gap"), gap]))
+            self._on_gap()
+
+    def _write_changes(self) -> None:
+        key, prefix, encoding = self._watch.key, self._watch.prefix, self._encoding
+        pushes = bytearray()
+        for change in self._log.since(self._number):
+            self._number += 1
+            # On a lagging server, the watcher's position may still be ahead of the log.
+            if is_watched(change.key, key, prefix) and change.position > self._position:
+                pushes += change.pushes.get(encoding.version) or _push(change, encoding)
+            if len(pushes) >= BYTES_TOGETHER:
+                self._write(bytes(pushes))
+                pushes.clear()
+                # Each write may fill the output, and each may end the watch.
+                if not self._may_write():
+                    return
+        if pushes:
+            self._write(bytes(pushes))
+
+    def _may_write(self) -> bool:
+        return not (self._is_paused or self._is_over)
+
+    def _plan_beat(self) -> None:
+        self._beat = self._clock.callLater(BEAT_SECONDS, self._queue_beat)
+
+    def _queue_beat(self) -> None:
+        self._plan_beat()
+        self._soon(self._write_beat)
+
+    def _write_beat(self) -> None:
+        if not self._has_all:
+            self._tell()
+        if self._may_write():
+            link = resp.integer(self._instance())
+            self._write(resp.array([resp.bulk("beat"), link]))
+
+
+def _push(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
+    """Encode *change*, and keep a short result: thousands of clients may watch one key."""
+    push = _encode(change, encoding)
+    if len(push) < BYTES_TOGETHER:
+        change.pushes[encoding.version] = push
+    return push
+
+
+def _encode(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
+    link, place = change.position
+    value = msgspec.json.encode(thaw(change.value))
+    return resp.array(
+        [
+            resp.bulk("change"),
+            resp.integer(link),
+            resp.integer(place),
+            encoding.bulk(change.key),
+            resp.bulk(value),
+        ]
+    )

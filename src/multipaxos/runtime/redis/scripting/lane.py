@@ -1,0 +1,368 @@
+"""Takes jobs through a worker and through the chain, in batches."""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeGuard
+
+from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.machines import pipelines
+from multipaxos.machines.expiry import Entries, Entry, text_at
+from multipaxos.machines.register import by_key
+from multipaxos.machines.sizes import TOO_LARGE
+from multipaxos.machines.state_machine import Failure
+from multipaxos.runtime.redis.commands.script_messages import (
+    DATA_BYTES_MAX,
+    LISTED_CHARACTERS_MAX,
+    LISTED_KEYS_MAX,
+    MEMORY_BYTES_MAX,
+    SECONDS_MAX,
+    Apply,
+    Batch,
+    Done,
+    Fetch,
+    ListKeys,
+    Report,
+    Stop,
+    Stopped,
+    Task,
+)
+from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, SourceCache
+from multipaxos.runtime.redis.port.backups import LOOK
+from multipaxos.runtime.redis.scripting.submitter import Submitter
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.server import Server
+
+JOBS_TOGETHER = 128
+BYTES_TOGETHER = 2**20
+"""A batch has at most that many jobs, and about this size. So has a message with entries."""
+ENTRY_BYTES = 64
+"""What an entry counts beside its key and value."""
+CONFLICTS_TOGETHER = 8
+"""After this many conflicts a job runs alone, because another job may be their cause."""
+
+STOPPED = {
+    Stop.SLOW: "the script is too slow to run beside others",
+    Stop.TIME: f"the script ran for more than {SECONDS_MAX} seconds",
+    Stop.MEMORY: f"the script needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory",
+    Stop.DATA: f"the script reads, writes and returns more than {DATA_BYTES_MAX // 2**20} MiB",
+    Stop.CRASH: "the script crashed the Lua interpreter",
+}
+CONTESTED = "other clients kept changing the script's keys while it ran"
+NO_WORKER = "the server's script worker has failed; see the log"
+NOT_UPGRADED = "scripts cannot run until all servers are upgraded"
+
+_NOT_COMPILED = f"-{NOT_COMPILED}".encode()
+
+
+@dataclass(slots=True, eq=False)
+class Job:
+    """
+    A *task*, the *sources* that came with it, the *keys* that it names, and its *size* in bytes.
+
+    *on_outcome* is None once nobody waits. If the outcome is Chosen, *replies* has a reply to each
+    step, or is None if a watched key has changed; its result is None, or a Failure in their place.
+    A job that *is current* may read this server's state without asking whether it is stale.
+    """
+
+    task: Task
+    sources: dict[str, bytes] = field(default_factory=dict)
+    keys: list[str] = field(default_factory=list)
+    size: int = 0
+    may_be_slow: bool = True
+    on_outcome: Callable[[Outcome], None] | None = None
+    replies: list[bytes] | None = None
+    conflicts: int = 0
+    is_alone: bool = False
+    is_current: bool = False
+
+    def finish(self, outcome: Outcome) -> None:
+        """Tell the *outcome*, if anybody waits for it."""
+        on_outcome, self.on_outcome = self.on_outcome, None
+        if on_outcome is not None:
+            on_outcome(outcome)
+
+    def refuse(self, cause: str) -> None:
+        """Tell that the job was given up because of *cause*."""
+        self.finish(Refused(reason=f"{cause}; nothing was written"))
+
+
+class Worker(Protocol):
+    """Runs batches."""
+
+    def send(self, message: object) -> None:
+        """Send a batch, or the answer to a question."""
+
+    def close(self) -> None:
+        """End the worker."""
+
+
+StartWorker: TypeAlias = Callable[[Callable[[Report | None], None]], Worker]
+"""Starts a worker that reports to the given function. Raises OSError."""
+
+
+@dataclass(slots=True)
+class Attempt:
+    """
+    *jobs* that run together, on the *entries* that the server had before link *instance*.
+
+    It *lacks sources* if a digest is unknown. Once it *has run*, *touched* has the keys that it
+    used, or is None if it looked at all keys.
+    """
+
+    jobs: list[Job]
+    entries: Entries
+    instance: int
+    lacks_sources: bool = False
+    has_run: bool = False
+    touched: list[str] | None = field(default_factory=list)
+
+
+class Lane:
+    """
+    Runs all waiting jobs as one batch, and proposes their writes as one transaction.
+
+    So scripts on the same key do not conflict at one server, and they share a link.
+
+    State: the jobs that are *waiting*; the *attempt* under way; and the *worker*, if started.
+
+    Invariant (Linearizable, I11): a batch that writes takes effect in its link, where its
+    conditions show that it would have read the same. One that only reads has seen what this server
+    held after a linearizable read, which began when all its jobs were waiting.
+    """
+
+    conflicts_max = 4
+    """A job is refused after this many conflicts."""
+
+    def __init__(self, server: "Server", cache: SourceCache, start_worker: StartWorker) -> None:
+        """Run jobs on the state of *server*, with the scripts in *cache*."""
+        self._server = server
+        self._cache = cache
+        self._start_worker = start_worker
+        self._submitter = Submitter(server)
+        self._waiting: deque[Job] = deque()
+        self._attempt: Attempt | None = None
+        self._worker: Worker | None = None
+        self._is_planned = False
+
+    def add(self, job: Job) -> None:
+        """Queue *job*. It waits for those that arrive in the same turn of the reactor."""
+        self._waiting.append(job)
+        if self._attempt is None and not self._is_planned:
+            self._is_planned = True
+            self._server.reactor.callLater(0, self.advance)
+
+    def drop(self, job: Job) -> None:
+        """Forget *job*, if it waits here."""
+        if job in self._waiting:
+            self._waiting.remove(job)
+
+    def advance(self) -> None:
+        """Begin the next batch, if it is time."""
+        self._is_planned = False
+        if self._attempt is None and not self._server.driver.halted and self._may_begin():
+            self._begin(self._next_jobs())
+
+    def close(self) -> None:
+        """End the worker."""
+        if self._worker is not None:
+            self._worker.close()
+
+    # -- what a subclass may change ----------------------------------------------------------------
+
+    def _may_begin(self) -> bool:
+        return bool(self._waiting)
+
+    def _has_run(self, attempt: Attempt) -> None:
+        """Note that the worker is done with *attempt*, and that its writes are submitted."""
+
+    def _on_stop(self, job: Job, reason: Stop) -> None:
+        job.refuse(STOPPED[reason])
+
+    # -- running a batch ---------------------------------------------------------------------------
+
+    def _next_jobs(self) -> list[Job]:
+        jobs = [self._waiting.popleft()]
+        room = 0 if jobs[0].is_alone else BYTES_TOGETHER - jobs[0].size
+        while self._waiting and len(jobs) < JOBS_TOGETHER:
+            job = self._waiting[0]
+            room -= job.size
+            if room <= 0 or job.is_alone or (jobs[0].is_current and not job.is_current):
+                break
+            jobs.append(self._waiting.popleft())
+        return jobs
+
+    def _begin(self, jobs: list[Job]) -> None:
+        replica = self._server.replica
+        attempt = self._attempt = Attempt(jobs, by_key(replica.snapshot.value), replica.instance)
+        if replica.memoryless or not pipelines.knows_transactions(replica.machine):
+            self._await_chain(attempt)
+            return
+        sources = self._sources_of(attempt)
+        named = dict.fromkeys(key for job in jobs for key in job.keys)
+        entries = _some_entries(attempt.entries, named)
+        tasks, time = [job.task for job in jobs], replica.time_to_read_at()
+        try:
+            self._worker = self._worker or self._start_worker(self._receive)
+        except OSError as error:
+            self._lose_worker(f"cannot start a script worker: {error.strerror}.")
+        else:
+            self._worker.send(Batch(tasks, sources, entries, time, replica.machine.version))
+
+    def _sources_of(self, attempt: Attempt) -> dict[str, bytes]:
+        sources: dict[str, bytes] = {}
+        for job in attempt.jobs:
+            sources |= job.sources
+            for step in job.task.steps:
+                if not (isinstance(step, Apply) or step.digest in sources):
+                    source = self._cache.get(step.digest)
+                    if source is None:
+                        attempt.lacks_sources = True
+                    else:
+                        sources[step.digest] = source
+        return sources
+
+    def _await_chain(self, attempt: Attempt) -> None:
+        """Handle jobs at a server that does not know its chain yet, or has an old one."""
+        if attempt.jobs[0].is_current:
+            self._end(attempt.jobs, Refused(reason=NOT_UPGRADED))
+        else:
+            attempt.has_run, attempt.touched = True, None
+            self._submitter.submit(LOOK, partial(self._confirmed, attempt))
+
+    def _receive(self, report: Report | None) -> None:
+        if report is None:
+            self._lose_worker("a script worker has ended unexpectedly.")
+            return
+        attempt, worker = self._attempt, self._worker
+        assert attempt is not None, "a worker reports on a batch"
+        assert worker is not None, "a worker reports until it is closed"
+        match report:
+            case Fetch(keys=keys):
+                worker.send(_some_entries(attempt.entries, keys))
+            case ListKeys():
+                worker.send(_all_keys(attempt.entries))
+            case Stopped(index=index, reason=reason):
+                self._on_stop(attempt.jobs.pop(min(index, len(attempt.jobs) - 1)), reason)
+                self._has_run(attempt)
+                self._retry(attempt.jobs)
+            case Done():
+                self._submit(attempt, report)
+
+    def _lose_worker(self, warning: str) -> None:
+        self._worker = None
+        self._server.tell(f"{warning} The next script starts another.")
+        # If the jobs have their replies, their writes may be in the chain already.
+        if self._attempt is not None and not self._attempt.has_run:
+            self._end(self._attempt.jobs, Refused(reason=NO_WORKER))
+
+    # -- what becomes of it ------------------------------------------------------------------------
+
+    def _submit(self, attempt: Attempt, done: Done) -> None:
+        self._put_back(attempt.jobs[len(done.replies) :])
+        del attempt.jobs[len(done.replies) :]
+        attempt.has_run, attempt.touched = True, done.keys
+        for job, replies in zip(attempt.jobs, done.replies, strict=True):
+            job.replies = replies
+            self._remember_sources(job)
+        is_final = not done.writes and all(job.is_current for job in attempt.jobs)
+        if done.writes:
+            transaction = pipelines.pack_conditional(done.conditions, done.writes)
+            self._submitter.submit(transaction, partial(self._decided, attempt))
+        elif not is_final:
+            self._submitter.submit(LOOK, partial(self._confirmed, attempt))
+        self._has_run(attempt)
+        if is_final:
+            self._end(attempt.jobs, Chosen(link=attempt.instance - 1, result=None))
+
+    def _remember_sources(self, job: Job) -> None:
+        if job.sources and job.replies is not None:
+            for step, reply in zip(job.task.steps, job.replies, strict=True):
+                if isinstance(step, Apply) or reply.startswith(_NOT_COMPILED):
+                    continue
+                if step.digest in job.sources:
+                    self._cache.add(step.digest, job.sources[step.digest])
+
+    def _confirmed(self, attempt: Attempt, outcome: Outcome) -> None:
+        """Reply to jobs that only read, if the state that is now known to be current agrees."""
+        replica, before = self._server.replica, attempt.entries
+        now, time = by_key(replica.snapshot.value), replica.time_to_read_at()
+        if not isinstance(outcome, Chosen):
+            self._end(attempt.jobs, outcome)
+        elif (
+            attempt.touched is not None
+            and not attempt.lacks_sources
+            # An entry with an expiry may have outlived it in between, without being removed yet.
+            and all(_live(time, now.get(key)) == before.get(key) for key in attempt.touched)
+        ):
+            self._end(attempt.jobs, Chosen(link=outcome.link, result=None))
+        else:
+            for job in attempt.jobs:
+                job.is_current = True
+            self._retry(attempt.jobs)
+
+    def _decided(self, attempt: Attempt, outcome: Outcome) -> None:
+        jobs = attempt.jobs
+        if isinstance(outcome, Chosen) and outcome.result is None:
+            self._on_conflict(attempt)
+        elif _is_applied(outcome):
+            self._end(jobs, Chosen(link=outcome.link, result=None))
+        elif not isinstance(outcome, Unknown) and len(jobs) > 1:
+            # The transaction was refused as a whole, perhaps for the sake of one job.
+            for job in jobs:
+                job.is_alone = True
+            self._retry(jobs)
+        else:
+            self._end(jobs, outcome)
+
+    def _on_conflict(self, attempt: Attempt) -> None:
+        for job in attempt.jobs:
+            job.conflicts += 1
+            job.is_alone |= job.conflicts >= CONFLICTS_TOGETHER
+            if job.conflicts >= self.conflicts_max:
+                job.refuse(CONTESTED)
+        self._retry(attempt.jobs)
+
+    def _put_back(self, jobs: list[Job]) -> None:
+        self._waiting.extendleft(job for job in reversed(jobs) if job.on_outcome is not None)
+
+    def _retry(self, jobs: list[Job]) -> None:
+        self._put_back(jobs)
+        self._attempt = None
+        self.advance()
+
+    def _end(self, jobs: list[Job], outcome: Outcome) -> None:
+        self._attempt = None
+        for job in jobs:
+            job.finish(outcome)
+        self.advance()
+
+
+def _is_applied(outcome: Outcome) -> TypeGuard[Chosen]:
+    return isinstance(outcome, Chosen) and (
+        not isinstance(outcome.result, Failure) or outcome.result == TOO_LARGE
+    )
+
+
+def _live(time: int, entry: Entry) -> Entry:
+    return None if text_at(time, entry) is None else entry
+
+
+def _all_keys(entries: Entries) -> list[str] | None:
+    """Return the keys; None if they are too many or too long."""
+    is_few = len(entries) <= LISTED_KEYS_MAX and sum(map(len, entries)) <= LISTED_CHARACTERS_MAX
+    return list(entries) if is_few else None
+
+
+def _some_entries(entries: Entries, keys: Iterable[str]) -> dict[str, Entry]:
+    """Return the entries of as many *keys* as fit into a message, and of at least one."""
+    found: dict[str, Entry] = {}
+    room = BYTES_TOGETHER
+    for key in keys:
+        entry = found[key] = entries.get(key)
+        room -= len(key) + len(text_at(0, entry) or "") + ENTRY_BYTES
+        if room <= 0:
+            break
+    return found

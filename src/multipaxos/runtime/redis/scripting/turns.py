@@ -1,0 +1,188 @@
+"""
+Servers take turns at keys that they compete for, so that a script on a hot key gets through.
+
+Retries alone would starve it: while it runs, some other write is always on its way. So a server
+whose script met a conflict puts a *ticket* for its keys into the chain. All servers see the tickets
+in the same order. While a ticket is in line, they hold back their own writes to its keys, and line
+up too. In its turn, a server proposes all that it has, and gives up its ticket in the same link.
+
+Turns only save work. If a server ignores them, or misses a link, the scripts' conditions still hold
+or fail as they should.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+from zlib import crc32
+
+from multipaxos.chain.links import Chosen, Outcome, RequestID, Update
+from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.loop.reactor import DelayedCall
+from multipaxos.runtime.redis.scripting.submitter import Submitter, note, text_of_note
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.server import Server
+
+TOPIC = "multipaxos:turn"
+TURN_SECONDS = 0.25
+"""The first ticket in line is dropped after this long: its server may have crashed."""
+HOLD_SECONDS_MAX = 0.25
+"""No write is held back for longer."""
+RETRY_SECONDS = 0.01
+"""The pause after a ticket was refused."""
+KEYS_MAX = 1024
+"""A ticket for more keys than this is for all keys."""
+
+
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """Some keys, by their *checksums*, or all keys."""
+
+    checksums: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, keys: Iterable[str] | None) -> "Keys":
+        """Return these *keys*; None stands for all."""
+        return ALL if keys is None else cls(frozenset(f"{crc32(k.encode()):x}" for k in keys))
+
+    def __bool__(self) -> bool:
+        return bool(self.checksums)
+
+    def __or__(self, other: "Keys") -> "Keys":
+        both = self.checksums | other.checksums
+        return ALL if "*" in both or len(both) > KEYS_MAX else Keys(both)
+
+    def overlap(self, other: "Keys") -> bool:
+        """Tell whether some key is in both."""
+        if ALL in (self, other):
+            return bool(self and other)
+        return not self.checksums.isdisjoint(other.checksums)
+
+
+ALL = Keys(frozenset("*"))
+
+
+class Turns:
+    """
+    One server's view of the line, and its place in it.
+
+    State: the *line* of tickets by their owners, oldest first; whether this server's own note *is
+    under way*; the writes that it has *held* back, with their keys, and those just *released*.
+    """
+
+    def __init__(self, server: "Server", *, exempt: str, on_change: Callable[[], None]) -> None:
+        """Never hold back the client *exempt*; call *on_change* when :meth:`may_go` may differ."""
+        self._server = server
+        self._submitter = Submitter(server)
+        self._own = self._submitter.client
+        self._exempt = (self._own, exempt)
+        self._on_change = on_change
+        self._line: dict[str, Keys] = {}
+        self._is_under_way = False
+        self._held: dict[RequestID, Keys] = {}
+        self._released: set[RequestID] = set()
+        self._turn_end: DelayedCall | None = None
+        self._hold_end: DelayedCall | None = None
+
+    def may_go(self, keys: Callable[[], Keys], *, needs_turn: bool) -> bool:
+        """Tell whether scripts on *keys* may run now. If not, line up for them."""
+        if self._is_under_way:
+            return False
+        if self._own in self._line:
+            return not self._rivals(self._line[self._own], only_ahead=True)
+        if needs_turn or self._held or (self._line and self._rivals(keys())):
+            wanted = self._with_held(keys())
+            if wanted:
+                self._announce(wanted)
+                return False
+        return True
+
+    def end_turn(self, keys: Callable[[], Keys], *, needs_turn: bool) -> None:
+        """Release the held writes. Line up again for *keys* if they are still contested."""
+        if self._own not in self._line or self._is_under_way:
+            return
+        wanted = self._with_held(keys())
+        self._release()
+        self._announce(wanted if needs_turn or self._rivals(wanted) else Keys())
+
+    def learn(self, update: Update) -> None:
+        """Follow an *update* of the chain: a ticket replaces its owner's earlier one."""
+        text = text_of_note(TOPIC, update.command)
+        if text is not None:
+            self._replace(update.request_id.client, Keys(frozenset(text.split())))
+
+    def close(self) -> None:
+        """Cancel the timers."""
+        _cancel(self._turn_end)
+        _cancel(self._hold_end)
+
+    def _rivals(self, keys: Keys, *, only_ahead: bool = False) -> bool:
+        """Tell whether another server has a ticket for any of *keys*."""
+        for owner, ticket in self._line.items():
+            if owner == self._own and only_ahead:
+                break
+            if owner != self._own and ticket.overlap(keys):
+                return True
+        return False
+
+    def _announce(self, keys: Keys) -> None:
+        self._is_under_way = True
+        self._submitter.submit(note(TOPIC, " ".join(sorted(keys.checksums))), self._announced)
+
+    def _announced(self, outcome: Outcome | None = None) -> None:
+        if outcome is None or isinstance(outcome, Chosen):
+            self._is_under_way = False
+            self._on_change()
+        else:
+            self._server.reactor.callLater(RETRY_SECONDS, self._announced)
+
+    def _replace(self, owner: str, keys: Keys) -> None:
+        """Drop the ticket of *owner*, and put one for *keys*, if any, at the end of the line."""
+        reactor, first = self._server.reactor, next(iter(self._line), owner)
+        self._line.pop(owner, None)
+        if keys:
+            self._line[owner] = keys
+        if owner == first:
+            _cancel(self._turn_end)
+            self._turn_end = reactor.callLater(TURN_SECONDS, self._drop_first)
+        self._server.requests.is_held = self._is_held if self._line else None
+        reactor.callLater(0, self._on_change)
+
+    def _drop_first(self) -> None:
+        if self._line:
+            self._replace(next(iter(self._line)), Keys())
+
+    # -- writes without scripts --------------------------------------------------------------------
+
+    def _is_held(self, request_id: RequestID, command: Command) -> bool:
+        machine, reactor = self._server.machine, self._server.reactor
+        if (
+            request_id in self._released
+            or request_id.client in self._exempt
+            or machine.is_read(command)
+        ):
+            return False
+        keys = Keys.of(machine.keys_of_all([command]))
+        if not any(map(keys.overlap, self._line.values())):
+            return False
+        if not self._held:
+            self._hold_end = reactor.callLater(HOLD_SECONDS_MAX, self._release)
+            reactor.callLater(0, self._on_change)
+        self._held[request_id] = keys
+        return True
+
+    def _with_held(self, keys: Keys) -> Keys:
+        for held in self._held.values():
+            keys |= held
+        return keys | Keys()
+
+    def _release(self) -> None:
+        if self._held:
+            _cancel(self._hold_end)
+            self._released, self._held = set(self._held), {}
+            self._server.requests.release()
+
+
+def _cancel(call: DelayedCall | None) -> None:
+    if call is not None and call.active():
+        call.cancel()

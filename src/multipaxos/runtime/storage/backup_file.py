@@ -1,0 +1,221 @@
+"""
+The backup file format: a chain's state after one link, as JSON lines.
+
+The first line is the header, the last is a checksum of all the others, and each line between holds
+one entry of the state. A backup contains no votes and no client sessions.
+"""
+
+import codecs
+import gzip
+import hashlib
+import sys
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+
+from multipaxos.machines import MACHINES
+from multipaxos.machines.state_machine import State
+from multipaxos.machines.values import thaw
+from multipaxos.runtime.codec import wire
+from multipaxos.runtime.node.memory import memory_bytes
+from multipaxos.text_file import ENCODINGS
+
+FORMAT = 1
+"""The version of the file's format. A newer one is refused, never guessed at."""
+HEADER_BYTES_MAX = 4096
+GZIP = b"\x1f\x8b"
+BLOCK_BYTES = 2**20
+"""The size of each read."""
+LINE_BYTES_MAX = 80 * 2**20
+"""The limit on an entry's line. No server holds a longer value."""
+LINE_SHARE = 1 / 8
+"""For a machine of one's own, a line may take this part of the memory, if that is more."""
+LAST_LINES_MAX = 100
+"""How many lines may follow the entries: the checksum's, and blank ones."""
+CRLF = b"\r\n"
+
+Line = tuple[str | None, Any]
+"""``["key","text"]``: an entry; a state without keys is one line, with null for the key."""
+
+
+class BackupError(Exception):
+    """A file is not a complete, readable backup; the message says why."""
+
+
+class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """
+    The first line.
+
+    ``{"multipaxos_backup":1,"taken_at":"2026-12-21T02:00:00Z","cluster":"main","chain":"…",
+    "link":5123,"machine":"dictionary","version":2,"rules":{…},"time":7200000000,"entries":3}``
+
+    The backup holds the state after *link*. *version* is the state machine's version, and *rules*
+    are the chain's rules. *time* is the chain's time in microseconds, which expiry times refer to.
+    *entries* is the number of entry lines.
+    """
+
+    multipaxos_backup: int
+    taken_at: str
+    cluster: wire.Cluster
+    chain: wire.Name
+    link: wire.Integer
+    machine: wire.Name
+    version: int
+    rules: dict[str, int]
+    time: wire.Integer
+    entries: wire.Integer
+
+
+class _Format(msgspec.Struct):
+    """The one field that every version of the header has."""
+
+    multipaxos_backup: int
+
+
+class _End(msgspec.Struct, forbid_unknown_fields=True):
+    """The last line: ``{"sha256":"…"}``."""
+
+    sha256: str
+
+
+_encoder = msgspec.json.Encoder()
+_lines: msgspec.json.Decoder[Line] = msgspec.json.Decoder(Line)
+
+
+def header_line(header: Header) -> bytes:
+    """Return the first line."""
+    return _encoder.encode(header) + b"\n"
+
+
+def entry_lines(entries: list[tuple[str | None, State]]) -> bytes:
+    """Encode *entries*, one key and value per line."""
+    plain = [(key, item if type(item) is str else thaw(item)) for key, item in entries]
+    return _encoder.encode_lines(plain)
+
+
+def end_line(sha256: str) -> bytes:
+    """Return the last line, given the checksum of the preceding ones."""
+    return _encoder.encode(_End(sha256)) + b"\n"
+
+
+@contextmanager
+def open_backup(path: Path | None) -> Iterator["BackupReader"]:
+    """
+    Open the backup at *path*, which may be gzipped; None means standard input.
+
+    Raises BackupError, and OSError if there is no such file.
+    """
+    with ExitStack() as stack:
+        file: Any = sys.stdin.buffer if path is None else stack.enter_context(path.open("rb"))
+        try:
+            if file.peek(len(GZIP)).startswith(GZIP):
+                file = stack.enter_context(gzip.open(file))
+            yield BackupReader(file)
+        except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+            raise BackupError(f"it is truncated or damaged: {error}") from error
+        except MemoryError:
+            raise BackupError("it needs more memory than this process can get") from None
+
+
+class BackupReader:
+    """
+    Reads and verifies a backup. It is known to be intact only once it has been read to the end.
+
+    State: the *header*, and the size and checksum of what has been read. Both are
+    those of the file as it was written, with its original encoding and line endings.
+    """
+
+    def __init__(self, file: IO[bytes]) -> None:
+        """Read the header; raise BackupError if it is invalid or of a newer format."""
+        self._chunks = _as_written(file)
+        first, end, self._rest = next(self._chunks, b"").partition(b"\n")
+        line = (first + end).replace(CRLF, b"\n")
+        self.header = read_header(line[:HEADER_BYTES_MAX])
+        self.bytes_read = len(line)
+        self._hash = hashlib.sha256(line)
+
+    def entries(self) -> Iterator[list[Line]]:
+        """Yield the entries in batches; damage raises BackupError, possibly only at the end."""
+        count, last = 0, b""
+        for lines in self._whole_lines():
+            # Any line may be the last one, and an editor may have put blank ones behind it.
+            text = last + lines
+            cut = text.rstrip(b"\n").rfind(b"\n") + 1
+            block, last = text[:cut], text[cut:]
+            self.bytes_read += len(block)
+            self._hash.update(block)
+            try:
+                entries = _lines.decode_lines(block)
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+                raise BackupError(f"it is damaged: {error}") from error
+            count += len(entries)
+            yield entries
+        self._check_end(last, count)
+
+    def _whole_lines(self) -> Iterator[bytes]:
+        """Yield the lines after the header in blocks; refuse too many, or one that is too long."""
+        bytes_max = LINE_BYTES_MAX
+        if self.header.machine not in MACHINES:
+            # A machine without keys has its whole state in one line.
+            bytes_max = max(bytes_max, int(LINE_SHARE * memory_bytes()))
+        lines_left = self.header.entries + LAST_LINES_MAX
+        begun = bytearray()
+        for chunk in chain((self._rest,), self._chunks):
+            lines_left -= chunk.count(b"\n")
+            if lines_left < 0:
+                raise BackupError(f"it has more lines than its {self.header.entries} entries need")
+            lines, end, rest = chunk.rpartition(b"\n")
+            if end:
+                # JSON escapes a carriage return in a value, so this one was added to the file.
+                yield b"".join((begun, lines, end)).replace(CRLF, b"\n")
+                begun.clear()
+            begun += rest
+            if len(begun) > bytes_max:
+                raise BackupError(f"it has a line of more than {bytes_max // 2**20} MiB")
+        yield bytes(begun)
+
+    def _check_end(self, last: bytes, count: int) -> None:
+        try:
+            end = msgspec.json.decode(last, type=_End)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            raise BackupError(
+                "it is truncated: its last line, with the checksum, is missing"
+            ) from None
+        if end.sha256 != self._hash.hexdigest() or not last.endswith(b"\n"):
+            raise BackupError("it is damaged: its checksum is wrong")
+        if count != self.header.entries:
+            raise BackupError(f"it has {count} entries, but should have {self.header.entries}")
+        self.bytes_read += len(last)
+
+
+def _as_written(file: IO[bytes]) -> Iterator[bytes]:
+    """Yield *file* in chunks of UTF-8, even if a shell or an editor has changed its encoding."""
+    first = file.read(BLOCK_BYTES)
+    chunks = chain((first,), iter(partial(file.read, BLOCK_BYTES), b""))
+    encoding = next((name for mark, name in ENCODINGS.items() if first.startswith(mark)), None)
+    if encoding is None:
+        return chunks
+    return (text.encode() for text in codecs.iterdecode(chunks, encoding, errors="replace"))
+
+
+def read_header(line: bytes) -> Header:
+    """Parse a backup's first *line*, or raise BackupError."""
+    try:
+        found = msgspec.json.decode(line, type=_Format).multipaxos_backup
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        raise BackupError("it is not a multipaxos backup") from None
+    if found > FORMAT:
+        raise BackupError(
+            f"it has format {found}, from a newer version of this program; this one reads format "
+            f"{FORMAT}: use the newer version"
+        )
+    try:
+        return msgspec.json.decode(line, type=Header)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise BackupError(f"its first line is damaged: {error}") from None

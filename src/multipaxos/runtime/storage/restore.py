@@ -1,0 +1,93 @@
+"""Seeds a new chain from a backup in the server's state directory."""
+
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from immutables import Map
+
+from multipaxos.chain.links import Backup, Snapshot
+from multipaxos.chain.settings import Settings
+from multipaxos.chain.succession import first_link_after
+from multipaxos.machines.quota import ENTRY_BYTES, MIB
+from multipaxos.machines.state_machine import State, StateMachine
+from multipaxos.machines.values import freeze
+from multipaxos.runtime.node.memory import RESTORED_SHARE, memory_bytes
+from multipaxos.runtime.options import NotStartedError
+from multipaxos.runtime.storage.backup_file import (
+    BackupError,
+    BackupReader,
+    Header,
+    Line,
+    open_backup,
+)
+from multipaxos.system.clock import wall_milliseconds
+
+
+def beginning_path(directory: Path, uid: str) -> Path:
+    """Return where in its state *directory* server *uid* looks for a backup to restore."""
+    return directory / f"{uid}.backup"
+
+
+def read_beginning(path: Path, machine: StateMachine) -> Backup | None:
+    """Return the backup at *path* for servers with *machine*; None if there is none."""
+    if not os.path.lexists(path):
+        return None
+    try:
+        with open_backup(path) as reader:
+            return beginning_of(reader, machine, 1000 * wall_milliseconds())
+    except (BackupError, OSError) as error:
+        raise NotStartedError(
+            f"{path} cannot be used: {error}. Without that file, the server begins without data"
+        ) from error
+
+
+def beginning_of(reader: BackupReader, machine: StateMachine, now_microseconds: int) -> Backup:
+    """Return the initial state of a chain with *machine* that is restored now; BackupError."""
+    header = reader.header
+    _check_machine(header, machine)
+    state = state_of(_entries_that_fit(reader))
+    for version in range(header.version + 1, machine.version + 1):
+        state = machine.of_version(version).upgraded(state)
+    instance = first_link_after(header.link + 1, now_microseconds)
+    return Backup(
+        chain_id=header.chain,
+        instance=instance,
+        sessions_max=header.rules.get("sessions_max", Settings().sessions_max),
+        quota_mib=header.rules.get("quota_mib", 0),
+        # A retry of an older request gets an unknown outcome: the old chain may have applied it,
+        # before or after the backup.
+        snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),
+    )
+
+
+def _entries_that_fit(reader: BackupReader) -> Iterator[Line]:
+    """Yield the entries; raise BackupError before they fill the memory."""
+    memory = memory_bytes()
+    for entries in reader.entries():
+        if reader.bytes_read + ENTRY_BYTES * reader.header.entries > RESTORED_SHARE * memory:
+            raise BackupError(f"it is too large for this server's {memory // MIB} MiB of memory")
+        yield from entries
+
+
+def state_of(entries: Iterable[Line]) -> State:
+    """Build the state from a backup's *entries*."""
+    found = Map[str, State]().mutate()
+    for key, item in entries:
+        if key is None:
+            return freeze(item)
+        found[key] = item if type(item) is str else freeze(item)
+    return found.finish()
+
+
+def _check_machine(header: Header, machine: StateMachine) -> None:
+    if header.machine != machine.kind:
+        raise BackupError(
+            f"it holds a {header.machine}, and this server was started with a {machine.kind}: "
+            "choose the right --state-machine"
+        )
+    if header.version > machine.version:
+        raise BackupError(
+            f"it holds version {header.version} of a {header.machine}, and this program has only "
+            f"version {machine.version}: use a newer one"
+        )

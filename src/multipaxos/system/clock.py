@@ -1,0 +1,53 @@
+"""
+The real clock: boot time from the operating system.
+
+Boot time cannot be set, and keeps running while the machine is suspended.
+"""
+
+import secrets
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+
+def choose_clock(platform: str) -> int:
+    """
+    Return the clock of *platform* that keeps running while the machine is suspended.
+
+    The peers see a lease expire while its holder is suspended, so the holder must count that time
+    too. On Linux, CLOCK_BOOTTIME does, and neither monotonic clock does. On macOS,
+    CLOCK_MONOTONIC_RAW does, and the clock behind ``time.monotonic`` does not. Other platforms have
+    only the monotonic clock.
+    """
+    name = "CLOCK_MONOTONIC_RAW" if platform == "darwin" else "CLOCK_BOOTTIME"
+    clock: int = getattr(time, name, time.CLOCK_MONOTONIC)
+    return clock
+
+
+boot_seconds: Callable[[], float] = (
+    partial(time.clock_gettime, choose_clock(sys.platform))
+    if hasattr(time, "clock_gettime")
+    else time.monotonic  # For clients on Windows, where this clock counts suspended time.
+)
+"""Return the seconds since boot, or since some other fixed moment."""
+
+
+def wall_milliseconds() -> int:
+    """Return the wall-clock time since 1970. It can jump, even backwards."""
+    return time.time_ns() // 1_000_000
+
+
+def clock_name() -> str:
+    """
+    Identify the clock behind :func:`boot_seconds`; readings with the same name are comparable.
+
+    On Linux the name is the boot id plus the time namespace, which offsets the clock. Elsewhere we
+    cannot tell whether two processes share a clock, so each gets a random name.
+    """
+    try:
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+        return f"{boot_id} {Path('/proc/self/ns/time').readlink()}"
+    except OSError:
+        return f"process {secrets.token_hex(16)}"
