@@ -1,12 +1,13 @@
 """Batching: a link takes all that waits, in order, up to a bound, and nobody waits for company."""
 
+import pytest
 from tests.chain.support import Hand, link_of, read, request, write
 from tests.strategies.support import link_of_call, messages, others, running_with_master
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import NewMaster, Updates
 from multipaxos.composition import compose
-from multipaxos.speed.batching import LINK_CHARACTERS_MAX
+from multipaxos.speed.batching import DATAGRAM_CHARACTERS, LINK_CHARACTERS_MAX
 
 BATCHING = compose(("batching", "resolution"))
 
@@ -79,7 +80,7 @@ def test_reads_that_go_through_the_chain_share_it_as_well() -> None:
 def test_short_updates_are_bounded_as_well() -> None:
     """Each counts for what it takes on the wire; the rest goes into the link after it."""
     hand = waiting()
-    for number in range(LINK_CHARACTERS_MAX // 50):
+    for number in range(DATAGRAM_CHARACTERS // 50):
         update = write("x", client=f"client-{number}")
         hand.value.queue[update.request_id] = update
 
@@ -92,7 +93,7 @@ def test_short_updates_are_bounded_as_well() -> None:
 
 def test_a_link_has_a_bound_of_characters() -> None:
     """So that a request to accept mostly is one datagram."""
-    third = "x" * (LINK_CHARACTERS_MAX // 3)
+    third = "x" * (DATAGRAM_CHARACTERS // 3)
     hand = waiting(third, third, third, third)
 
     assert len(batch_of(hand).updates) == 2
@@ -100,9 +101,43 @@ def test_a_link_has_a_bound_of_characters() -> None:
 
 def test_a_value_beyond_the_bound_goes_alone() -> None:
     """It must get through; whoever waits behind it comes next."""
-    hand = waiting("x" * (LINK_CHARACTERS_MAX + 1), "small")
+    hand = waiting("x" * (DATAGRAM_CHARACTERS + 1), "small")
 
     assert len(batch_of(hand).updates) == 1
+
+
+def sizes_of_links(*seconds: float) -> list[int]:
+    """Return how many of 900 waiting values of 4 KiB go into links that take so many *seconds*."""
+    hand = waiting(*["x" * 4096] * 900)
+    links = [batch_of(hand)]
+    for took in seconds:
+        hand.value.now += took
+        hand.decide(links[-1])
+        links.append(hand.value.paxos.wish)
+    return [len(link.updates) for link in links]
+
+
+def test_links_grow_under_load_up_to_a_limit() -> None:
+    """Otherwise a cluster writes one datagram in a round trip."""
+    most = LINK_CHARACTERS_MAX // write("x" * 4096).characters
+
+    assert sizes_of_links(0.04, 0.04, 0.04, 0.04) == [11, 44, 176, most, most]
+
+
+def test_links_stay_as_small_as_a_slow_network_needs() -> None:
+    """A link that took twice its time is followed by one of half its size."""
+    assert sizes_of_links(0.04, 0.04, 0.5, 0.25) == [11, 44, 176, 88, 88]
+
+
+@pytest.mark.parametrize("seconds", [2.0, 60.0])
+def test_links_start_small_again_after_a_retransmission_or_a_pause(seconds: float) -> None:
+    """What the network carried before says nothing about now."""
+    assert sizes_of_links(0.04, 0.04, seconds) == [11, 44, 176, 11]
+
+
+def test_links_stay_in_a_datagram_where_tcp_would_endanger_the_lease() -> None:
+    """A new connection takes several round trips, and a renewal would wait behind it."""
+    assert sizes_of_links(0.2, 0.2) == [11, 11, 11]
 
 
 def test_a_bid_for_mastership_is_not_mixed_with_updates() -> None:

@@ -140,16 +140,16 @@ def test_a_message_holds_as_many_links_as_fit_a_datagram() -> None:
     assert sent(second) == [("B", decided(*long[2:], since=3))]
 
 
-def test_a_link_that_is_longer_goes_alone() -> None:
-    """There must be progress, whatever a link holds."""
+def test_links_longer_than_a_datagram_are_sent_four_at_a_time() -> None:
+    """A master decides one link in a round trip, so a server that lags must get several."""
     helper = hand()
-    longest = link_of(write("x" * 100_000))
-    helper.decide(longest)
-    helper.decide(Y)
+    long = [link_of(write(letter * 100_000, client=letter)) for letter in "abcde"]
+    for link in long:
+        helper.decide(link)
 
     outbox = helper.receive(Sync(votes_from=0), instance=1)
 
-    assert sent(outbox) == [("B", decided(longest))]
+    assert sent(outbox) == [("B", decided(*long[:4]))]
 
 
 @pytest.mark.uncounted

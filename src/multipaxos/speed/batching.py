@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from typing_extensions import override
 
@@ -11,39 +11,63 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
 
-LINK_CHARACTERS_MAX = 48 * 1024
-"""
-The approximate size limit of a link, unless its first update is larger. An Accept then usually fits
-a datagram. That is some five hundred updates of a few words.
-"""
+DATAGRAM_CHARACTERS = 48 * 1024
+"""A link of this size usually fits a datagram: some five hundred updates of a few words."""
+LINK_CHARACTERS_MAX = 2**20
+"""The approximate size that links can grow to. Only a link with a single update is larger."""
+GROWTH = 4
+"""A link is at most this many times as large as the one before it."""
+STREAM_CHARACTERS_MIN = 3 * DATAGRAM_CHARACTERS
+"""A smaller link does not repay the round trips that a TCP connection needs to get up to speed."""
 
 
 class Batching(BaseReplicatedValue):
     """
-    Combines waiting updates into one link, oldest first, up to a size limit.
+    Combines waiting updates into one link, oldest first, up to a limit that grows with the load.
 
-    The batch is as large as the load: while a link is in flight, updates gather for the next one. A
-    lone update waits for nobody. Links stay serial, one instance after the other, so there are no
-    gaps that a new master would have to close. docs/explanation/performance.md weighs a second link
-    in flight.
+    While a link is in flight, updates gather for the next one; a lone update waits for nobody.
+
+    A link may always fill a datagram. A larger one travels by TCP, and a master's renewal has to
+    wait behind it. So links grow only as far as the network has just shown that it can carry them:
+    at the rate of the previous link, the next must take at most half of a renewal's head start.
+    After a pause or a retransmission that rate is low, and links start small again.
+
+    State: the size of the previous link and when it was proposed, if it was large enough to matter.
     """
 
     strategy = Strategy("batching", is_plain=False, for_masters=True)
 
     link_characters_max: ClassVar = LINK_CHARACTERS_MAX
 
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self._previous_batch: tuple[int, float] | None = None
+
     @override
     def next_link(self) -> Link | None:
         link = super().next_link()
-        if isinstance(link, Updates) and len(self.queue) > len(link.updates):
-            return replace(link, updates=tuple(self._first_that_fit(self.queue.values())))
-        return link
+        if not isinstance(link, Updates):
+            return link
+        batch = tuple(self._first_that_fit(self.queue.values()))
+        return replace(link, updates=batch) if len(self.queue) > len(link.updates) else link
 
     def _first_that_fit(self, updates: Iterable[Update]) -> Iterator[Update]:
-        characters = 0
-        characters_max = min(self.link_characters_max, self.link_bytes_max // ESCAPE_BYTES_MAX)
-        for count, update in enumerate(updates):
-            characters += update.characters
-            if count and characters > characters_max:
-                return
+        """Yield the updates of the next link, and remember its size."""
+        characters, characters_max = 0, self._batch_characters_max()
+        for update in updates:
+            more = characters + update.characters
+            if characters and more > characters_max:
+                break
+            characters = more
             yield update
+        matters = GROWTH * characters >= STREAM_CHARACTERS_MIN
+        self._previous_batch = (characters, self.now) if matters else None
+
+    def _batch_characters_max(self) -> int:
+        characters = DATAGRAM_CHARACTERS
+        if self._previous_batch is not None:
+            previous, proposed_at = self._previous_batch
+            took, may_take = self.now - proposed_at, self.settings.renewal_head_start_seconds / 2
+            grown = int(previous * (GROWTH if GROWTH * took <= may_take else may_take / took))
+            characters = grown if grown >= STREAM_CHARACTERS_MIN else characters
+        return min(characters, self.link_characters_max, self.link_bytes_max // ESCAPE_BYTES_MAX)

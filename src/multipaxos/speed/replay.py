@@ -12,6 +12,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import DecidedLink, Founding, Link, Snapshot, Updates
 from multipaxos.chain.messages import Decided
 from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
 from multipaxos.speed.quick import QuickValue
 
 KEPT_LINKS_MAX = 4096
@@ -23,7 +24,9 @@ KEPT_CHARACTERS_PER_ENTRY = 16
 TRANSFER_LINKS_MAX = 2**20
 """How many links are kept while a snapshot is sent in parts."""
 MESSAGE_CHARACTERS_MAX = 56_000
-"""The size of one message, which fits a datagram; a longer link is sent alone."""
+"""The size of one message, which fits a datagram, unless its first link is longer."""
+LONG_LINKS_AT_ONCE = 4
+"""How many longer links share a message. With only one, a server would never gain on a master."""
 
 
 class Replaying(QuickValue):
@@ -99,11 +102,13 @@ class Replaying(QuickValue):
     def _kept_from(self, instance: int) -> Iterator[DecidedLink]:
         """Yield the links from *instance* on, as many as fit one message, but at least one."""
         first = self.kept[0].number
-        characters = 0
+        characters, characters_max = 0, self.message_characters_max
+        if (size := characters_of(self.kept[instance - first].link)) > characters_max:
+            characters_max = min(LONG_LINKS_AT_ONCE * size, self.link_bytes_max // ESCAPE_BYTES_MAX)
         for place in range(instance - first, len(self.kept)):
             decided = self.kept[place]
             characters += characters_of(decided.link)
-            if characters > self.message_characters_max and decided.number > instance:
+            if characters > characters_max and decided.number > instance:
                 return
             yield decided
 
