@@ -34,7 +34,7 @@ from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.runtime import codec
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.monitoring.metrics import OUTCOMES
-from multipaxos.runtime.node import status as report
+from multipaxos.runtime.node import status
 from multipaxos.runtime.peers.arrivals import Refusal as DatagramRefusal
 from multipaxos.runtime.redis.commands.actions import Rules, Say, Session
 from multipaxos.runtime.redis.commands.command_table import forms
@@ -72,7 +72,7 @@ def test_every_field_of_the_status_is_described() -> None:
     cluster = SimulatedCluster()
     cluster.start()
     printed = json.loads(
-        report.status(
+        status.status(
             cluster.servers["A"].replica,
             seconds_left=lambda _: 0.0,
             silence_seconds={},

@@ -95,9 +95,9 @@ def test_killed_servers_and_their_clients_keep_every_invariant(
     assert again.returncode == 0, again.stdout
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="fronts need Linux")
+@pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux")
 def test_a_traced_server_works_like_any_other(tmp_path: Path) -> None:
-    """It joins requests and reads at once for its front, and the trace shows both."""
+    """It joins requests and reads at once for its worker, and the trace shows both."""
     cluster = TracedCluster(tmp_path, master=True)
     with ExitStack() as stack:
         stack.callback(cluster.end)

@@ -1,6 +1,7 @@
 """A client port without sockets: its transport and its server are played by the test."""
 
 from collections.abc import Callable
+from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeAlias
 
@@ -8,17 +9,20 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
+from multipaxos.composition import compose, strategy_names
 from multipaxos.configuration.address import Address
+from multipaxos.configuration.config import built_in_config
 from multipaxos.machines import pipelines
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.majority import CannotGoOnError
+from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.redis.commands.actions import Role
+from multipaxos.runtime.redis.commands.script_sources import SourceCache
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.port import ClientPort
-from multipaxos.runtime.redis.port.replies import Info
 
 OnOutcome: TypeAlias = Callable[[Outcome], None]
 
@@ -92,6 +96,19 @@ class Transport:
         return written
 
 
+def with_replica(service: "Service") -> "Service":
+    """Give *service* what INFO describes."""
+    config = built_in_config()
+    service.replica = compose(strategy_names(master=False))(
+        membership=config.membership("A"),
+        settings=config.settings,
+        machine=Register(),
+        state=None,
+        rng=Random(0),
+    )
+    return service
+
+
 class Service:
     """A server that keeps requests until the test answers them."""
 
@@ -99,6 +116,8 @@ class Service:
     uid = "A"
     machine = Register()
     instance = 7
+    config = built_in_config()
+    uptime_seconds = 0.0
     change_log = ChangeLog(7)
     replica: Any = SimpleNamespace(machine=machine)
     """Has the machine in the chain's version; a test of backups sets a real one."""
@@ -116,7 +135,12 @@ class Service:
         self.clock = Clock()
         server: Any = self
         self.port = ClientPort(
-            server, clock=self.clock, observer=self, connections_max=connections_max
+            server,
+            clock=self.clock,
+            slices=Slices(self.clock),
+            scripts=SimpleNamespace(cache=SourceCache()),
+            observer=self,
+            connections_max=connections_max,
         )
         self.master: Address | None = None
         self.asked: list[tuple[RequestID, Command]] = []
@@ -209,10 +233,6 @@ class Service:
     def role(self) -> Role:
         """Return the part that it plays, after its master."""
         return Role(link=6, master=self.master, is_followed=True)
-
-    def info(self) -> Info:
-        """Return two sections."""
-        return {"Server": {"redis_version": "7"}, "Keyspace": {}}
 
     def connect(self) -> tuple[ClientConnection, Transport]:
         """Open a connection."""

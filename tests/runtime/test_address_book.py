@@ -11,7 +11,7 @@ from tests.runtime.test_stream import framed
 from multipaxos.chain.messages import Envelope, IAmAt, Sync, WhereAreYou
 from multipaxos.machines.charter import Member
 from multipaxos.runtime.codec import decode_envelope, encode_envelope
-from multipaxos.runtime.node import status as report
+from multipaxos.runtime.node import status
 from multipaxos.runtime.peers.address_book import STRANGERS_MAX
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.resolver import SocketAddress
@@ -96,7 +96,7 @@ def test_both_addresses_are_tried_until_one_answers(address: SocketAddress, clie
     assert reached(server) == [address]
     b = Member(uid="B", birth="new", peer="10.0.0.9:7109", client="10.0.0.9:7009")
     book = server.messenger.address_book
-    told = report.addresses(replace(CHARTER, members=(b,)), server.config, book.address_of)["B"]
+    told = status.addresses(replace(CHARTER, members=(b,)), server.config, book.address_of)["B"]
     assert told.client is not None
     assert told.client.port == client
 

@@ -10,15 +10,16 @@ from tests.runtime.watched import Watched
 
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync
-from multipaxos.runtime.node.alarms import alarms_of, is_nearly_full
+from multipaxos.runtime.node.alarms import is_nearly_full
 from multipaxos.runtime.node.health import Room
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.peers.arrivals import Refusal
 
 
 def alarms(server: Watched) -> dict[str, str]:
     """Return what *server* would say."""
     watched: object = server
-    return alarms_of(watched)  # type: ignore[arg-type]
+    return Node.alarms(watched)  # type: ignore[arg-type]
 
 
 def founded(directory: Path) -> Watched:

@@ -24,6 +24,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
+from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -33,7 +34,6 @@ from multipaxos.runtime.redis.commands.actions import (
     Quit,
     ReadStale,
     RefusedError,
-    Role,
     Rules,
     Say,
     Session,

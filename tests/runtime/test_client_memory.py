@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from tests.runtime.clients import Service, Transport, request
+from tests.runtime.clients import Service, Transport, request, with_replica
 
 from multipaxos.chain.links import Chosen
 from multipaxos.machines.sizes import TOO_LARGE
@@ -162,7 +162,7 @@ def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) ->
 
     assert its_transport.closed == "at once"
     assert other_transport.is_open()
-    assert service.port.info()["Stats"]["evicted_clients"] == 1
+    assert with_replica(service).port.info()["Stats"]["evicted_clients"] == 1
 
 
 def test_a_closed_connection_holds_nothing() -> None:

@@ -3,7 +3,7 @@
 import pytest
 from immutables import Map
 from tests.chain.support import Hand, link_of, stored
-from tests.runtime.clients import Service, Transport, request
+from tests.runtime.clients import Service, Transport, request, with_replica
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import (
@@ -577,7 +577,7 @@ def test_connections_have_numbers_and_addresses() -> None:
 
 def test_role_and_info_come_from_the_server() -> None:
     """ROLE names the master; INFO counts the clients and what they asked."""
-    service = Service(connections_max=2)
+    service = with_replica(Service(connections_max=2))
     service.master = Address(host="127.0.0.1", port=7002)
     connection, transport = service.connect()
     service.connect()
@@ -590,7 +590,7 @@ def test_role_and_info_come_from_the_server() -> None:
     info = transport.take().decode()
     for line in (
         "# Server",
-        "redis_version:7",
+        "tcp_port:7001",
         "connected_clients:2",
         "maxclients:2",
         "total_connections_received:2",

@@ -13,8 +13,7 @@ from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.long_reads import LOOK_SECONDS, ORDER_SECONDS, LongReads
-from multipaxos.runtime.redis.port.backups import LOOK
+from multipaxos.runtime.node.long_reads import LOOK, LOOK_SECONDS, ORDER_SECONDS, LongReads
 
 READ = request()
 

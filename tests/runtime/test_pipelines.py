@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from tests.runtime.clients import Service, request
+from tests.runtime.clients import Service, request, with_replica
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
@@ -344,7 +344,7 @@ def test_a_client_that_leaves_in_the_midst_of_a_pipeline_is_forgotten() -> None:
 
 def test_each_request_of_a_pipeline_counts() -> None:
     """INFO tells how many requests there were, not how many links they took."""
-    service = Service()
+    service = with_replica(Service())
     connection, transport = service.connect()
 
     connection.dataReceived(SET_A + GET + SET_B + request("PING"))

@@ -8,7 +8,8 @@ import pytest
 from tests.runtime.test_client_commands import ask
 
 from multipaxos.configuration.address import Address
-from multipaxos.runtime.redis.commands.actions import Role, Session, TellSentinel
+from multipaxos.runtime.node.role import Role
+from multipaxos.runtime.redis.commands.actions import Session, TellSentinel
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 

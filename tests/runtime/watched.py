@@ -1,31 +1,32 @@
 """A server with its monitor, for tests: on a simulated disk, without a socket."""
 
 from collections import Counter
-from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from prometheus_client.parser import text_string_to_metric_families as parse
 from twisted.internet.task import Clock
 
+from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines.register import Register
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
 from multipaxos.runtime.node.health import Health
 from multipaxos.runtime.node.memory import Headroom
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.readiness import why_not_ready
 from multipaxos.runtime.redis.port.port import ClientPort
-from multipaxos.runtime.server import Server
 from multipaxos.trace import Silence
 
 HTTP = Address(host="127.0.0.1", port=9101)
@@ -63,7 +64,7 @@ class Watched:
         self, servers: int = 1, *, master: bool = False, directory: Path = Path("/")
     ) -> None:
         """Put it together; in *directory* its state would be."""
-        config = built_in_config(servers)
+        config = built_in_config(servers, settings=Settings(founding_grace_seconds=0))
         self.reactor = Clock()
         self.requests = SimpleNamespace(headroom=Headroom(2**34))
         self.disk = SimulatedDisk()
@@ -84,19 +85,30 @@ class Watched:
         self._saves: Counter[bool] = Counter()
         self.health = Health(self.replica, self._saves, self.messenger.refused, clock.seconds)
         server: Any = self
-        self.port = ClientPort(server, clock=self.reactor, observer=self.monitor.call_observer)
+        self.port = ClientPort(
+            server,
+            clock=self.reactor,
+            slices=Slices(self.reactor),
+            scripts=None,
+            observer=self.monitor.call_observer,
+        )
         self.driver = Driver(
             self.replica,
             storage=self.disk.open(),
             stopwatch=clock.seconds,
-            on_saved=partial(Server.note_save, server),
+            on_saved=self.note_save,
             messenger=self.messenger,
             clock=clock,
             observer=self.watching,
             on_answer=lambda _: None,
             on_halt=lambda _: None,
         )
-        self.monitor.listen(server)
+        self.monitor.listen(server, self._serve, lambda: len(self.port.connections))
+
+    def note_save(self, seconds: float) -> None:
+        """Count a save, as a server does."""
+        Node.note_save(cast("Node", self), seconds)
+        self.monitor.note_save(seconds)
 
     def silence_seconds(self) -> dict[str, float | None]:
         """Return what the test wants."""
@@ -110,7 +122,7 @@ class Watched:
         """Return what the test wants."""
         return self.troubles
 
-    def listen_tcp(self, address: Address, factory: Any) -> "Watched":
+    def _serve(self, address: Address, factory: Any, _without_tls: bytes) -> "Watched":
         """Keep *factory*, and listen in its name."""
         self.listening[address] = factory
         return self

@@ -19,6 +19,7 @@ from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.requests import Requests
@@ -123,13 +124,15 @@ class Server:
             rng=Random(uid),
         )
         self.machine = self.replica.newest_machine
-        self.port = ClientPort(itself, clock=reactor, observer=None)
+        self.scripts = Scripts(itself, LocalWorker)
+        self.port = ClientPort(
+            itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, observer=None
+        )
         self.requests = Requests(
             self.replica, reactor, self.port.slices, ChangeLog(0), is_plain=False
         )
         self.submit, self.forget = self.requests.submit, self.requests.forget
         self.withdraw = self.requests.withdraw
-        self.scripts = Scripts(itself, LocalWorker)
         self.driver = self.requests.driver = Driver(
             self.replica,
             storage=SimulatedDisk().open(),

@@ -18,7 +18,7 @@ from multipaxos.cli.parameters import (
     storage_option,
     transport_option,
 )
-from multipaxos.cli.renamed import elect_master_option
+from multipaxos.cli.renamed import RenamedOption, elect_master_option
 from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.configuration.address import Address
 
@@ -64,7 +64,10 @@ from multipaxos.configuration.address import Address
     help="Serve metrics and health checks over HTTP. Default: the configured address.",
 )
 @click.option(
+    "--io-workers",
     "--fronts",
+    "io_workers",
+    cls=RenamedOption,
     metavar="N",
     type=click.IntRange(0, 32),
     default=0,
@@ -99,7 +102,7 @@ def server(  # noqa: PLR0917 - click passes them by name
     brief: bool,
     trace: Path | None,
     metrics: Address | None,
-    fronts: int,
+    io_workers: int,
     extra: tuple[str, ...],
     without: tuple[str, ...],
     takes_faults: bool,
@@ -136,7 +139,7 @@ def server(  # noqa: PLR0917 - click passes them by name
         extra=extra,
         trace=trace,
         metrics=metrics,
-        fronts=fronts,
+        io_workers=io_workers,
         log_format=log_format,
         is_quiet=quiet,
         is_verbose=verbose,

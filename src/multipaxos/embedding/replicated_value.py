@@ -30,12 +30,12 @@ from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import as_given, text_from
 from multipaxos.runtime.building import STORAGES, build_server
 from multipaxos.runtime.codec import value_bytes
+from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.operations.reachability import why_unreachable
 from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.redis.commands.own_commands import fault_of
 from multipaxos.runtime.redis.commands.request_reader import limits_for
-from multipaxos.runtime.redis.port.backups import LOOK
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import default_directory
 from multipaxos.system.clock import wall_milliseconds

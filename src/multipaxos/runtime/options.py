@@ -32,7 +32,7 @@ class ServerOptions:
     *ends_with_input*, the server exits when standard input closes. *is_managed* means that a
     service manager expects to be notified of readiness.
 
-    One that *owns its process* is not embedded; it may save in a thread, and start *fronts* to
+    One that *owns its process* is not embedded; it may save in a thread, and start *io_workers* to
     serve its clients. What it prints or traces has no effect on how it works.
     """
 
@@ -56,7 +56,7 @@ class ServerOptions:
     ends_with_input: bool = False
     is_managed: bool = False
     owns_process: bool = False
-    fronts: int = 0
+    io_workers: int = 0
 
     def __post_init__(self) -> None:
         """Without a *storage*, take the kind that holds the server's state, or the usual one."""

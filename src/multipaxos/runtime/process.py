@@ -21,7 +21,7 @@ from multipaxos.runtime.building import build_server
 from multipaxos.runtime.loop.garbage_collection import Collector
 from multipaxos.runtime.loop.lean_reactor import import_reactor
 from multipaxos.runtime.loop.timers import make_count
-from multipaxos.runtime.node import status as report
+from multipaxos.runtime.node import status
 from multipaxos.runtime.node.memory import OUT_OF_MEMORY
 from multipaxos.runtime.operations.configuration_drift import differences
 from multipaxos.runtime.operations.json_log import (
@@ -237,7 +237,7 @@ class _Process:
             for line in stack if self._prints_all else [more_with_verbose()]:
                 says(line)
         where = f"{self.options.directory} ({self.options.storage})"
-        says(Text(f"  state: {where}, {report.position(server.replica)}"))
+        says(Text(f"  state: {where}, {status.position(server.replica)}"))
         if self.options.config.cluster_key_file is not None:
             keys = ", ".join(names_of(server.messenger.seals.keys))
             says(Text(f"  cluster's keys: {keys}"))

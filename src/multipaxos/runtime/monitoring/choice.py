@@ -4,17 +4,19 @@ Whether and how a server is monitored.
 Most servers are not, and pay neither for measuring nor for the imports.
 """
 
-from collections.abc import Collection
-from typing import TYPE_CHECKING, ClassVar
+from collections.abc import Callable, Collection
+from typing import Any, ClassVar, TypeAlias
 
 from multipaxos.chain.links import Outcome
+from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.monitoring.observers import Observers
+from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.redis.port.context import CallObserver
 from multipaxos.trace import TraceObserver
 
-if TYPE_CHECKING:
-    from multipaxos.runtime.redis.port.port import CallObserver
-    from multipaxos.runtime.server import Server
+Serve: TypeAlias = Callable[[Address, Any, bytes], Any]
+"""Serves a factory at an address. A client that lacks TLS where it is required gets the bytes."""
 
 
 class Unmonitored:
@@ -23,7 +25,7 @@ class Unmonitored:
     is_watching: ClassVar = False
     """Whether protocol events are counted."""
 
-    call_observer: "CallObserver | None" = None
+    call_observer: CallObserver | None = None
     """What measures the clients' requests."""
 
     def watching(self, trace: TraceObserver) -> TraceObserver | Observers | None:
@@ -34,9 +36,9 @@ class Unmonitored:
         """Measure a save that took so many *seconds*."""
 
     def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
-        """Count a front's batch of *commands*, which ended in this *kind* of outcome."""
+        """Count an I/O worker's batch of *commands*, which ended in this *kind* of outcome."""
 
-    def listen(self, server: "Server") -> None:
+    def listen(self, server: Node, serve: Serve, connections: Callable[[], int]) -> None:
         """Start serving the metrics of *server*; NotStartedError if that fails."""
 
     def close(self) -> None:

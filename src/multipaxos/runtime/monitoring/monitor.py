@@ -1,7 +1,7 @@
 """The monitor of a server: serves its metrics and its health over HTTP."""
 
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from prometheus_client import ProcessCollector
 from typing_extensions import override
@@ -9,15 +9,13 @@ from typing_extensions import override
 from multipaxos.chain.links import Outcome
 from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.runtime.monitoring.choice import Unmonitored
+from multipaxos.runtime.monitoring.choice import Serve, Unmonitored
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.monitoring.readings import Readings
+from multipaxos.runtime.node.node import Node
 from multipaxos.trace import TraceObserver
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
 
 
 class Monitor(Unmonitored):
@@ -35,7 +33,7 @@ class Monitor(Unmonitored):
         """Measure from now on, by the clock *seconds*; nothing listens before :meth:`listen`."""
         self.address = address
         self.metrics = self.call_observer = Metrics(seconds=seconds, machine=machine)
-        self._server: Server | None = None
+        self._server: Node | None = None
         self._halted_because = "it was stopped"
         self._http: HttpPort | None = None
         self._tcp: Any = None
@@ -54,17 +52,15 @@ class Monitor(Unmonitored):
         self.metrics.served(commands, kind, seconds)
 
     @override
-    def listen(self, server: "Server") -> None:
+    def listen(self, server: Node, serve: Serve, connections: Callable[[], int]) -> None:
         self._server = server
-        readings = Readings(server, is_ready=lambda: self.why_not_ready() is None)
+        readings = Readings(
+            server, is_ready=lambda: self.why_not_ready() is None, connections=connections
+        )
         self.metrics.registry.register(readings)
         ProcessCollector(registry=self.metrics.registry)
         self._http = HttpPort(self, reactor=server.reactor)
-        port: Any = self._http
-        if server.options.is_https:
-            # Health checkers can rarely present a certificate.
-            port = server.encrypted(port, WITHOUT_TLS, is_for_anybody=True)
-        self._tcp = server.listen_tcp(self.address, port)
+        self._tcp = serve(self.address, self._http, WITHOUT_TLS)
 
     @override
     def close(self) -> None:
@@ -100,6 +96,6 @@ class Monitor(Unmonitored):
         server = self._asked()
         return self.why_not_healthy() or server.why_not_ready()
 
-    def _asked(self) -> "Server":
+    def _asked(self) -> Node:
         assert self._server is not None, "no request arrives before listening"
         return self._server

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator, Mapping
 from importlib.metadata import version
 from math import inf
-from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
 from prometheus_client.metrics_core import Metric
@@ -15,11 +14,9 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.quota import MIB, size_of
 from multipaxos.runtime.node.health import room_for
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.strategies.comparison import differing_peers
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
 
 SILENCE_SECONDS_MAX = 15.0
 """A member that has not answered for longer than this counts as down."""
@@ -28,10 +25,13 @@ SILENCE_SECONDS_MAX = 15.0
 class Readings(Collector):
     """The gauges of one *server*."""
 
-    def __init__(self, server: "Server", *, is_ready: Callable[[], bool]) -> None:
-        """Query *server* and *is_ready* at each scrape."""
+    def __init__(
+        self, server: Node, *, is_ready: Callable[[], bool], connections: Callable[[], int]
+    ) -> None:
+        """Query *server*, *is_ready* and the number of *connections* at each scrape."""
         self._server = server
         self._is_ready = is_ready
+        self._connections = connections
 
     @override
     def collect(self) -> Iterator[Metric]:
@@ -42,7 +42,7 @@ class Readings(Collector):
         yield _gauge("ready", "Whether the server can decide links: 1 or 0.", self._is_ready())
         yield _gauge("link_in_progress", "The link in progress.", replica.instance)
         yield _gauge("queue_length", "Updates waiting at this server.", len(replica.queue))
-        yield _gauge("connections_open", "Connections of clients.", len(server.port.connections))
+        yield _gauge("connections_open", "Connections of clients.", self._connections())
         yield _gauge(
             "is_master", "Whether the server holds a master's lease: 1 or 0.", held_seconds > 0
         )

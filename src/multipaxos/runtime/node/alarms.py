@@ -6,20 +6,17 @@ which also say what to do.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.quota import MIB, size_of
-from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Room, room_for
+from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health, Room, room_for
 from multipaxos.runtime.node.status import phase
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.strategies.comparison import differing_peers
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
 
 BEHIND_SECONDS = 60.0
 SLOW_SAVES = 0.01
@@ -53,38 +50,42 @@ FULL_PART = 0.8
 """The state is nearly full if it takes this part of its quota, or of its share of the memory."""
 
 
-def alarms_of(server: "Server") -> dict[str, str]:
-    """Return the active alarms of *server*, by name."""
-    return dict(_alarms_of(server))
-
-
-def _alarms_of(server: "Server") -> Iterator[tuple[str, str]]:
-    why_not_ready = server.why_not_ready()
+def alarms_of(
+    replica: BaseReplicatedValue,
+    health: Health,
+    *,
+    why_not_ready: str | None,
+    refused_files: Sequence[str],
+    certificate_ends: datetime | None,
+    state_bytes_max: int,
+    state_path: Path,
+) -> Iterator[tuple[str, str]]:
+    """Yield the name and the description of each active alarm of a server."""
     # If it is not serving yet, its phase already says so.
-    if why_not_ready is not None and phase(server.replica) == "serving":
+    if why_not_ready is not None and phase(replica) == "serving":
         yield "MultipaxosServerMissing", f"does not take part: {why_not_ready}"
-    behind_seconds = server.health.lag.behind_seconds
+    behind_seconds = health.lag.behind_seconds
     if behind_seconds > BEHIND_SECONDS:
         yield (
             "MultipaxosServerBehind",
             f"is behind: the others had a link {behind_seconds:.0f} s ago that it has not reached",
         )
-    yield from _slow_saves(server.health.saves.growth())
-    others = ", ".join(differing_peers(server.replica))
+    yield from _slow_saves(health.saves.growth())
+    others = ", ".join(differing_peers(replica))
     if others:
         yield (
             "MultipaxosStatesDiffer",
             f"keeps another state than {others}, though they applied the same links",
         )
-    yield from _drift(server.health.clocks.differences(), server.replica.settings.clock_rate_error)
-    yield from _misfits(server.health.refused.growth())
-    refused_files = "; ".join(server.refused_files())
-    if refused_files:
-        yield "MultipaxosFilesRefused", f"does not use what was changed: {refused_files}"
-    if server.certificate is not None:
-        yield from _old_certificate(server.certificate.ends - datetime.now(UTC))
-    yield from _full_state(server.replica, server.requests.headroom.state_bytes_max)
-    room = room_for(server.options.state_path)
+    yield from _drift(health.clocks.differences(), replica.settings.clock_rate_error)
+    yield from _misfits(health.refused.growth())
+    refusals = "; ".join(refused_files)
+    if refusals:
+        yield "MultipaxosFilesRefused", f"does not use what was changed: {refusals}"
+    if certificate_ends is not None:
+        yield from _old_certificate(certificate_ends - datetime.now(UTC))
+    yield from _full_state(replica, state_bytes_max)
+    room = room_for(state_path)
     if room is not None and is_nearly_full(room):
         free, state = room.free_bytes / 1e9, room.state_bytes / 1e9
         yield (

@@ -6,14 +6,14 @@ gives its request an id may retry under that id, so such requests go alone.
 """
 
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Generic, TypeVar
 
-from multipaxos.chain.links import Outcome, RequestID
+from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.machines import pipelines
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
-from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.state_machine import Command, Result, StateMachine
 
 K = TypeVar("K")
 
@@ -105,3 +105,12 @@ def _split(commands: dict[K, Command], at_most: int) -> list[dict[K, Command]]:
             characters = length
         groups[-1][key] = command
     return groups
+
+
+def results_of(outcome: Chosen, count: int) -> Sequence[Result]:
+    """Return the result of each of *count* commands that went through the chain as one."""
+    results = outcome.result
+    if count > 1 and isinstance(results, tuple) and len(results) == count:
+        return results
+    # There is one command; or the results were too long to remember, and each is told so.
+    return (results,) * count

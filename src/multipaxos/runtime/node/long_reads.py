@@ -9,16 +9,18 @@ from typing import Any, Protocol, TypeAlias
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import ScanOrder, Steps, is_walk, scans, walk
 from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.redis.port.backups import LOOK
 
 _Read: TypeAlias = tuple[RequestID, Command, int, Callable[[Outcome], None]]
 """A read's id, its command, the link that it must see, and its callback."""
 
+LOOK: Command = pipelines.pack((), reads=True)
+"""An empty read. Its answer names a link that covers every write acknowledged before it."""
 LOOK_SECONDS = 0.005
 """How often a server checks whether it has reached the link that a read must see."""
 ORDER_SECONDS = 60.0

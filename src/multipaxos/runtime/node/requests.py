@@ -17,10 +17,9 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.coalescing import Coalescer
+from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.long_reads import LongReads
 from multipaxos.runtime.node.memory import Headroom, memory_bytes
-from multipaxos.runtime.redis.port.replies import results_of
 from multipaxos.trace import TraceObserver
 
 K = TypeVar("K")
@@ -231,7 +230,7 @@ class Requests:
         return found
 
     def _id_of_read(self, key: object) -> RequestID:
-        """Return *key* if it is a request id; the reads of a front have none."""
+        """Return *key* if it is a request id; the reads of an I/O worker have none."""
         if isinstance(key, RequestID):
             return key
         self._last_read = RequestID(self._last_read.client, self._last_read.sequence + 1)

@@ -8,13 +8,10 @@ import socket
 from collections.abc import Callable, Mapping
 from threading import Thread
 from time import sleep
-from typing import TYPE_CHECKING
 
 from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.node.node import Node
 from multipaxos.trace import printable
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
 
 LOOK_SECONDS = 1.0
 """The longest interval between status checks."""
@@ -52,7 +49,7 @@ class ServiceManager:
         limit = environment.get("WATCHDOG_USEC", "").lstrip("0")
         if limit.isdecimal() and environment.get("WATCHDOG_PID", str(pid)) == str(pid):
             self.beat_seconds = min(BEAT_SECONDS, int(limit) / 1e6 / BEATS_PER_WATCHDOG)
-        self._server: Server | None = None
+        self._server: Node | None = None
         self._loop_has_run = False
         self._is_ready = False
         self._status = ""
@@ -71,7 +68,7 @@ class ServiceManager:
             self.say("Loading its state.")
             Thread(target=self._beat_forever, daemon=True, name="tell the service manager").start()
 
-    def follow(self, server: "Server", reactor: Scheduler) -> None:
+    def follow(self, server: Node, reactor: Scheduler) -> None:
         """Start reporting the status of *server*."""
         if self.is_there:
             self._server = server
@@ -100,7 +97,7 @@ class ServiceManager:
             sleep(self.beat_seconds)
             self.beat()
 
-    def _check(self, server: "Server", reactor: Scheduler) -> None:
+    def _check(self, server: Node, reactor: Scheduler) -> None:
         self._loop_has_run = True
         why_not = server.why_not_ready()
         if why_not is None and not self._is_ready:
@@ -136,7 +133,7 @@ class ServiceManager:
         return True
 
 
-def _serving_status(server: "Server") -> str:
+def _serving_status(server: Node) -> str:
     match server.replica.master:
         case None:
             return "Serving."

@@ -13,14 +13,14 @@ from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.runtime.peers.seals import NONCE_BYTES
 
 
 class Cipher:
     """Encrypts and authenticates texts with one *secret*."""
 
-    def __init__(self, secret: bytes) -> None:
+    def __init__(self, secret: bytes, nonce_bytes: int) -> None:
         """Use *secret* as the key; raise ConfigError if the library lacks the cipher."""
+        self._nonce_bytes = nonce_bytes
         try:
             self._cipher = AESGCMSIV(secret)
         except UnsupportedAlgorithm as error:
@@ -31,12 +31,14 @@ class Cipher:
 
     def encrypt(self, text: bytes, binding: bytes) -> bytes:
         """Return a nonce followed by the encrypted *text*; *binding* is the associated data."""
-        nonce = os.urandom(NONCE_BYTES)
+        nonce = os.urandom(self._nonce_bytes)
         return nonce + self._cipher.encrypt(nonce, text, binding)
 
     def decrypt(self, sealed: bytes, binding: bytes) -> bytes | None:
         """Return the plaintext of *sealed*, or None if authentication fails."""
         try:
-            return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], binding)
+            return self._cipher.decrypt(
+                sealed[: self._nonce_bytes], sealed[self._nonce_bytes :], binding
+            )
         except (InvalidTag, ValueError):  # ValueError: the nonce is truncated.
             return None

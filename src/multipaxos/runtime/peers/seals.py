@@ -127,4 +127,4 @@ def _ciphers_of(keys: Keys) -> dict[bytes, tuple[ClusterKey, "Cipher"]]:
         return {}
     from multipaxos.runtime.peers.cipher import Cipher  # noqa: PLC0415 - slow import
 
-    return {bytes.fromhex(key.name): (key, Cipher(key.secret)) for key in keys if key}
+    return {bytes.fromhex(key.name): (key, Cipher(key.secret, NONCE_BYTES)) for key in keys if key}

@@ -1,11 +1,10 @@
-"""A client's session, the server's role, and the actions that a connection can perform."""
+"""A client's session, and the actions that a connection can perform."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeAlias
 
 from multipaxos.chain.links import RequestID
-from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands import resp
@@ -96,20 +95,6 @@ class Rules:
         plain = self.machine.forms.keys() - TELLING_STATUS - DRAWN
         cases = {written.encode(): name for name in plain for written in (name, name.lower())}
         object.__setattr__(self, "names", cases)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Role:
-    """
-    A server's role: it either proposes requests itself or forwards them to a master.
-
-    *master* is the master's client address, or None if no other server is master. *is_followed*
-    holds while its lease is respected. *link* is the newest link that the server knows.
-    """
-
-    link: int
-    master: Address | None = None
-    is_followed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,7 +2,7 @@
 Parses a connection's bytes into requests: arrays of bulk strings, and inline commands.
 
 hiredis parses the arrays. But it was written for clients, which trust their server: it allocates
-memory for an array's announced length up front (17 bytes can stall it for seconds), accepts types
+memory for an array's announced length up worker (17 bytes can stall it for seconds), accepts types
 that no request contains, and does not support inline commands. Therefore:
 
 - it never sees a large count unchecked: where one might occur, we walk the request's headers first,

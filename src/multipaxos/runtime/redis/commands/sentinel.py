@@ -10,8 +10,9 @@ from typing import Protocol
 
 from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import CommandForm
+from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Action, Role, Session, TellSentinel
+from multipaxos.runtime.redis.commands.actions import Action, Session, TellSentinel
 from multipaxos.runtime.redis.commands.command_table import Container, Entry, Request, Table, shown
 
 

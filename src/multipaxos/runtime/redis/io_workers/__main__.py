@@ -1,4 +1,4 @@
-"""A front as a process. Its server starts it, and it ends when the server does."""
+"""An I/O worker as a process. Its server starts it, and it ends when the server does."""
 
 import gc
 import select
@@ -15,10 +15,10 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.peers.frames import FrameReader
 from multipaxos.runtime.redis.commands.actions import Rules
 from multipaxos.runtime.redis.io_workers.remote import RELAYED_BYTES, calls_in, frame_of
-from multipaxos.runtime.redis.io_workers.worker import Front
+from multipaxos.runtime.redis.io_workers.worker import IoWorker
 
 
-class RemoteLender:
+class RemoteOwner:
     """The server at the other end of a stream of *calls*."""
 
     def __init__(self, calls: socket.socket) -> None:
@@ -37,11 +37,11 @@ class RemoteLender:
         self._calls.sendall(frame_of("take_back", number, unread, unsent))
 
 
-class FrontProcess(Front):
-    """A front that gets its *calls* and its *sockets* from another process."""
+class IoWorkerProcess(IoWorker):
+    """An I/O worker that gets its *calls* and its *sockets* from another process."""
 
     def __init__(self, *, calls: socket.socket, sockets: socket.socket, rules: Rules) -> None:
-        super().__init__(RemoteLender(calls), rules)
+        super().__init__(RemoteOwner(calls), rules)
         self._calls = calls
         self._sockets = sockets
 
@@ -66,10 +66,10 @@ class FrontProcess(Front):
         _, descriptors, _, _ = socket.recv_fds(self._sockets, 1, 1)
         for descriptor in descriptors:
             connection = socket.socket(fileno=descriptor)
-            if self.borrow(number, connection):
+            if self.adopt(number, connection):
                 return
             connection.close()
-        self._lender.take_back(number, b"", b"")
+        self._owner.take_back(number, b"", b"")
 
     @override
     def drop(self, number: int) -> None:
@@ -81,18 +81,18 @@ class FrontProcess(Front):
 
 
 def main() -> None:
-    """Run the front that :class:`RemoteFront` describes in the arguments."""
+    """Run the worker that :class:`RemoteIoWorker` describes in the arguments."""
     # A service manager signals all processes at once, but the server still has clients to answer.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     calls, sockets, machine, value_bytes_max = sys.argv[1:]
-    front = FrontProcess(
+    worker = IoWorkerProcess(
         calls=socket.socket(fileno=int(calls)),
         sockets=socket.socket(fileno=int(sockets)),
         rules=Rules(machine=inner(find_machine(machine)), value_bytes_max=int(value_bytes_max)),
     )
     gc.freeze()
     with suppress(ConnectionError):  # The server was killed.
-        front.run()
+        worker.run()
 
 
 if __name__ == "__main__":

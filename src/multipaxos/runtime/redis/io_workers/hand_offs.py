@@ -1,27 +1,25 @@
-"""The server's side of its fronts: which connection is lent, and what becomes of its commands."""
+"""The server's side of its workers: which connections they serve, and what becomes of commands."""
 
 import select
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from itertools import compress
-from typing import TYPE_CHECKING
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines.state_machine import Command, Result
+from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY
-from multipaxos.runtime.redis.io_workers.remote import RemoteFront
-from multipaxos.runtime.redis.io_workers.worker import Front
+from multipaxos.runtime.redis.io_workers.remote import RemoteIoWorker
+from multipaxos.runtime.redis.io_workers.worker import IoWorker
 from multipaxos.runtime.redis.port.connection import GIVEN_UP_SECONDS, ClientConnection
-from multipaxos.runtime.redis.port.replies import not_done, results_of
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
+from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.replies import not_done
 
 
-def why_no_fronts(options: ServerOptions) -> str | None:
-    """Return what keeps a server with these *options* from having fronts; None if nothing does."""
+def why_no_io_workers(options: ServerOptions) -> str | None:
+    """Return what keeps a server with these *options* from having workers; None if nothing does."""
     if not hasattr(select, "epoll"):
         return "needs Linux"
     if options.config.tls is not None:
@@ -31,8 +29,8 @@ def why_no_fronts(options: ServerOptions) -> str | None:
     return None
 
 
-class LocalFront(Front):
-    """A front in the server's own process, which Twisted reads like one socket."""
+class LocalIoWorker(IoWorker):
+    """An I/O worker in the server's own process, which Twisted reads like one socket."""
 
     # ruff: disable[N802]
     def doRead(self) -> None:
@@ -41,7 +39,7 @@ class LocalFront(Front):
 
     def logPrefix(self) -> str:
         """Return its name in Twisted's log."""
-        return "front"
+        return "worker"
 
     def connectionLost(self, _: object) -> None:
         """Do nothing: the reactor stops, and the server closes all connections."""
@@ -50,59 +48,65 @@ class LocalFront(Front):
 
 
 @dataclass(frozen=True, slots=True)
-class _Loan:
-    """A *connection* that a *front* serves, with the *encoding* of its replies."""
+class _HandOff:
+    """A *connection* that a *worker* serves, with the *encoding* of its replies."""
 
     connection: ClientConnection
     encoding: resp.Encoding
-    front: Front | RemoteFront
+    worker: IoWorker | RemoteIoWorker
 
 
 class HandOffs:
     """
-    Lends connections to fronts, and takes their commands to the protocol.
+    Hands connections to workers, and takes their commands to the protocol.
 
-    State: the *remote* fronts that were started, and the local one, which serves while none of them
-    does; the loans by connection number; and for each client that is *waiting*, since when.
+    State: the *remote* workers that were started, and the local one, which serves while none of
+    them does; the hand-offs by connection number; and since when each client has been *waiting*.
     """
 
-    def __init__(self, server: "Server") -> None:
-        """Start the fronts of *server*; OSError if a process cannot be started."""
-        self._server = server
-        self._port = server.port
-        self._is_read = server.port.rules.machine.is_read
-        self._joint = server.requests.add_source(self._answer)
-        self._loans: dict[int, _Loan] = {}
+    def __init__(
+        self,
+        port: PortContext,
+        *,
+        on_served: Callable[[Collection[Command], type[Outcome], float], None],
+    ) -> None:
+        """Start the workers, or raise OSError. *on_served* gets each batch and its duration."""
+        self._server = server = port.service
+        self._port = port
+        self._on_served = on_served
+        self._is_read = port.rules.machine.is_read
+        self._coalescer = server.requests.add_source(self._answer)
+        self._hand_offs: dict[int, _HandOff] = {}
         self.waiting: dict[int, float] = {}
-        self._local = LocalFront(self, server.port.rules)
+        self._local = LocalIoWorker(self, port.rules)
         server.reactor.addReader(self._local)
         self._remote = [
-            RemoteFront(self, server.options, server.reactor, on_end=self._front_ended)
-            for _ in range(server.options.fronts)
+            RemoteIoWorker(self, server.options, server.reactor, on_end=self._worker_ended)
+            for _ in range(server.options.io_workers)
         ]
 
     @property
-    def _fronts(self) -> Sequence[Front | RemoteFront]:
+    def _workers(self) -> Sequence[IoWorker | RemoteIoWorker]:
         return self._remote or [self._local]
 
     # -- what the client port asks -----------------------------------------------------------------
 
-    def lend(self, connection: ClientConnection) -> bool:
-        """Let a front serve *connection*, which has nothing under way; tell whether one does."""
+    def take_over(self, connection: ClientConnection) -> bool:
+        """Let a worker serve *connection*, which has nothing under way; tell whether one does."""
         session = connection.intake.session
-        front = self._fronts[session.number % len(self._fronts)]
-        if not front.borrow(session.number, connection.tcp.getHandle()):
+        worker = self._workers[session.number % len(self._workers)]
+        if not worker.adopt(session.number, connection.tcp.getHandle()):
             return False
-        self._loans[session.number] = _Loan(connection, session.encoding, front)
+        self._hand_offs[session.number] = _HandOff(connection, session.encoding, worker)
         return True
 
     def recall(self, number: int) -> None:
         """Ask for a connection back."""
-        self._loans[number].front.recall(number)
+        self._hand_offs[number].worker.recall(number)
 
     def drop(self, number: int) -> None:
         """Forget a connection that is being closed, and withdraw its command if possible."""
-        self._loans.pop(number).front.drop(number)
+        self._hand_offs.pop(number).worker.drop(number)
         if number in self.waiting:
             command = self._withdraw(number)
             self._answer({number: command}, Unknown(reason="the connection closed"))
@@ -115,20 +119,20 @@ class HandOffs:
             self._answer({number: command}, kind(reason=NO_MAJORITY))
 
     def close(self) -> None:
-        """End the fronts."""
+        """End the workers."""
         self._server.reactor.removeReader(self._local)
         self._local.close()
-        for front in self._remote:
-            front.close()
+        for worker in self._remote:
+            worker.close()
 
-    # -- what fronts tell --------------------------------------------------------------------------
+    # -- what workers tell -------------------------------------------------------------------------
 
     def ask(self, commands: dict[int, Command]) -> None:
         """Answer the reads that need not wait, and hand the rest to the protocol."""
         server = self._server
-        if not commands.keys() <= self._loans.keys():
-            # Some were dropped while a remote front read them.
-            commands = {number: commands[number] for number in commands.keys() & self._loans}
+        if not commands.keys() <= self._hand_offs.keys():
+            # Some were dropped while a remote worker read them.
+            commands = {number: commands[number] for number in commands.keys() & self._hand_offs}
         self._port.requests += len(commands)
         self.waiting.update(dict.fromkeys(commands, server.clock.seconds()))
         if self._port.has_lost_majority and server.lacks_majority:
@@ -138,36 +142,36 @@ class HandOffs:
         if reads and (found := server.requests.read_at_once(reads)):
             self._succeed({number: commands.pop(number) for number in found}, [*found.values()])
         if commands:
-            self._joint.waits.update(commands)
+            self._coalescer.waits.update(commands)
             server.requests.hand_over()
 
     def hung_up(self, number: int) -> None:
         """Close the connection of a client that has given up waiting."""
         now = self._server.clock.seconds()
         if now - self.waiting.get(number, now) >= GIVEN_UP_SECONDS:
-            self._loans[number].connection.abort()
+            self._hand_offs[number].connection.abort()
 
     def take_back(self, number: int, unread: bytes, unsent: bytes) -> None:
-        """End a loan."""
-        loan = self._loans.pop(number, None)
-        if loan is not None:
-            loan.connection.take_back(unread=unread, unsent=unsent)
+        """End a hand-off."""
+        hand_off = self._hand_offs.pop(number, None)
+        if hand_off is not None:
+            hand_off.connection.take_back(unread=unread, unsent=unsent)
 
     def _withdraw(self, number: int) -> Command:
-        command = self._joint.leave(number, self._server.withdraw)
+        command = self._coalescer.leave(number, self._server.withdraw)
         assert command is not None, "a client that waits has a command"
         return command
 
-    def _front_ended(self, front: RemoteFront) -> None:
+    def _worker_ended(self, worker: RemoteIoWorker) -> None:
         # Nobody knows what it had read or sent, so its connections cannot go on.
-        self._remote.remove(front)
+        self._remote.remove(worker)
         self._server.tell(
-            "a front process has ended unexpectedly. Its clients were disconnected, and the server "
-            "goes on without it."
+            "an I/O worker process has ended unexpectedly. Its clients were disconnected, and the "
+            "server goes on without it."
         )
-        for loan in tuple(self._loans.values()):
-            if loan.front is front:
-                loan.connection.abort()
+        for hand_off in tuple(self._hand_offs.values()):
+            if hand_off.worker is worker:
+                hand_off.connection.abort()
 
     # -- replying ----------------------------------------------------------------------------------
 
@@ -179,8 +183,8 @@ class HandOffs:
 
     def _succeed(self, commands: dict[int, Command], results: Sequence[Result]) -> None:
         replies = [
-            resp.OK if result is True or loan is None else loan.encoding.result(result)
-            for loan, result in zip(map(self._loans.get, commands), results, strict=True)
+            resp.OK if result is True or hand_off is None else hand_off.encoding.result(result)
+            for hand_off, result in zip(map(self._hand_offs.get, commands), results, strict=True)
         ]
         self._reply(commands, replies, Chosen)
 
@@ -195,6 +199,6 @@ class HandOffs:
             return
         numbers = list(commands)
         began = min(map(self.waiting.pop, numbers))
-        for front in self._fronts:
-            front.reply(numbers, replies)
-        self._server.monitor.served(commands.values(), kind, self._server.clock.seconds() - began)
+        for worker in self._workers:
+            worker.reply(numbers, replies)
+        self._on_served(commands.values(), kind, self._server.clock.seconds() - began)

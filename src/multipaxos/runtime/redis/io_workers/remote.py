@@ -1,5 +1,5 @@
 """
-A front in another process, as its server sees it.
+An I/O worker in another process, as its server sees it.
 
 The two call each other's methods over a stream: each call is a frame with the method's name and its
 arguments. Sockets travel over a second channel, ahead of the call that names them.
@@ -20,10 +20,10 @@ from typing_extensions import override
 from multipaxos.runtime.loop.reactor import TcpTransport, send
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.frames import FrameReader, header
-from multipaxos.runtime.redis.io_workers.worker import Lender
+from multipaxos.runtime.redis.io_workers.worker import Owner
 
 RELAYED_BYTES = 64 * 1024
-"""The server sends a longer reply itself: that is cheaper than copying it to the front."""
+"""The server sends a longer reply itself: that is cheaper than copying it to the worker."""
 
 
 def frame_of(*call: object) -> bytes:
@@ -39,27 +39,27 @@ def calls_in(reader: FrameReader, received: bytes) -> Iterator[tuple[Any, ...]]:
         yield marshal.loads(body)  # noqa: S302 - see frame_of
 
 
-class RemoteFront(Protocol):
+class RemoteIoWorker(Protocol):
     """
-    Starts the process, and offers the methods of a :class:`Front`.
+    Starts the process, and offers the methods of a :class:`IoWorker`.
 
-    State: whether the process *is ready*, or was closed; and the *borrowed* connections, each with
+    State: whether the process *is ready*, or was closed; and the *adopted* connections, each with
     the long reply that is held until it comes back.
     """
 
     def __init__(
         self,
-        lender: Lender,
+        owner: Owner,
         options: ServerOptions,
         reactor: Any,
         *,
-        on_end: Callable[["RemoteFront"], None],
+        on_end: Callable[["RemoteIoWorker"], None],
     ) -> None:
-        """Start a front for *lender*; *on_end* is called if it ends before it is closed."""
-        self._lender = lender
+        """Start an I/O worker for *owner*; *on_end* is called if it ends before it is closed."""
+        self._owner = owner
         self._on_end = on_end
         self._reader = FrameReader()
-        self._borrowed: dict[int, bytes] = {}
+        self._adopted: dict[int, bytes] = {}
         self._is_ready = self._is_closed = False
         calls, their_calls = socket.socketpair()
         self._sockets, their_sockets = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -82,7 +82,7 @@ class RemoteFront(Protocol):
             reactor.adoptStreamConnection(calls.fileno(), socket.AF_UNIX, factory)
         reactor.addSystemEventTrigger("before", "shutdown", self.close)
 
-    def borrow(self, number: int, connection: socket.socket) -> bool:
+    def adopt(self, number: int, connection: socket.socket) -> bool:
         """Pass *connection* to the process; return False if it cannot take one now."""
         if not self._is_ready:
             return False
@@ -90,16 +90,16 @@ class RemoteFront(Protocol):
             socket.send_fds(self._sockets, [b"."], [connection.fileno()])
         except OSError:
             return False
-        self._borrowed[number] = b""
+        self._adopted[number] = b""
         self._call("receive_socket", number)
         return True
 
     def reply(self, numbers: Sequence[int], replies: Sequence[bytes]) -> None:
-        """Pass on the replies for this front's connections."""
-        borrowed = self._borrowed
-        own = {n: reply for n, reply in zip(numbers, replies, strict=True) if n in borrowed}
+        """Pass on the replies for this worker's connections."""
+        adopted = self._adopted
+        own = {n: reply for n, reply in zip(numbers, replies, strict=True) if n in adopted}
         for number in [n for n, reply in own.items() if len(reply) > RELAYED_BYTES]:
-            borrowed[number], own[number] = own[number], b""
+            adopted[number], own[number] = own[number], b""
             self.recall(number)
         if own:
             self._call("reply", list(own), list(own.values()))
@@ -110,7 +110,7 @@ class RemoteFront(Protocol):
 
     def drop(self, number: int) -> None:
         """Have a connection forgotten."""
-        del self._borrowed[number]
+        del self._adopted[number]
         self._call("drop", number)
 
     def close(self) -> None:
@@ -122,20 +122,20 @@ class RemoteFront(Protocol):
 
     @override
     def dataReceived(self, data: bytes) -> None:
-        """Perform the front's calls; commands that waited together become one batch."""
+        """Perform the worker's calls; commands that waited together become one batch."""
         commands = {}
         for call in calls_in(self._reader, data):
             match call:
                 case ("ask", some):
                     commands.update(some)
                 case ("take_back", number, unread, unsent):
-                    self._lender.take_back(number, unread, unsent + self._borrowed.pop(number, b""))
+                    self._owner.take_back(number, unread, unsent + self._adopted.pop(number, b""))
                 case ("hung_up", number):
-                    self._lender.hung_up(number)
+                    self._owner.hung_up(number)
                 case ("ready",):
                     self._is_ready = True
         if commands:
-            self._lender.ask(commands)
+            self._owner.ask(commands)
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:

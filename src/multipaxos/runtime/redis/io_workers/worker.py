@@ -1,4 +1,4 @@
-"""A front: reads simple commands from many sockets, and writes their replies."""
+"""An I/O worker: reads simple commands from many sockets, and writes their replies."""
 
 import select
 import socket
@@ -14,13 +14,13 @@ from multipaxos.runtime.redis.commands.interpreter import plain_command
 from multipaxos.runtime.redis.commands.request_reader import PIECE_BYTES, read_alone
 
 SOCKETS_TOGETHER = 128
-"""A front reads this many sockets in one turn, so that votes and timers do not wait for long."""
+"""A worker reads this many sockets in one turn, so that votes and timers do not wait for long."""
 KEYS_MAX = 16
-"""An MGET of more keys goes back to the lender, which can send a long reply in pieces."""
+"""An MGET of more keys goes back to the owner, which can send a long reply in pieces."""
 
 
-class Lender(Protocol):
-    """The server, as a front sees it. Connections go by their numbers."""
+class Owner(Protocol):
+    """The server, as an I/O worker sees it. Connections go by their numbers."""
 
     def ask(self, commands: dict[int, Command], /) -> None:
         """Take one command of each connection; each gets a reply through :meth:`Front.reply`."""
@@ -34,7 +34,7 @@ class Lender(Protocol):
 
 @dataclass(slots=True)
 class _Client:
-    """A borrowed connection. One that *is leaving* is not read, and goes back with its reply."""
+    """An adopted connection. One that *is leaving* is not read, and goes back with its reply."""
 
     number: int
     socket: socket.socket
@@ -42,9 +42,9 @@ class _Client:
     is_leaving: bool = False
 
 
-class Front:
+class IoWorker:
     """
-    Serves the connections that a *lender* has lent to it.
+    Serves the connections that an *owner* has handed to it.
 
     State: the clients, by number and by file descriptor.
 
@@ -52,9 +52,9 @@ class Front:
     So replies keep the order of their requests, whoever writes them.
     """
 
-    def __init__(self, lender: Lender, rules: Rules) -> None:
+    def __init__(self, owner: Owner, rules: Rules) -> None:
         """Begin without connections; *rules* say which commands there are."""
-        self._lender = lender
+        self._owner = owner
         self._rules = rules
         self._poll = select.epoll()
         self._clients: dict[int, _Client] = {}
@@ -64,7 +64,7 @@ class Front:
         """Return a descriptor that is readable when :meth:`serve` has work."""
         return self._poll.fileno()
 
-    def borrow(self, number: int, connection: socket.socket) -> bool:
+    def adopt(self, number: int, connection: socket.socket) -> bool:
         """Serve the non-blocking *connection*; return False if the system has no room for it."""
         try:
             self._poll.register(connection, select.EPOLLIN)
@@ -74,7 +74,7 @@ class Front:
         return True
 
     def serve(self) -> None:
-        """Read what has arrived, and hand it to the lender."""
+        """Read what has arrived, and hand it to the owner."""
         commands: dict[int, Command] = {}
         polled, rules = self._polled, self._rules
         for descriptor, _ in self._poll.poll(0, SOCKETS_TOGETHER):
@@ -96,7 +96,7 @@ class Front:
                 client.is_waiting = True
                 commands[client.number] = command
         if commands:
-            self._lender.ask(commands)
+            self._owner.ask(commands)
 
     def reply(self, numbers: Sequence[int], replies: Sequence[bytes]) -> None:
         """Send each connection its reply, unless it was dropped."""
@@ -107,7 +107,7 @@ class Front:
             try:
                 sent = client.socket.send(reply)
             except OSError:
-                sent = 0  # The lender meets the same error, and knows what to do.
+                sent = 0  # The owner meets the same error, and knows what to do.
             if client.is_leaving or sent < len(reply):
                 self._give_back(client, unsent=reply[sent:])
 
@@ -120,7 +120,7 @@ class Front:
                 self._give_back(client)
 
     def drop(self, number: int) -> None:
-        """Forget a connection: the lender closes it."""
+        """Forget a connection: the owner closes it."""
         client = self._clients.pop(number, None)
         if client is not None:
             self._stop_reading(client)
@@ -135,7 +135,7 @@ class Front:
         with suppress(OSError):
             if client.socket.recv(1, socket.MSG_PEEK):
                 return
-        self._lender.hung_up(client.number)
+        self._owner.hung_up(client.number)
 
     def _stop_reading(self, client: _Client) -> None:
         if not client.is_leaving:
@@ -145,7 +145,7 @@ class Front:
 
     def _give_back(self, client: _Client, *, unread: bytes = b"", unsent: bytes = b"") -> None:
         self.drop(client.number)
-        self._lender.take_back(client.number, unread, unsent)
+        self._owner.take_back(client.number, unread, unsent)
 
 
 def _may_be_long(command: Command) -> bool:

@@ -3,24 +3,20 @@
 from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from immutables import Map
 
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines import pipelines
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.state_machine import Command, State
+from multipaxos.machines.state_machine import State
 from multipaxos.runtime.loop.reactor import DelayedCall
 from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.storage.backup_file import FORMAT, Header, entry_lines, header_line
 from multipaxos.speed.transfer import characters_of_state
 from multipaxos.system.clock import wall_milliseconds
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.redis.port.port import ClientPort
 
 BACKUPS_MAX = 4
 """The limit on concurrent backups per server: each holds a state in memory."""
@@ -30,9 +26,6 @@ BACKUP_SECONDS_MAX = 300.0
 """A backup is dropped if its client does not ask for the next part within this time."""
 
 TOO_MANY_BACKUPS = resp.error(f"REFUSED busy: {BACKUPS_MAX} backups are being taken")
-
-LOOK: Command = pipelines.pack((), reads=True)
-"""An empty read. Its answer names a link that covers every write acknowledged before it."""
 
 
 class OutgoingBackup:
@@ -65,7 +58,7 @@ class BackupSender:
     State: the *backup* in progress, if any, and the timer that drops it.
     """
 
-    def __init__(self, port: "ClientPort") -> None:
+    def __init__(self, port: PortContext) -> None:
         """Begin without a backup."""
         self.backup: OutgoingBackup | None = None
         self._port = port

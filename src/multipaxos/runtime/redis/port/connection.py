@@ -1,9 +1,8 @@
 """One client's connection. Requests are answered in order."""
 
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from twisted.internet.interfaces import IHalfCloseableProtocol
 from twisted.internet.protocol import Protocol, connectionDone
@@ -12,47 +11,23 @@ from typing_extensions import override
 from zope.interface import implementer  # type: ignore[import-untyped]
 
 from multipaxos.configuration.address import Address
-from multipaxos.machines.walks import MAY_WALK
 from multipaxos.runtime.loop.reactor import DelayedCall, TcpTransport, is_drained
-from multipaxos.runtime.node.change_log import ChangesMissingError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
-    Become,
-    Evaluate,
-    Execute,
-    Greet,
     Propose,
-    Quit,
-    ReadStale,
     Session,
-    TellBackup,
-    Watch,
-    WatchKeys,
-    Welcome,
 )
 from multipaxos.runtime.redis.commands.interpreter import Intake
-from multipaxos.runtime.redis.commands.subscriptions import SwitchFeed
 from multipaxos.runtime.redis.port.backups import (
-    BACKUPS_MAX,
-    LOOK,
-    TOO_MANY_BACKUPS,
     BackupSender,
 )
 from multipaxos.runtime.redis.port.budget import FREE_BYTES
-from multipaxos.runtime.redis.port.evaluation import evaluate
-from multipaxos.runtime.redis.port.execution import execute, propose_beside_watch, watch_keys
+from multipaxos.runtime.redis.port.client import Client
+from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.dispatch import Dispatcher
 from multipaxos.runtime.redis.port.output import Output
 from multipaxos.runtime.redis.port.proposals import Proposals
-from multipaxos.runtime.redis.port.replies import (
-    Question,
-    reply_at_once,
-    welcome,
-)
-from multipaxos.runtime.redis.port.watch_feed import WatchFeed
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.redis.port.port import ClientPort
 
 IDLE_SECONDS_MAX = 300
 """The idle timeout of a connection."""
@@ -67,9 +42,9 @@ the replies.
 """
 
 SIMPLE_IN_A_ROW = 16
-"""After this many simple requests in a row, a connection is lent to a front ..."""
-LOAN_SECONDS = 10.0
-"""... for this long. A front keeps no time, so it would not notice an idle client."""
+"""After this many simple requests in a row, a connection is handed to an I/O worker ..."""
+HAND_OFF_SECONDS = 10.0
+"""... for this long. An I/O worker keeps no time, so it would not notice an idle client."""
 
 
 EVICTED = resp.error("REFUSED the server has no memory to spare for this connection, and closes it")
@@ -80,33 +55,31 @@ class ClientConnection(Protocol):
     """
     One client's connection.
 
-    It reads requests, and hands each to the part that serves it.
+    It controls the flow: when to read, when to serve the next request, and when to close. The
+    :class:`Dispatcher` does the serving.
 
-    State: the *intake*, with the unserved bytes and the session; the *proposals*, with the pending
-    request; the *output*; the *backups*; the *feed* of a watcher, or a subscriber's feed of
-    *switches*; the function that cancels a stale read of all keys; and whether the input has ended.
+    State: the *client*; whether the input has ended; since when the client has been silent; and
+    while an I/O worker has the socket, the timer that recalls it.
     One request or pipeline is served at a time, which keeps the replies in order.
     """
 
-    def __init__(self, port: "ClientPort") -> None:
+    def __init__(self, port: PortContext) -> None:
         """Create a connection for *port*, not yet connected."""
         self.port = port
         self.tcp: TcpTransport
         self.output: Output
         self.intake = Intake(port.rules, Session(is_trusted=port.rules.password is None))
         self.proposals = Proposals(port, self._reply)
-        self.backups = BackupSender(port)
-        self.feed: WatchFeed | None = None
-        self._switches: SwitchFeed | None = None
+        self.client: Client
+        self._dispatcher: Dispatcher
         self._input_is_stopped = self._input_has_ended = False
         self._is_serving = False
         self._is_closing = False
-        self._end_reading: Callable[[], None] | None = None
         self._served_bytes = 0
         self._silence: DelayedCall
         self._silent_since = port.clock.seconds()
         self._simple_in_a_row = 0
-        self._loan: DelayedCall | None = None
+        self._recall: DelayedCall | None = None
 
     # -- Twisted's events --------------------------------------------------------------------------
 
@@ -117,6 +90,16 @@ class ClientConnection(Protocol):
         self.tcp.setTcpNoDelay(True)
         self.tcp.setTcpKeepAlive(True)
         self.output = Output(self.tcp, self.port.slices, self._replied)
+        self.client = Client(
+            port=self.port,
+            intake=self.intake,
+            proposals=self.proposals,
+            output=self.output,
+            backups=BackupSender(self.port),
+        )
+        self._dispatcher = Dispatcher(
+            self.client, on_reply=self._reply, on_push=self._begin_silence, close=self.close
+        )
         # As a producer, we are paused when the client stops reading its replies.
         self.tcp.registerProducer(self, True)  # noqa: FBT003 - a push producer
         session = replace(
@@ -153,23 +136,23 @@ class ClientConnection(Protocol):
         if self._silence.active():
             self._silence.cancel()
         self.port.closed(self)
-        self.backups.drop()
-        self._end_watch()
+        self.client.backups.drop()
+        self._dispatcher.end_feeds()
         self._give_up()
 
     def pauseProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Stop serving while the output buffer is full."""
         self.output.pause()
-        if self.feed is not None:
-            self.feed.pause()
+        if self._dispatcher.feed is not None:
+            self._dispatcher.feed.pause()
         self._regulate_input()
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Resume serving: the output buffer has drained."""
         self.output.resume()
         self._begin_silence()
-        if self.feed is not None:
-            self.feed.resume()
+        if self._dispatcher.feed is not None:
+            self._dispatcher.feed.resume()
         self._serve()
 
     def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
@@ -180,7 +163,6 @@ class ClientConnection(Protocol):
 
     def _reply(self, reply: resp.Reply | resp.Pieces) -> None:
         """Send the reply to a request that had to wait."""
-        self._end_reading = None
         self.output.send(reply)
         if not self.output.is_writing and self.proposals.pending is None:
             self._replied()
@@ -197,7 +179,7 @@ class ClientConnection(Protocol):
         elif self._input_has_ended:
             self.close()
         elif self._simple_in_a_row >= SIMPLE_IN_A_ROW:
-            self._lend()
+            self._hand_off()
 
     def finish(self) -> None:
         """Close as soon as all of the client's requests are answered."""
@@ -205,21 +187,21 @@ class ClientConnection(Protocol):
         # connection, which discards replies in transit.
         if not (self._is_closing or self._input_has_ended):
             self._input_has_ended = True
-            if self._loan is not None and self._loan.active():
-                self._loan.reset(0)
+            if self._recall is not None and self._recall.active():
+                self._recall.reset(0)
             self._serve()
 
     def close(self) -> None:
         """Close after flushing the output."""
         self._is_closing = True
-        self._end_watch()
+        self._dispatcher.end_feeds()
         self.tcp.unregisterProducer()
         self.tcp.loseConnection()
 
     def abort(self) -> None:
         """Close now."""
         self._is_closing = True
-        self._end_watch()
+        self._dispatcher.end_feeds()
         self._give_up()
         self.tcp.abortConnection()
 
@@ -238,12 +220,12 @@ class ClientConnection(Protocol):
         output = self.output
         return (
             self.proposals.pending is None
-            and self._end_reading is None
+            and self._dispatcher.end_reading is None
             and not (output.is_full or output.is_writing or self._is_closing)
         )
 
     def _serve(self) -> None:
-        if self._loan is not None:
+        if self._recall is not None:
             return
         self._is_serving, has_served = True, False
         try:
@@ -256,9 +238,9 @@ class ClientConnection(Protocol):
                     break
                 has_served = True
                 self.port.requests += 1
-                if self.port.loans is not None:
+                if self.port.io_workers is not None:
                     self._count_simple(action)
-                self._perform(action)
+                self._dispatcher.perform(action)
                 self._served_bytes = unserved_bytes - len(self.intake)
         finally:
             self._is_serving = False
@@ -266,132 +248,11 @@ class ClientConnection(Protocol):
             self._begin_silence()
         self._regulate_input()
 
-    def _perform(self, action: Action) -> None:  # noqa: C901 - a case for each action
-        if self.feed is not None and not isinstance(action, Quit):
-            self.output.send(resp.error("ERR this connection is watching: only QUIT is allowed"))
-            return
-        match action:
-            case Propose():
-                self._propose(action)
-            case Become(session=session, reply=reply):
-                self._become(session)
-                self.output.send(reply)
-            case Welcome(session=session):
-                self.intake.become(session)
-                self.output.send(welcome(session, self.port.service.role()))
-            case WatchKeys(keys=keys):
-                watch_keys(self, keys)
-            case Execute():
-                execute(self, action)
-            case Greet():
-                self._greet(action)
-            case Evaluate():
-                evaluate(self, self.intake.gather_scripts(action))
-            case Watch():
-                self._watch(action)
-            case Quit(reply=reply):
-                self.output.send(reply)
-                self.close()
-            case _:
-                self._tell(action)
-
-    def _tell(self, action: Question | TellBackup) -> None:
-        if not isinstance(action, TellBackup):
-            self._reply_to(action)
-        elif action.is_next:
-            self.output.send(self.backups.next_part(self.intake.session.encoding))
-        elif self.port.backups >= BACKUPS_MAX:
-            self.output.send(TOO_MANY_BACKUPS)
-        else:
-            self.proposals.submit(LOOK, self.backups.begin)
-
-    def _reply_to(self, question: Question) -> None:
-        steps = None
-        if isinstance(question, ReadStale) and question.command[0] in MAY_WALK:
-            steps = self.port.service.stale_steps(question.command)
-        if steps is None:
-            self.output.send(reply_at_once(question, self.port, self.intake.session))
-        else:
-            self._end_reading = self.port.slices.begin(
-                steps, lambda read: self._reply(resp.link_and_pieces(read.link, read.result))
-            )
-
-    def _greet(self, greeting: Greet) -> None:
-        service = self.port.service
-        if greeting.uid is None or greeting == Greet(cluster=service.cluster, uid=service.uid):
-            self.output.send(resp.integer(service.instance))
-            return
-        # Whatever follows the greeting, even in the same packet, was meant for another server.
-        self.output.send(resp.error(f"OTHER server {service.uid} of cluster {service.cluster}"))
-        self.close()
-
-    def _propose(self, first: Propose) -> None:
-        if self.intake.session.watched and first.encoding is not None:
-            # The next request depends on this result, so do not read ahead.
-            propose_beside_watch(self, first)
-        else:
-            self.proposals.submit_together(
-                self.intake.gather(first) if len(self.intake) else [first]
-            )
-
-    def _watch(self, watch: Watch) -> None:
-        service = self.port.service
-        try:
-            feed = WatchFeed(
-                service.change_log,
-                watch,
-                clock=self.port.clock,
-                instance=lambda: service.instance,
-                encoding=self.intake.session.encoding,
-                write=self._write_push,
-                on_gap=self._end_watch,
-                soon=self.port.tell_soon,
-            )
-        except ChangesMissingError as error:
-            self.output.send(resp.error(f"GAP {error}"))
-            return
-        self.feed = feed
-        self.output.send(resp.OK)
-        feed.start()
-
-    def _become(self, session: Session) -> None:
-        self.intake.become(session)
-        if not session.subscriptions:
-            self._end_subscription()
-        elif self._switches is None:
-            self._switches = SwitchFeed(
-                self.port.service,
-                lambda: self.intake.session,
-                clock=self.port.clock,
-                may_write=lambda: not self.output.is_writing,
-                write=self._write_push,
-            )
-
-    def _end_subscription(self) -> None:
-        switches, self._switches = self._switches, None
-        if switches is not None:
-            switches.stop()
-
-    def _write_push(self, push: resp.Reply) -> None:
-        # A watcher sends no requests, so it counts as active as long as it reads.
-        self._begin_silence()
-        self.output.send(push)
-
-    def _end_watch(self) -> None:
-        self._end_subscription()
-        feed, self.feed = self.feed, None
-        if feed is not None:
-            feed.stop()
-
     def _give_up(self) -> None:
-        if self._loan is not None and self.port.loans is not None:
-            self._end_loan()
-            self.port.loans.drop(self.intake.session.number)
-        if self._end_reading is not None:
-            self._end_reading()
-            self._end_reading = None
-        self.output.stop()
-        self.proposals.give_up()
+        if self._recall is not None and self.port.io_workers is not None:
+            self._end_hand_off()
+            self.port.io_workers.drop(self.intake.session.number)
+        self._dispatcher.give_up()
 
     def _count_memory(self) -> None:
         """Tell the port's budget what this client holds, its pending request included."""
@@ -419,8 +280,8 @@ class ClientConnection(Protocol):
         self._silent_since = self.port.clock.seconds()
 
     def _check_silence(self) -> None:
-        is_idle = self.proposals.pending is None and self._loan is None
-        if is_idle and self._switches is not None:
+        is_idle = self.proposals.pending is None and self._recall is None
+        if is_idle and self._dispatcher.switches is not None:
             self._begin_silence()  # A subscriber has no reason to send anything.
         allowed_seconds = IDLE_SECONDS_MAX if is_idle else ANSWER_SECONDS_MAX
         left_seconds = self._silent_since + allowed_seconds - self.port.clock.seconds()
@@ -430,11 +291,11 @@ class ClientConnection(Protocol):
             seconds = min(left_seconds, IDLE_SECONDS_MAX)
             self._silence = self.port.clock.callLater(seconds, self._check_silence)
 
-    # -- lending the socket to a front -------------------------------------------------------------
+    # -- handing the socket to an I/O worker -------------------------------------------------------
 
     def take_back(self, *, unread: bytes, unsent: bytes) -> None:
-        """Serve the client again, where a front left off."""
-        self._end_loan()
+        """Serve the client again, where an I/O worker left off."""
+        self._end_hand_off()
         self._begin_silence()
         self.tcp.resumeProducing()
         self.tcp.write(unsent)
@@ -442,27 +303,32 @@ class ClientConnection(Protocol):
         self.port.clock.callLater(0, self._serve)
 
     def _count_simple(self, action: Action) -> None:
-        """Count *action* if a front could have served it: one command, sent by itself."""
+        """Count *action* if an I/O worker could have served it: one command, sent by itself."""
         is_simple = (
             isinstance(action, Propose)
             and action.encoding is not None
             and self.intake.came_alone
             and not self.intake.session.watched
-            and self._switches is None
+            and self._dispatcher.switches is None
         )
         self._simple_in_a_row = self._simple_in_a_row + 1 if is_simple else 0
 
-    def _lend(self) -> None:
-        loans, self._simple_in_a_row = self.port.loans, 0
-        if loans is not None and not self._is_closing and is_drained(self.tcp) and loans.lend(self):
+    def _hand_off(self) -> None:
+        workers, self._simple_in_a_row = self.port.io_workers, 0
+        if (
+            workers is not None
+            and not self._is_closing
+            and is_drained(self.tcp)
+            and workers.take_over(self)
+        ):
             self.tcp.pauseProducing()
-            recall = partial(loans.recall, self.intake.session.number)
-            self._loan = self.port.clock.callLater(LOAN_SECONDS, recall)
+            recall = partial(workers.recall, self.intake.session.number)
+            self._recall = self.port.clock.callLater(HAND_OFF_SECONDS, recall)
 
-    def _end_loan(self) -> None:
-        loan, self._loan = self._loan, None
-        if loan is not None and loan.active():
-            loan.cancel()
+    def _end_hand_off(self) -> None:
+        recall, self._recall = self._recall, None
+        if recall is not None and recall.active():
+            recall.cancel()
 
 
 def _address_text(address: Any) -> str:

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.machines.register import with_key
@@ -12,12 +11,10 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Evaluate, Propose, Session
 from multipaxos.runtime.redis.commands.script_messages import Apply, Call, Compile, Task
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
+from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.redis.scripting.lane import Job
 from multipaxos.runtime.redis.scripting.scripts import announcement
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.redis.port.connection import ClientConnection
 
 
 def job_of(actions: Sequence[Evaluate | Propose], session: Session) -> Job:
@@ -46,9 +43,9 @@ def error_of(outcome: Outcome) -> resp.Reply | None:
     return resp.error(outcome.result.text) if isinstance(outcome.result, Failure) else None
 
 
-def evaluate(connection: "ClientConnection", scripts: Sequence[Evaluate]) -> None:
+def evaluate(client: Client, scripts: Sequence[Evaluate]) -> None:
     """Run the pipelined *scripts* as one job, which shares a link, and reply to each."""
-    intake, proposals = connection.intake, connection.proposals
+    intake, proposals = client.intake, client.proposals
     job = job_of(scripts, intake.session)
     job.may_be_slow = len(scripts) == 1
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
@@ -10,53 +10,51 @@ from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Evaluate, Execute, Propose, Session
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
+from multipaxos.runtime.redis.port.client import Client
+from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.evaluation import error_of, job_of
 from multipaxos.runtime.redis.port.proposals import replies_to
 from multipaxos.runtime.redis.port.replies import Question, not_done, reply_at_once
 
-if TYPE_CHECKING:
-    from multipaxos.runtime.redis.port.connection import ClientConnection
-    from multipaxos.runtime.redis.port.port import ClientPort
-
 # ------------------------------------------------------------------------------------- watched keys
 
 
-def watch_keys(connection: "ClientConnection", keys: Sequence[str]) -> None:
+def watch_keys(client: Client, keys: Sequence[str]) -> None:
     """Look at *keys*, and record the conditions that they are unchanged."""
-    session, look = connection.intake.session, _look_at(connection, keys)
+    session, look = client.intake.session, _look_at(client, keys)
 
     def reply_to(outcome: Outcome) -> resp.Reply:
         if not isinstance(outcome, Chosen):
             return not_done(outcome)
         if isinstance(outcome.result, Failure):
             return session.encoding.result(outcome.result)
-        connection.intake.become(_noted(session, look, outcome.result))
+        client.intake.become(_noted(session, look, outcome.result))
         return resp.OK
 
-    connection.proposals.submit(look, reply_to)
+    client.proposals.submit(look, reply_to)
 
 
-def propose_beside_watch(connection: "ClientConnection", propose: Propose) -> None:
+def propose_beside_watch(client: Client, propose: Propose) -> None:
     """Propose one request, and check in the same step whether a watched key has changed."""
-    session, look = connection.intake.session, _look_at(connection, ())
+    session, look = client.intake.session, _look_at(client, ())
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         seen = None
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
             result, seen = outcome.result
             outcome = Chosen(link=outcome.link, result=result)
-        connection.intake.become(_noted(session, look, seen))
+        client.intake.become(_noted(session, look, seen))
         return replies_to([propose], outcome)
 
-    connection.proposals.submit(connection.proposals.pack([propose.command, look]), reply_to)
+    client.proposals.submit(client.proposals.pack([propose.command, look]), reply_to)
 
 
-def _look_at(connection: "ClientConnection", keys: Sequence[str]) -> Command:
+def _look_at(client: Client, keys: Sequence[str]) -> Command:
     """Return the command that looks at *keys* and at all keys that are already watched."""
     # Until all members are upgraded, the chain can only compare values.
-    machine = connection.port.service.replica.machine
+    machine = client.port.service.replica.machine
     name = "FINGERPRINT" if pipelines.knows_fingerprints(machine) else "MGET"
-    return (name, *dict.fromkeys((*(connection.intake.session.watched or {}), *keys)))
+    return (name, *dict.fromkeys((*(client.intake.session.watched or {}), *keys)))
 
 
 def _noted(session: Session, look: Command, seen: Result) -> Session:
@@ -79,10 +77,10 @@ def _condition(name: str, key: str, result: Result) -> Command:
 # --------------------------------------------------------------------------------------------- EXEC
 
 
-def execute(connection: "ClientConnection", transaction: Execute) -> None:
+def execute(client: Client, transaction: Execute) -> None:
     """Propose the commands of *transaction* as one, if there are any, and reply to EXEC."""
-    session, port, actions = connection.intake.session, connection.port, transaction.actions
-    connection.intake.become(session.without_transaction())
+    session, port, actions = client.intake.session, client.port, transaction.actions
+    client.intake.become(session.without_transaction())
     port.requests += len(actions)
     commands = [action.command for action in actions if isinstance(action, Propose)]
 
@@ -95,10 +93,10 @@ def execute(connection: "ClientConnection", transaction: Execute) -> None:
         return reply_with(outcome.result) if isinstance(outcome, Chosen) else not_done(outcome)
 
     if session.watched is not None and any(isinstance(action, Evaluate) for action in actions):
-        _execute_scripts(connection, actions, session)
+        _execute_scripts(client, actions, session)
         return
     if session.watched is None or not (session.watched or commands):
-        connection.output.send(reply_with(None if session.watched is None else ()))
+        client.output.send(reply_with(None if session.watched is None else ()))
         return
     machine = port.service.replica.machine
     # At the quota, a pipeline may be applied in part, but a transaction never is.
@@ -106,13 +104,11 @@ def execute(connection: "ClientConnection", transaction: Execute) -> None:
     if session.watched or may_exceed:
         command = pipelines.pack_conditional(session.watched.values(), commands)
     else:
-        command = connection.proposals.pack(commands)
-    connection.proposals.submit(command, reply_to)
+        command = client.proposals.pack(commands)
+    client.proposals.submit(command, reply_to)
 
 
-def _execute_scripts(
-    connection: "ClientConnection", actions: Sequence[Action], session: Session
-) -> None:
+def _execute_scripts(client: Client, actions: Sequence[Action], session: Session) -> None:
     """Have a transaction that holds scripts run by their worker, with its other commands."""
     job = job_of([each for each in actions if isinstance(each, Propose | Evaluate)], session)
 
@@ -125,12 +121,12 @@ def _execute_scripts(
             [
                 next(replies)
                 if isinstance(action, Propose | Evaluate)
-                else reply_at_once(cast("Question", action), connection.port, session)
+                else reply_at_once(cast("Question", action), client.port, session)
                 for action in actions
             ]
         )
 
-    connection.proposals.run(job, reply_to)
+    client.proposals.run(job, reply_to)
 
 
 def _aborted(session: Session) -> resp.Reply:
@@ -138,7 +134,7 @@ def _aborted(session: Session) -> resp.Reply:
 
 
 def _replies(
-    actions: Sequence[Action], results: Iterator[Result], port: "ClientPort", session: Session
+    actions: Sequence[Action], results: Iterator[Result], port: PortContext, session: Session
 ) -> resp.Pieces:
     yield resp.array_header(len(actions))
     for action in actions:

@@ -4,19 +4,18 @@ import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import Command, Result
+from multipaxos.runtime.node.coalescing import results_of
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import NO_MAJORITY, Propose
 from multipaxos.runtime.redis.commands.own_commands import within_bounds
-from multipaxos.runtime.redis.port.replies import not_done, results_of
+from multipaxos.runtime.redis.port.context import PortContext
+from multipaxos.runtime.redis.port.replies import not_done
 from multipaxos.runtime.redis.scripting.lane import Job
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.redis.port.port import ClientPort
 
 ReplyTo: TypeAlias = Callable[[Outcome], resp.Reply | resp.Pieces]
 """Builds the reply to a request from its outcome."""
@@ -48,7 +47,7 @@ class Proposals:
     """
 
     def __init__(
-        self, port: "ClientPort", on_reply: Callable[[resp.Reply | resp.Pieces], None]
+        self, port: PortContext, on_reply: Callable[[resp.Reply | resp.Pieces], None]
     ) -> None:
         """Submit to the server of *port*; *on_reply* gets each reply."""
         self.pending: Asked | None = None
@@ -122,7 +121,7 @@ class Proposals:
         if not is_named and port.has_lost_majority and port.service.lacks_majority:
             self._answer(Refused(reason=NO_MAJORITY))
         elif job is not None:
-            port.service.scripts.run(job, self._answer)
+            port.scripts.run(job, self._answer)
         else:
             may_join = not is_named and reply_to is None and len(proposes) == 1
             port.service.submit(request_id, command, self._answer, since=since, may_join=may_join)
@@ -139,7 +138,7 @@ class Proposals:
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:
-            self._port.service.scripts.withdraw(asked.job)
+            self._port.scripts.withdraw(asked.job)
             return
         self._port.service.forget(asked.request_id, self._answer)
         if asked.proposes[0].request_id is None:

@@ -7,21 +7,21 @@ HELLO, ROLE and INFO describe the server in Redis' terms.
 import os
 import resource
 import sys
-from collections.abc import Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from immutables import Map
 
-from multipaxos.chain.links import Chosen, Refused, Unknown
+from multipaxos.chain.links import Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.configuration.address import Address
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.quota import MIB, size_of
-from multipaxos.machines.state_machine import Command, Result
-from multipaxos.runtime.node import status as report
+from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.node import status
 from multipaxos.runtime.node.majority import CannotGoOnError
+from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -29,7 +29,6 @@ from multipaxos.runtime.redis.commands.actions import (
     FlushScripts,
     GoOnAlone,
     ReadStale,
-    Role,
     Say,
     Session,
     TellClients,
@@ -43,13 +42,7 @@ from multipaxos.runtime.redis.commands.actions import (
 )
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.redis.port.port import ClientPort
-    from multipaxos.runtime.server import Server
-
-Info: TypeAlias = Mapping[str, Mapping[str, object]]
-"""The content of an INFO reply: sections by title, each with its fields."""
+from multipaxos.runtime.redis.port.context import Info, PortContext
 
 Question: TypeAlias = (
     Say
@@ -68,7 +61,7 @@ Question: TypeAlias = (
 
 
 def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
-    question: Question, port: "ClientPort", session: Session
+    question: Question, port: PortContext, session: Session
 ) -> resp.Reply:
     """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
     match question:
@@ -91,38 +84,37 @@ def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
         case TellSentinel():
             return sentinel_reply(question, port.service, session)
         case TellScripts(digests=digests):
-            known = map(port.service.scripts.cache.get, digests)
+            known = map(port.scripts.cache.get, digests)
             return resp.array([resp.integer(source is not None) for source in known])
         case FlushScripts():
-            port.service.scripts.cache.clear()
+            port.scripts.cache.clear()
             return resp.OK
         case TellRole():
             return role_reply(port.service.role())
 
 
-def _clients(port: "ClientPort", numbers: frozenset[int] | None) -> str:
-    sessions = [connection.intake.session for connection in port.connections]
-    sessions.sort(key=attrgetter("number"))
+def _clients(port: PortContext, numbers: frozenset[int] | None) -> str:
+    sessions = sorted(port.sessions(), key=attrgetter("number"))
     return "".join(
         f"{client_line(each)}\n" for each in sessions if numbers is None or each.number in numbers
     )
 
 
-def _stale(command: Command, service: "Server") -> resp.Reply:
+def _stale(command: Command, service: Node) -> resp.Reply:
     read = service.read_stale(command)
     if read is None:
         return resp.error("REFUSED this server has no memory yet")
     return resp.link_and_result(read.link, read.result)
 
 
-def _go_on_alone(chain_id: str, service: "Server") -> resp.Reply:
+def _go_on_alone(chain_id: str, service: Node) -> resp.Reply:
     try:
         return resp.bulk(service.go_on_alone(chain_id))
     except CannotGoOnError as error:
         return resp.error(f"REFUSED {error}")
 
 
-def _history(count: int, service: "Server") -> resp.Reply:
+def _history(count: int, service: Node) -> resp.Reply:
     try:
         return resp.bulk(service.history(count))
     except StorageError as error:
@@ -132,33 +124,9 @@ def _history(count: int, service: "Server") -> resp.Reply:
 # ---------------------------------------------------------------------------------- in Redis' terms
 
 
-def role_of(
-    replica: BaseReplicatedValue, clients_of: Mapping[str, Address], *, is_followed: bool
-) -> Role:
-    """
-    Return the role of *replica*.
-
-    *clients_of* has each server's client address. *is_followed* means that another server's lease
-    is running.
-    """
-    master = replica.master
-    return Role(
-        link=replica.instance - 1,
-        # The configuration may have changed since the chain named its master.
-        master=None if master in (None, replica.uid) else clients_of.get(master),
-        is_followed=is_followed,
-    )
-
-
-def info_of(
-    replica: BaseReplicatedValue,
-    role: Role,
-    *,
-    port: int,
-    uptime_seconds: float,
-    cached_scripts: int,
-) -> Info:
-    """Return the sections of INFO that are about the server whose clients connect to *port*."""
+def info_of(server: Node, *, cached_scripts: int) -> Info:
+    """Return the sections of INFO that are about *server*."""
+    replica, role = server.replica, server.role()
     value = replica.snapshot.value
     keys = len(value) if isinstance(value, Map) else 0
     return {
@@ -167,8 +135,8 @@ def info_of(
             "redis_mode": "standalone",
             "arch_bits": 64 if sys.maxsize > 2**32 else 32,
             "process_id": os.getpid(),
-            "tcp_port": port,
-            "uptime_in_seconds": int(uptime_seconds),
+            "tcp_port": server.config.server(server.uid).client.port,
+            "uptime_in_seconds": int(server.uptime_seconds),
         },
         "Memory": {"used_memory": _memory_bytes(), "number_of_cached_scripts": cached_scripts},
         "Persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_rewrite_in_progress": 0},
@@ -180,7 +148,7 @@ def info_of(
             "uid": replica.uid,
             "chain": replica.chain_id or "",
             "state_machine": replica.machine.kind,
-            "phase": report.phase(replica),
+            "phase": status.phase(replica),
             "link": role.link,
             "master": replica.master or "",
             "lease": _lease(replica, role),
@@ -262,15 +230,6 @@ def _lease(replica: BaseReplicatedValue, role: Role) -> str:
     if replica.lease is not None:
         return "held"
     return "respected" if role.is_followed else "none"
-
-
-def results_of(outcome: Chosen, count: int) -> Sequence[Result]:
-    """Return the result of each of *count* commands that went through the chain as one."""
-    results = outcome.result
-    if count > 1 and isinstance(results, tuple) and len(results) == count:
-        return results
-    # There is one command; or the results were too long to remember, and each is told so.
-    return (results,) * count
 
 
 def not_done(outcome: Refused | Unknown) -> resp.Reply:

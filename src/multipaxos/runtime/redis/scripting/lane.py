@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeGuard
+from typing import Protocol, TypeAlias, TypeGuard
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.machines import pipelines
@@ -12,6 +12,8 @@ from multipaxos.machines.expiry import Entries, Entry, text_at
 from multipaxos.machines.register import by_key
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Failure
+from multipaxos.runtime.node.long_reads import LOOK
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.script_messages import (
     DATA_BYTES_MAX,
     LISTED_CHARACTERS_MAX,
@@ -29,11 +31,7 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Task,
 )
 from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, SourceCache
-from multipaxos.runtime.redis.port.backups import LOOK
 from multipaxos.runtime.redis.scripting.submitter import Submitter
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
 
 JOBS_TOGETHER = 128
 BYTES_TOGETHER = 2**20
@@ -136,7 +134,7 @@ class Lane:
     conflicts_max = 4
     """A job is refused after this many conflicts."""
 
-    def __init__(self, server: "Server", cache: SourceCache, start_worker: StartWorker) -> None:
+    def __init__(self, server: Node, cache: SourceCache, start_worker: StartWorker) -> None:
         """Run jobs on the state of *server*, with the scripts in *cache*."""
         self._server = server
         self._cache = cache

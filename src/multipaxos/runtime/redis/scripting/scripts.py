@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from typing_extensions import override
 
@@ -11,6 +10,7 @@ from multipaxos.chain.links import Link, Outcome, Updates
 from multipaxos.machines.pipelines import TRANSACTION
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import bytes_of, text_of
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.script_messages import DATA_BYTES_MAX, Stop
 from multipaxos.runtime.redis.commands.script_sources import SourceCache, digest_of
 from multipaxos.runtime.redis.scripting.lane import (
@@ -25,9 +25,6 @@ from multipaxos.runtime.redis.scripting.lane import (
 from multipaxos.runtime.redis.scripting.process import WorkerProcess
 from multipaxos.runtime.redis.scripting.submitter import note, text_of_note
 from multipaxos.runtime.redis.scripting.turns import Keys, Turns
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
 
 QUICK_SECONDS = 0.1
 """A script that takes more processor time starts again in the slow lane, out of the way."""
@@ -49,7 +46,7 @@ class QuickLane(Lane):
     conflicts_max = 32
 
     def __init__(
-        self, server: "Server", cache: SourceCache, start_worker: StartWorker, slow: Lane
+        self, server: Node, cache: SourceCache, start_worker: StartWorker, slow: Lane
     ) -> None:
         """Leave the jobs that take too long to the lane *slow*."""
         super().__init__(server, cache, start_worker)
@@ -93,7 +90,7 @@ class QuickLane(Lane):
 class Scripts:
     """Runs the scripts of *server*. No process is started before the first."""
 
-    def __init__(self, server: "Server", worker: Callable[..., Worker] = WorkerProcess) -> None:
+    def __init__(self, server: Node, worker: Callable[..., Worker] = WorkerProcess) -> None:
         """Begin with an empty *cache*; *worker* takes the arguments of :class:`WorkerProcess`."""
         self.cache = SourceCache()
         start = partial(worker, server.reactor, server.value_bytes_max)

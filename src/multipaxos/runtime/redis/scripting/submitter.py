@@ -3,15 +3,12 @@
 import secrets
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.machines.pipelines import TRANSACTION, pack_transaction
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.long_reads import LOOK_SECONDS
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
+from multipaxos.runtime.node.node import Node
 
 
 def note(topic: str, text: str) -> Command:
@@ -32,7 +29,7 @@ def text_of_note(topic: str, command: Command) -> str | None:
 class Submitter:
     """A client of the chain inside *server*. It has one request under way at a time."""
 
-    def __init__(self, server: "Server") -> None:
+    def __init__(self, server: Node) -> None:
         """Draw the *client* id."""
         self.client = f"script-{secrets.token_hex(8)}"
         self._server = server

@@ -12,16 +12,13 @@ or fail as they should.
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 from zlib import crc32
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID, Update
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.reactor import DelayedCall
+from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.scripting.submitter import Submitter, note, text_of_note
-
-if TYPE_CHECKING:
-    from multipaxos.runtime.server import Server
 
 TOPIC = "multipaxos:turn"
 TURN_SECONDS = 0.25
@@ -70,7 +67,7 @@ class Turns:
     under way*; the writes that it has *held* back, with their keys, and those just *released*.
     """
 
-    def __init__(self, server: "Server", *, exempt: str, on_change: Callable[[], None]) -> None:
+    def __init__(self, server: Node, *, exempt: str, on_change: Callable[[], None]) -> None:
         """Never hold back the client *exempt*; call *on_change* when :meth:`may_go` may differ."""
         self._server = server
         self._submitter = Submitter(server)

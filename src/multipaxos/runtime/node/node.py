@@ -1,0 +1,442 @@
+"""One member of the cluster: the protocol, its driver, its peers and its requests."""
+
+import os
+import sys
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from composable_paxos import PeerID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import Chosen, DecidedLink, Link
+from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import SHORTCUTS
+from multipaxos.configuration.cluster_key import names_of
+from multipaxos.configuration.config import Address
+from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
+from multipaxos.machines.walks import Steps
+from multipaxos.runtime.driver import Driver, Observer
+from multipaxos.runtime.loop.save_thread import SaveThread
+from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.loop.timers import BootTimeClock
+from multipaxos.runtime.node import status
+from multipaxos.runtime.node.alarms import alarms_of
+from multipaxos.runtime.node.change_log import ChangeLog
+from multipaxos.runtime.node.clock_rates import ASK_SECONDS
+from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
+from multipaxos.runtime.node.majority import CannotGoOnError, Majority
+from multipaxos.runtime.node.memory import OUT_OF_MEMORY
+from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.node.role import Role, role_of
+from multipaxos.runtime.node.status import Addresses
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
+from multipaxos.runtime.peers.key_watch import KeyWatch
+from multipaxos.runtime.peers.messenger import (
+    PeerMessenger,
+)
+from multipaxos.runtime.peers.readiness import Position, why_not_ready
+from multipaxos.runtime.ports import Storage, StorageError
+from multipaxos.speed.express import Express
+from multipaxos.system.clock import clock_name, wall_milliseconds
+from multipaxos.trace import TraceObserver
+from multipaxos.trace.quorums import told_quorums
+
+if TYPE_CHECKING:
+    from multipaxos.runtime.tls.certificate import ServerCertificate
+
+
+SILENT_SECONDS = 5.0
+"""A monitored server probes at this interval once a member has been silent for this long."""
+
+
+FAULT = "there is a bug in the program, shown in the log; please report it"
+"""The reason that a server gives when an exception stops it."""
+
+
+class Node:
+    """
+    Wires the protocol to its disk, clock and peers, and answers questions about them.
+
+    State: when each peer was *last heard*, and where it was when it was *first heard*. A server
+    that was stopped cannot be started again.
+    """
+
+    def __init__(  # noqa: PLR0913 - its parts and callbacks
+        self,
+        options: ServerOptions,
+        *,
+        replica: BaseReplicatedValue,
+        storage: Storage,
+        observer: TraceObserver,
+        watching: Observer | None,
+        is_monitored: bool,
+        certificate: "ServerCertificate | None",
+        clock: BootTimeClock,
+        reactor: Any,
+        on_halt: Callable[[str], None],
+        tell: Callable[[str], None],
+    ) -> None:
+        """
+        Put the parts together; nothing happens before :meth:`start`.
+
+        *watching* gets the driver's events, and includes the trace's *observer*.
+        *on_halt* receives the reason if the server stops by itself; *tell* receives warnings for
+        the operator.
+        """
+        self.options = options
+        self.config = options.config
+        self.storage = storage
+        self.observer = observer
+        self.clock = clock
+        self.reactor = reactor
+        self.last_heard: dict[str, float] = {}
+        self.first_heard_at: dict[str, Position] = {}
+        self.tell = tell
+        self.is_plain = SHORTCUTS in options.without
+        self._saves: Counter[bool] = Counter()
+        self.replica = replica
+        self.messenger = PeerMessenger(
+            self.config,
+            options.uid,
+            self._receive,
+            self.observer.datagram_refused,
+            position=lambda: (replica.chain_id, replica.instance),
+            ask=lambda uid: self.driver.run(replica.ask_where, uid),
+            tcp_only=options.transport == "tcp",
+            uses_templates=isinstance(replica, Express),
+            rng=replica.rng,
+        )
+        self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)
+        self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
+        self.faulty = self._make_faulty() if options.takes_faults else None
+        self._is_monitored = is_monitored
+        self.certificate = certificate
+        # Protocol events take time to create, and most servers have no observer.
+        replica.is_watched = watching is not None
+        self.change_log = ChangeLog(self.replica.instance)
+        self.slices = Slices(reactor)
+        self.requests = Requests(
+            replica,
+            reactor,
+            self.slices,
+            self.change_log,
+            is_plain=self.is_plain,
+            trace=observer if observer.sinks else None,
+        )
+        self.submit = self.requests.submit
+        self.forget = self.requests.forget
+        self.withdraw = self.requests.withdraw
+        self.driver = self.requests.driver = Driver(
+            self.replica,
+            storage=storage,
+            messenger=self.faulty or self.messenger,
+            clock=clock,
+            observer=watching,
+            on_answer=self.requests.answer,
+            stopwatch=clock.seconds,
+            on_saved=self.note_save,
+            on_halt=on_halt,
+            on_changes=self.change_log.take,
+            on_learned=self.link_learned,
+            on_fault=self._stop_for_fault,
+            on_charter=self.messenger.follow,
+            on_warning=tell,
+            worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
+            on_idle=self.requests.hand_over,
+        )
+        is_watched = is_monitored or options.is_managed
+        self._majority = Majority(
+            self.replica,
+            self.last_heard,
+            clock.seconds,
+            ask_around=self._ask_around if is_watched else None,
+        )
+        self._look: Any = None
+        self._started_at: float | None = None
+
+    def start(self) -> None:
+        """Start serving."""
+        self._started_at = self.clock.seconds()
+        self.observer.header(
+            "server",
+            cluster=self.cluster,
+            servers=self.replica.membership.servers,
+            clock=clock_name(),
+            about={
+                "process": os.getpid(),
+                "strategies": self.options.strategies,
+                "storage": self.options.storage,
+                "state": self.machine.kind,
+                "sessions_max": self.config.settings.sessions_max,
+                **told_quorums(self.replica.usual_quorums),
+            },
+        )
+        self.observer.started(memory=self.replica.saved is not None)
+        self.driver.start()
+        self.key_watch.start()
+        self._plan_look()
+        if self.certificate is not None:
+            self.certificate.start(self.reactor)
+
+    def stop(self) -> None:
+        """Stop receiving and sending, and close the storage; the reactor closes the sockets."""
+        is_running = self._started_at is not None and not self.driver.halted
+        self.driver.stop()
+        self.key_watch.stop()
+        if self._look is not None:
+            self._look.cancel()
+            self._look = None
+        if self.certificate is not None:
+            self.certificate.stop()
+        self.close_ports()
+        self.requests.long_reads.close()
+        self.messenger.close()
+        self.storage.close()
+        if is_running:
+            self.observer.stopped()
+        self.observer.close()
+
+    def halt(self, reason: str) -> None:
+        """Stop receiving and sending, for a *reason* outside the protocol."""
+        self.driver.stop(reason)
+
+    def note_save(self, seconds: float) -> None:
+        """Count a save that took so many *seconds*."""
+        self._saves[seconds > SLOW_SAVE_SECONDS] += 1
+
+    def link_learned(self, link: Link) -> None:
+        """React to a decided *link*. Does nothing by default."""
+
+    def majority_lost(self) -> None:
+        """React when nothing can be decided any more. Does nothing by default."""
+
+    def close_ports(self) -> None:
+        """Disconnect all clients: the server is stopping. Does nothing by default."""
+
+    # -- what the client port and the monitor ask --------------------------------------------------
+
+    @property
+    def value_bytes_max(self) -> int:
+        """The maximum size of a value, as JSON."""
+        return self.config.value_bytes_max
+
+    @property
+    def cluster(self) -> str:
+        """The cluster's name."""
+        return self.config.cluster
+
+    @property
+    def uid(self) -> str:
+        """The server's name."""
+        return self.options.uid
+
+    @property
+    def machine(self) -> StateMachine:
+        """The state machine, which defines the commands."""
+        return self.replica.newest_machine
+
+    @property
+    def instance(self) -> int:
+        """The link in progress."""
+        return self.replica.instance
+
+    @property
+    def password(self) -> str | None:
+        """The clients' password, or None if none is required."""
+        return self.config.client_password
+
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether nothing can be decided now, as far as this server knows."""
+        return self._majority.is_missing
+
+    @property
+    def uptime_seconds(self) -> float:
+        """How long the server has been running."""
+        return 0.0 if self._started_at is None else self.clock.seconds() - self._started_at
+
+    def read_stale(self, command: Command) -> Chosen | None:
+        """Read from this server's local state; return None while it has no memory."""
+        replica = self.replica
+        if replica.memoryless:
+            return None
+        machine = replica.machine.at(replica.time_to_read_at())
+        _, result = apply_safely(machine, replica.snapshot.value, command)
+        return Chosen(link=replica.instance - 1, result=result)
+
+    def stale_steps(self, command: Command) -> Steps[Chosen] | None:
+        """Return the steps of a stale read if *command* scans all keys, otherwise None."""
+        if self.replica.memoryless or not self.requests.long_reads.takes(command):
+            return None
+        return self.requests.long_reads.steps(command)
+
+    def status(self) -> str:
+        """Return the server's status as JSON."""
+        return status.status(
+            self.replica,
+            seconds_left=self.driver.seconds_left,
+            silence_seconds=self.silence_seconds(),
+            refused=self.messenger.refused,
+            faults=None if self.faulty is None else self.faulty.faults,
+            addresses=self.addresses(),
+            alarms=self.alarms(),
+            cluster_keys=names_of(self.messenger.seals.keys),
+        )
+
+    def alarms(self) -> dict[str, str]:
+        """Return the description of each active alarm, by name."""
+        return dict(
+            alarms_of(
+                self.replica,
+                self.health,
+                why_not_ready=self.why_not_ready(),
+                refused_files=self.refused_files(),
+                certificate_ends=None if self.certificate is None else self.certificate.ends,
+                state_bytes_max=self.requests.headroom.state_bytes_max,
+                state_path=self.options.state_path,
+            )
+        )
+
+    def members(self, *, asks_around: bool) -> str:
+        """Return the members as JSON; *asks_around* also probes them, for later calls."""
+        if asks_around:
+            self._ask_around()
+        return status.members(
+            self.replica,
+            silence_seconds=self.silence_seconds(),
+            addresses=self.addresses(),
+        )
+
+    def go_on_alone(self, chain_id: str) -> str:
+        """Continue as the chain's only member; return its new id, or raise CannotGoOnError."""
+        replica = self.replica
+        if not replica.chain_id or chain_id != replica.chain_id:
+            raise CannotGoOnError(
+                f"server {self.uid} keeps "
+                + (f"chain {replica.chain_id}" if replica.chain_id else "no chain")
+                + f", not {chain_id}"
+            )
+        self._ask_around()
+        self._majority.check_gone()
+        replica.wall_microseconds = 1000 * wall_milliseconds()
+        self.driver.run(replica.go_on_alone)
+        self.driver.wait_for_save()
+        if replica.chain_id == chain_id:
+            raise CannotGoOnError(
+                f"server {self.uid} was started with --plain or without its strategy 'recovery': "
+                "start it without these options, and ask again"
+            )
+        return replica.chain_id
+
+    def history(self, count: int) -> str:
+        """Return the newest *count* stored links as JSON, or as many as fit in a reply."""
+        self.driver.wait_for_save()
+        return status.history(self._newest_links, count)
+
+    def role(self) -> Role:
+        """Return this server's current role, as Redis clients see it."""
+        return role_of(
+            self.replica,
+            self.client_addresses(),
+            is_followed=self.driver.seconds_left(Timer.FOREIGN_LEASE) > 0,
+        )
+
+    def client_addresses(self) -> dict[PeerID, Address]:
+        """Return each server's client address, where known."""
+        return {
+            uid: where.client for uid, where in self.addresses().items() if where.client is not None
+        }
+
+    def addresses(self) -> dict[PeerID, Addresses]:
+        """Return each server's addresses, where known."""
+        charter, book = self.replica.snapshot.charter, self.messenger.address_book
+        return status.addresses(charter, self.config, book.address_of)
+
+    def refused_files(self) -> tuple[str, ...]:
+        """Return an error for each changed key or certificate file that could not be loaded."""
+        watches = (self.key_watch, self.certificate)
+        return tuple(each.trouble for each in watches if each is not None and each.trouble)
+
+    def silence_seconds(self) -> dict[str, float | None]:
+        """Return the seconds since each peer was last heard from, or None if it never was."""
+        now = self.clock.seconds()
+        return {
+            uid: round(now - self.last_heard[uid], 3) if uid in self.last_heard else None
+            for uid in self.replica.peers
+        }
+
+    def why_not_ready(self) -> str | None:
+        """Describe what the server is waiting for; return None if it is ready."""
+        return why_not_ready(self.replica, self._majority.waits_for(), self.first_heard_at)
+
+    def take_faults(self, line: bytes) -> None:
+        """Inject the network faults in *line*, or raise FaultLineError. Needs *takes_faults*."""
+        assert self.faulty is not None, "fault injection must be enabled"
+        self.faulty.faults = parse_faults(line, self.replica.membership.servers)
+
+    # -- internals ---------------------------------------------------------------------------------
+
+    def _make_faulty(self) -> FaultyMessenger:
+        return FaultyMessenger(
+            self.messenger,
+            call_later=self.reactor.callLater,
+            rng=self.replica.rng,
+            on_lost=self.observer.dropped,
+        )
+
+    def _stop_for_fault(self) -> None:
+        reason = OUT_OF_MEMORY if isinstance(sys.exception(), MemoryError) else FAULT
+        self.driver.stop(reason)
+        self.driver.on_halt(reason)
+
+    def _plan_look(self) -> None:
+        seconds = self.config.settings.retransmit_seconds
+        self._look = self.reactor.callLater(seconds, self._look_for_majority)
+
+    def _check_files(self) -> None:
+        """Halt if the state's files are gone: an idle server has no save that would notice."""
+        if self.driver.is_saving or self.driver.halted:
+            return
+        try:
+            self.storage.check()
+        except StorageError as error:
+            self.driver.stop(str(error))
+            self.driver.on_halt(str(error))
+
+    def _look_for_majority(self) -> None:
+        self._plan_look()
+        self._check_files()
+        self.health.look()
+        if self._majority.look():
+            self.majority_lost()
+        elif self.health.clocks.is_time_to_ask(
+            every_seconds=SILENT_SECONDS if self._somebody_is_silent() else ASK_SECONDS
+        ):
+            self._ask_around()
+
+    def _somebody_is_silent(self) -> bool:
+        # In an idle cluster, a live peer is as silent as a dead one.
+        return self._is_monitored and any(
+            seconds is None or seconds > SILENT_SECONDS
+            for seconds in self.silence_seconds().values()
+        )
+
+    def _receive(self, envelopes: Sequence[Envelope]) -> None:
+        now = self.clock.seconds()
+        for envelope in envelopes:
+            if envelope.sender not in self.last_heard:
+                self.first_heard_at[envelope.sender] = (envelope.chain_id, envelope.instance)
+            self.last_heard[envelope.sender] = now
+            if isinstance(envelope.message, IAmAt):
+                self.health.heard(envelope, envelope.message)
+        self.driver.receive(*envelopes)
+
+    def _ask_around(self) -> None:
+        self.driver.run(self.replica.ask_around)
+
+    def _newest_links(self, count: int) -> list[DecidedLink]:
+        # Include unsaved links: a client may know of one that is only saved with the next vote.
+        links = [*self.storage.history(count), *self.replica.unsaved_links]
+        return links[max(0, len(links) - min(count, self.config.history_max)) :]

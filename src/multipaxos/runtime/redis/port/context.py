@@ -1,0 +1,131 @@
+"""What all connections of the client port share."""
+
+import typing
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sized
+from typing import Any, TypeAlias
+
+from multipaxos.chain.links import Outcome, RequestID
+from multipaxos.machines.pipelines import inner
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.walks import Steps
+from multipaxos.runtime.loop.reactor import Scheduler
+from multipaxos.runtime.loop.slices import Slices
+from multipaxos.runtime.node.memory import CLIENTS_SHARE, memory_bytes
+from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.redis.commands.actions import Rules, Session
+from multipaxos.runtime.redis.port.budget import Budget
+from multipaxos.runtime.redis.scripting.scripts import Scripts
+
+Info: TypeAlias = Mapping[str, Mapping[str, object]]
+"""The content of an INFO reply: sections by title, each with its fields."""
+
+
+class CallObserver(typing.Protocol):
+    """Observes client requests and replies without changing anything, as a trace writer does."""
+
+    def called(self, request_id: RequestID, command: Command) -> None:
+        """Report that a client requested *command*."""
+
+    def returned(self, request_id: RequestID, command: Command, outcome: Outcome) -> None:
+        """Report the *outcome* that a client received, or that it will never receive one."""
+
+
+class IoWorkers(typing.Protocol):
+    """Serves busy connections in batches. Each is known by the number of its session."""
+
+    @property
+    def waiting(self) -> Sized:
+        """The connections that wait for a reply."""
+
+    def take_over(self, connection: Any, /) -> bool:
+        """Serve *connection*, which has nothing under way; return False if that is impossible."""
+
+    def recall(self, number: int, /) -> None:
+        """Give a connection back, as soon as it has its reply."""
+
+    def drop(self, number: int, /) -> None:
+        """Forget a connection that is being closed."""
+
+    def majority_lost(self) -> None:
+        """Answer all who wait, as their connections would."""
+
+    def close(self) -> None:
+        """Stop serving."""
+
+
+class PortContext(ABC):
+    """
+    The client port, as its connections see it. :class:`ClientPort` adds the connections.
+
+    State: the *budget* for the clients' memory; the queue of watchers to notify; the number of
+    *requests*; and *has_lost_majority*: true if that ever happened, so that requests must check.
+    """
+
+    def __init__(
+        self,
+        service: Node,
+        *,
+        clock: Scheduler,
+        slices: Slices,
+        scripts: Scripts,
+        observer: CallObserver | None,
+        connections_max: int,
+    ) -> None:
+        """Serve clients of *service*, at most *connections_max* at a time."""
+        self.service = service
+        self.clock = clock
+        self.observer = observer
+        self.rules = Rules(
+            machine=inner(service.machine),
+            value_bytes_max=service.value_bytes_max,
+            password=service.password,
+            connections_max=connections_max,
+        )
+        self.slices = slices
+        self.scripts = scripts
+        # Scheduled separately, so that notifications never wait behind a scan of all keys.
+        self._telling = Slices(clock)
+        self._to_be_told: deque[Callable[[], None]] = deque()
+        self.budget: Budget[Any] = Budget(int(CLIENTS_SHARE * memory_bytes()), self.evict)
+        self.io_workers: IoWorkers | None = None
+        self.requests = 0
+        self.has_lost_majority = False
+
+    @abstractmethod
+    def opened(self, connection: Any) -> int:
+        """Register *connection* and return its number."""
+
+    @abstractmethod
+    def closed(self, connection: Any) -> None:
+        """Unregister *connection*."""
+
+    @abstractmethod
+    def evict(self, connection: Any) -> None:
+        """Disconnect the client that holds the most memory."""
+
+    @property
+    @abstractmethod
+    def backups(self) -> int:
+        """The number of backups in progress."""
+
+    @abstractmethod
+    def sessions(self) -> Iterable[Session]:
+        """Return the session of each connection."""
+
+    @abstractmethod
+    def info(self) -> Info:
+        """Return the INFO sections on the server, its clients and their requests."""
+
+    def tell_soon(self, tell: Callable[[], None]) -> None:
+        """Queue a call to *tell*: thousands of clients may be watching a busy key."""
+        if not self._to_be_told:
+            self._telling.begin(self._tell_each(), lambda _: None)
+        self._to_be_told.append(tell)
+
+    def _tell_each(self) -> Steps[None]:
+        while self._to_be_told:
+            self._to_be_told[0]()
+            self._to_be_told.popleft()
+            yield

@@ -1,0 +1,193 @@
+"""Hands each action of a client to the part that serves it."""
+
+from collections.abc import Callable
+
+from multipaxos.chain.links import Chosen
+from multipaxos.machines.walks import MAY_WALK
+from multipaxos.runtime.node.change_log import ChangesMissingError
+from multipaxos.runtime.node.long_reads import LOOK
+from multipaxos.runtime.redis.commands import resp
+from multipaxos.runtime.redis.commands.actions import (
+    Action,
+    Become,
+    Evaluate,
+    Execute,
+    Greet,
+    Propose,
+    Quit,
+    ReadStale,
+    Session,
+    TellBackup,
+    Watch,
+    WatchKeys,
+    Welcome,
+)
+from multipaxos.runtime.redis.commands.subscriptions import SwitchFeed
+from multipaxos.runtime.redis.port.backups import (
+    BACKUPS_MAX,
+    TOO_MANY_BACKUPS,
+)
+from multipaxos.runtime.redis.port.client import Client
+from multipaxos.runtime.redis.port.evaluation import evaluate
+from multipaxos.runtime.redis.port.execution import execute, propose_beside_watch, watch_keys
+from multipaxos.runtime.redis.port.replies import (
+    Question,
+    reply_at_once,
+    welcome,
+)
+from multipaxos.runtime.redis.port.watch_feed import WatchFeed
+
+
+class Dispatcher:
+    """
+    Performs one client's actions.
+
+    State: the *feed* of a watcher, or a subscriber's feed of *switches*; and *end_reading*, which
+    cancels a stale read of all keys.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        *,
+        on_reply: Callable[[resp.Reply | resp.Pieces], None],
+        on_push: Callable[[], None],
+        close: Callable[[], None],
+    ) -> None:
+        """*on_reply* gets each reply that had to wait, and *on_push* hears of each push."""
+        self._client = client
+        self._port, self._intake = client.port, client.intake
+        self._proposals, self._output = client.proposals, client.output
+        self._on_reply, self._on_push, self._close = on_reply, on_push, close
+        self.feed: WatchFeed | None = None
+        self.switches: SwitchFeed | None = None
+        self.end_reading: Callable[[], None] | None = None
+
+    def perform(self, action: Action) -> None:  # noqa: C901 - a case for each action
+        """Serve *action*: reply at once, or begin the work that ends in a reply."""
+        if self.feed is not None and not isinstance(action, Quit):
+            self._output.send(resp.error("ERR this connection is watching: only QUIT is allowed"))
+            return
+        match action:
+            case Propose():
+                self._propose(action)
+            case Become(session=session, reply=reply):
+                self._become(session)
+                self._output.send(reply)
+            case Welcome(session=session):
+                self._intake.become(session)
+                self._output.send(welcome(session, self._port.service.role()))
+            case WatchKeys(keys=keys):
+                watch_keys(self._client, keys)
+            case Execute():
+                execute(self._client, action)
+            case Greet():
+                self._greet(action)
+            case Evaluate():
+                evaluate(self._client, self._intake.gather_scripts(action))
+            case Watch():
+                self._watch(action)
+            case Quit(reply=reply):
+                self._output.send(reply)
+                self._close()
+            case _:
+                self._tell(action)
+
+    def end_feeds(self) -> None:
+        """Push nothing more to the client."""
+        self._end_subscription()
+        feed, self.feed = self.feed, None
+        if feed is not None:
+            feed.stop()
+
+    def give_up(self) -> None:
+        """Cancel what the client waits for. A request that is already proposed continues."""
+        if self.end_reading is not None:
+            self.end_reading()
+            self.end_reading = None
+        self._output.stop()
+        self._proposals.give_up()
+
+    def _tell(self, action: Question | TellBackup) -> None:
+        if not isinstance(action, TellBackup):
+            self._reply_to(action)
+        elif action.is_next:
+            self._output.send(self._client.backups.next_part(self._intake.session.encoding))
+        elif self._port.backups >= BACKUPS_MAX:
+            self._output.send(TOO_MANY_BACKUPS)
+        else:
+            self._proposals.submit(LOOK, self._client.backups.begin)
+
+    def _reply_to(self, question: Question) -> None:
+        steps = None
+        if isinstance(question, ReadStale) and question.command[0] in MAY_WALK:
+            steps = self._port.service.stale_steps(question.command)
+        if steps is None:
+            self._output.send(reply_at_once(question, self._port, self._intake.session))
+        else:
+            self.end_reading = self._port.slices.begin(steps, self._read_ended)
+
+    def _read_ended(self, read: Chosen) -> None:
+        self.end_reading = None
+        self._on_reply(resp.link_and_pieces(read.link, read.result))
+
+    def _greet(self, greeting: Greet) -> None:
+        service = self._port.service
+        if greeting.uid is None or greeting == Greet(cluster=service.cluster, uid=service.uid):
+            self._output.send(resp.integer(service.instance))
+            return
+        # Whatever follows the greeting, even in the same packet, was meant for another server.
+        self._output.send(resp.error(f"OTHER server {service.uid} of cluster {service.cluster}"))
+        self._close()
+
+    def _propose(self, first: Propose) -> None:
+        if self._intake.session.watched and first.encoding is not None:
+            # The next request depends on this result, so do not read ahead.
+            propose_beside_watch(self._client, first)
+        else:
+            self._proposals.submit_together(
+                self._intake.gather(first) if len(self._intake) else [first]
+            )
+
+    def _watch(self, watch: Watch) -> None:
+        service = self._port.service
+        try:
+            feed = WatchFeed(
+                service.change_log,
+                watch,
+                clock=self._port.clock,
+                instance=lambda: service.instance,
+                encoding=self._intake.session.encoding,
+                write=self._write_push,
+                on_gap=self.end_feeds,
+                soon=self._port.tell_soon,
+            )
+        except ChangesMissingError as error:
+            self._output.send(resp.error(f"GAP {error}"))
+            return
+        self.feed = feed
+        self._output.send(resp.OK)
+        feed.start()
+
+    def _become(self, session: Session) -> None:
+        self._intake.become(session)
+        if not session.subscriptions:
+            self._end_subscription()
+        elif self.switches is None:
+            self.switches = SwitchFeed(
+                self._port.service,
+                lambda: self._intake.session,
+                clock=self._port.clock,
+                may_write=lambda: not self._output.is_writing,
+                write=self._write_push,
+            )
+
+    def _end_subscription(self) -> None:
+        switches, self.switches = self.switches, None
+        if switches is not None:
+            switches.stop()
+
+    def _write_push(self, push: resp.Reply) -> None:
+        # A watcher sends no requests, so it counts as active as long as it reads.
+        self._on_push()
+        self._output.send(push)
