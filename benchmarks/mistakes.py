@@ -17,7 +17,7 @@ from rich.console import Console
 
 from composable_paxos import Accept
 from multipaxos.chain.links import Founding, Snapshot
-from multipaxos.chain.messages import Decided, Envelope, IAmAt, SnapshotPart
+from multipaxos.chain.messages import Decided, Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
 from multipaxos.instruments.simulation.campaign import COMBINATIONS, CampaignPlan, RunReport, play
@@ -27,7 +27,7 @@ from multipaxos.machines.charter import Charter
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
-from multipaxos.speed.parts import Partitioning
+from multipaxos.speed.parts import Partitioning, SnapshotPart
 from multipaxos.speed.replay import Replaying
 from multipaxos.speed.transfer import OutgoingSnapshot
 from multipaxos.strategies.forwarding import Forwarding

@@ -1,15 +1,18 @@
 """Composes a server's class from strategies, given by name."""
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from functools import lru_cache
+from inspect import getmodule
 from random import Random
 from typing import cast
 
 from composable_paxos import PeerID, Quorums
+from multipaxos.chain.fields import fault_in_class, fault_in_message, is_frozen_dataclass
+from multipaxos.chain.messages import SHARED, snake_name
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.chain.strategy import Strategy
+from multipaxos.chain.strategy import Strategy, StrategyError
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.register import Register
@@ -97,6 +100,26 @@ FORMER = ("early", "abstention")
 """Removed strategies, whose names are still accepted in a list of strategies to leave out."""
 
 
+def _declared_by(mixin: type) -> Iterator[type]:
+    """
+    Yield the messages of *mixin*: the frozen dataclasses in its module that it has a method for.
+
+    If it overrides ``receive`` itself, these are all that the module defines and could be sent.
+    """
+    for kind in filter(is_frozen_dataclass, getattr(getmodule(mixin), "__dict__", {}).values()):
+        is_local = kind.__module__ == mixin.__module__ and not kind.__name__.startswith("_")
+        if f"receive_{snake_name(kind)}" in vars(mixin) or (
+            is_local and "receive" in vars(mixin) and not fault_in_class(kind)
+        ):
+            yield kind
+
+
+MESSAGES: Mapping[str, type] = {
+    kind.__name__: kind for kind in (*SHARED, *(kind for m in ORDER for kind in _declared_by(m)))
+}
+"""The built-in messages by name. Every server can decode them, with or without their strategy."""
+
+
 class UnknownStrategyError(MultipaxosError, ValueError):
     """A strategy is unknown, invalid or cannot be left out; the message says why."""
 
@@ -134,10 +157,24 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
             f"{name}.strategy must be a {Strategy.__module__}.Strategy whose 'inside' is empty "
             f"or names a built-in strategy, not {says!r}"
         )
-    fault = _fault_in_methods(cast("type", found))
+    fault = _fault_in_messages(cast("type", found)) or _fault_in_methods(cast("type", found))
     if fault:
         raise UnknownStrategyError(f"the class {name} {fault}")
     return found
+
+
+@lru_cache
+def _fault_in_messages(found: type) -> str:
+    """Return what is wrong with the messages that *found* declares; empty if nothing is."""
+    for kind in _declared_by(found):
+        name, method = kind.__name__, f"receive_{snake_name(kind)}"
+        if MESSAGES.get(name) is kind:
+            continue
+        if name in MESSAGES or hasattr(BaseReplicatedValue, method):
+            return f"has a message {name}, but that name is taken: choose another"
+        if fault := fault_in_class(kind):
+            return f"has a message that servers cannot send: {fault}"
+    return ""
 
 
 @lru_cache  # A name is looked up several times for each server.
@@ -148,6 +185,7 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
     A misspelt hook would never be called, and nobody would notice.
     """
     hooks = {name for mixin in ORDER for name in dir(mixin) if not name.startswith("_")}
+    hooks |= {f"receive_{snake_name(kind)}" for kind in _declared_by(found)}
     taken = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
     for name in filter(_is_private, vars(found)):
         if name in taken:
@@ -157,7 +195,7 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
         if name in hooks or not callable(vars(found)[name]):
             continue
         alike = get_close_matches(name, hooks, n=1, cutoff=0.75)
-        if alike or hooks.isdisjoint(own):
+        if alike or hooks.isdisjoint(own) or name.startswith("receive_"):
             return (
                 f"has a method {name!r}, which is not a hook"
                 + (f"; did you mean {alike[0]!r}?" if alike else ".")
@@ -257,6 +295,7 @@ def try_out(strategies: Sequence[str]) -> None:
     """Build and start a trial server; raise UnknownStrategyError if that fails."""
     try:
         value = _server_of(compose(strategies), ("A",), Settings())
+        own_messages(value)
         value.start()
         value.take_outbox()
     except UnknownStrategyError:
@@ -281,6 +320,39 @@ def _is_custom(layer: type) -> bool:
     """Return whether *layer* is a custom strategy; composed classes have no docstring."""
     is_ours = layer.__module__.partition(".")[0] == __name__.partition(".")[0]
     return issubclass(layer, BaseReplicatedValue) and layer.__doc__ is not None and not is_ours
+
+
+def own_messages(replica: BaseReplicatedValue) -> tuple[type, ...]:
+    """Return the messages that the user's strategies in *replica* declare."""
+    return _own_messages(cast("type", type(replica)))
+
+
+@lru_cache
+def _own_messages(replica_class: type) -> tuple[type, ...]:
+    found: dict[str, type] = {}
+    for layer in replica_class.__mro__:
+        for kind in _declared_by(layer):
+            if (
+                kind.__name__ not in MESSAGES
+                and found.setdefault(snake_name(kind), kind) is not kind
+            ):
+                raise UnknownStrategyError(f"two strategies have a message named {kind.__name__}")
+    return tuple(found.values())
+
+
+def check_sendable(replica: BaseReplicatedValue, message: object) -> None:
+    """Raise StrategyError unless real servers like *replica* could exchange *message*."""
+    kind = type(message)
+    if MESSAGES.get(kind.__name__) is kind:
+        return
+    fault = fault_in_message(message)
+    if not fault and kind not in own_messages(replica):
+        fault = (
+            f"{kind.__name__} must be defined at the top level of its strategy's module, and the "
+            f"strategy needs a method receive_{snake_name(kind)}"
+        )
+    if fault:
+        raise StrategyError(f"real servers cannot send this message: {fault}")
 
 
 def with_quorums(

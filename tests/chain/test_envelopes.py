@@ -18,19 +18,19 @@ from multipaxos.chain.effects import Outbox
 from multipaxos.chain.events import EventKind, Reason
 from multipaxos.chain.links import DecidedLink, Nothing, Snapshot
 from multipaxos.chain.messages import (
+    SHARED,
     Answered,
     CatchUp,
     ChainMessage,
     Decided,
-    FetchPart,
     Forward,
     IAmAt,
     OtherChain,
-    SnapshotPart,
     Sync,
     WhereAreYou,
 )
 from multipaxos.runtime.node.majority import link_at
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 B2 = ProposalID(2, "B")
 PREPARE = Prepare(proposal_id=B2)
@@ -127,7 +127,7 @@ def test_questions_of_servers_without_memory_pass_every_check(
 
 
 @pytest.mark.parametrize(
-    "message", [message for message in ADDRESSED_TO_A_MEMORY if not isinstance(message, Forward)]
+    "message", [m for m in ADDRESSED_TO_A_MEMORY if type(m) in SHARED and type(m) is not Forward]
 )
 def test_the_passive_server_leaves_these_to_strategies(message: ChainMessage) -> None:
     """Each is a hook: here it does nothing."""

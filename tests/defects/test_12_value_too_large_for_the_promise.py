@@ -8,6 +8,7 @@ from tests.runtime.sockets import Server, from_a
 from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Prepare, Promise, ProposalID
+from multipaxos.chain.fields import CLIENT_LENGTH_MAX, INTEGER_MAX, NUMBER_MAX
 from multipaxos.chain.links import (
     Chosen,
     Founding,
@@ -40,11 +41,11 @@ SESSIONS_MAX = Settings().sessions_max
 LARGEST = VALUE_BYTES_DEFAULT
 TEXTS = {"ascii": "x", "escaped": "\n", "wide": "\N{GREEK SMALL LETTER PI}"}
 
-HIGHEST = wire.INTEGER_MAX
+HIGHEST = INTEGER_MAX
 LONG_UID = "S" * UID_LENGTH_MAX
 LONG_NAME = "n" * wire.NAME_LENGTH_MAX
-LONG_PROPOSAL = ProposalID(wire.NUMBER_MAX, LONG_UID)
-LONG_REQUEST = RequestID("c" * wire.CLIENT_LENGTH_MAX, HIGHEST)
+LONG_PROPOSAL = ProposalID(NUMBER_MAX, LONG_UID)
+LONG_REQUEST = RequestID("c" * CLIENT_LENGTH_MAX, HIGHEST)
 FOUNDING = Founding(chain_id=LONG_NAME, machine_kind=LONG_NAME, founders=())
 
 
@@ -61,7 +62,7 @@ def messages_with(value: str) -> list[Any]:
     link = Updates(updates=(update,))
     founders = tuple((f"{n}{LONG_UID[1:]}", LONG_NAME) for n in range(wire.SERVERS_MAX))
     sessions = {
-        f"{n:0{wire.CLIENT_LENGTH_MAX}}": Session(sequence=HIGHEST, link=HIGHEST, result=None)
+        f"{n:0{CLIENT_LENGTH_MAX}}": Session(sequence=HIGHEST, link=HIGHEST, result=None)
         for n in range(SESSIONS_MAX)
     }
     return [

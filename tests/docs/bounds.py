@@ -102,9 +102,9 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "Characters in a connection name: "
             "<runtime.redis.commands.redis_commands.NAME_BYTES_MAX>; "
-            "in a client id: <runtime.codec.wire.CLIENT_LENGTH_MAX>."
+            "in a client id: <chain.fields.CLIENT_LENGTH_MAX>."
         ),
-        "A sequence or link number: <runtime.codec.wire.INTEGER_MAX>.",
+        "A sequence or link number: <chain.fields.INTEGER_MAX>.",
         (
             "A reply to `multipaxos history`: "
             "<runtime.redis.commands.own_commands.HISTORY_COUNT_MAX> "
@@ -139,7 +139,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.peers.stream_sender.RETRY_SECONDS_MAX> s between attempts."
         ),
         "A link: <chain.links.LINK_BYTES_MAX> bytes.",
-        "A proposal number: <runtime.codec.wire.NUMBER_MAX>.",
+        "A proposal number: <chain.fields.NUMBER_MAX>.",
         "A chain name, birth or bid: <runtime.codec.wire.NAME_LENGTH_MAX> characters.",
     ],
     "What a server keeps": [

@@ -21,6 +21,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import (
     MASTER_ONLY,
+    MESSAGES,
     NOT_PLAIN,
     ON_REQUEST,
     compose,
@@ -145,7 +146,7 @@ def test_every_message_has_a_valid_example() -> None:
         assert json.loads(codec.encode_envelope(envelope)) == json.loads(text)
         shown.add(type(envelope.message).__name__)
 
-    assert shown == {structure.__name__ for structure in wire.AnyDatagram.__args__}
+    assert shown == set(MESSAGES)
 
 
 def test_every_link_has_a_valid_example() -> None:

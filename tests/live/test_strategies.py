@@ -44,6 +44,25 @@ def test_real_servers_follow_a_strategy_of_somebody_s_own(tmp_path: Path) -> Non
     assert judged.returncode == 0, judged.stdout + judged.stderr
 
 
+def test_real_servers_exchange_the_messages_of_a_users_strategy(tmp_path: Path) -> None:
+    """A and B have it. C lacks it, drops its messages, and stays a full member."""
+    cluster = LiveCluster(tmp_path, master=False)
+    traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
+    try:
+        for uid in UIDS:
+            own = ["--with", "tests.strategies.pre_vote:PreVoting"] * (uid != "C")
+            cluster.start(uid, options=[*own, "--quiet", "--trace", str(traces[uid])])
+        cluster.wait_until_all_vote(*UIDS)
+        cluster.propose("A", "x")
+        assert cluster.get("C") == "x"
+        assert wait_until(lambda: '"Willing"' in traces["A"].read_text(), seconds=WAIT_SECONDS_MAX)
+    finally:
+        cluster.end()
+
+    dropped = {e.fields["reason"] for e in read_trace(traces["C"]) if e.kind == "datagram refused"}
+    assert "no strategy of this server takes a message of type pre_vote" in dropped
+
+
 def test_plain_servers_are_full_members_beside_quick_ones(tmp_path: Path) -> None:
     """They vote, take requests, lead when the quick one is dead, and catch up after a pause."""
     cluster = LiveCluster(tmp_path, master=False)

@@ -1,7 +1,7 @@
 """Hypothesis strategies for everything that the codec carries, over the whole documented range."""
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Annotated, Any, TypeVar, get_args, get_origin
 
 from hypothesis import strategies as st
 from immutables import Map
@@ -16,10 +16,12 @@ from composable_paxos import (
     Promise,
     ProposalID,
 )
+from multipaxos.chain.fields import hints_of, without_none
 from multipaxos.chain.links import (
     DecidedLink,
     DurableState,
     Founding,
+    Link,
     NewMaster,
     Nothing,
     RequestID,
@@ -30,17 +32,13 @@ from multipaxos.chain.links import (
 )
 from multipaxos.chain.messages import (
     Answered,
-    CatchUp,
-    Decided,
     Envelope,
-    FetchPart,
-    Forward,
     IAmAt,
-    OtherChain,
-    SnapshotPart,
     Sync,
     WhereAreYou,
+    snake_name,
 )
+from multipaxos.composition import MESSAGES
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.state_machine import Failure
 
@@ -189,22 +187,6 @@ messages = {
         promised_id=st.just(LOWEST) | proposal_ids,
     ),
     "sync": st.builds(Sync, votes_from=integers, digest=st.none() | st.tuples(integers, digests)),
-    "catch_up": st.builds(CatchUp, founding=foundings, snapshot=snapshots),
-    "decided": st.builds(
-        Decided,
-        links=st.lists(st.builds(DecidedLink, number=integers, link=links), min_size=1).map(tuple),
-    ),
-    "snapshot_part": st.builds(
-        SnapshotPart,
-        founding=foundings,
-        at=integers,
-        number=integers,
-        is_last=st.booleans(),
-        snapshot=snapshots,
-    ),
-    "fetch_part": st.builds(FetchPart, at=integers, number=integers),
-    "other_chain": st.builds(OtherChain),
-    "forward": st.builds(Forward, updates=st.lists(updates, min_size=1, max_size=4).map(tuple)),
     "answered": st.builds(Answered, request_id=request_ids, link=integers, result=results),
     "where_are_you": st.builds(WhereAreYou, birth=births, release=releases),
     "i_am_at": st.builds(
@@ -220,6 +202,40 @@ messages = {
         clock=st.none() | st.floats(min_value=0, max_value=2**40),
         voters=st.sampled_from([(), ("A", "B")]),
     ),
+}
+
+
+def values_of(hint: Any) -> st.SearchStrategy[Any]:
+    """Return values for a message's field of the type *hint*."""
+    origin, items = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        return values_of(items[0])
+    if origin is tuple and items[-1] is Ellipsis:
+        return st.lists(values_of(items[0]), min_size=1, max_size=4).map(tuple)
+    if origin is tuple:
+        return st.tuples(*map(values_of, items))
+    if without_none(hint) is not None:
+        return st.none() | values_of(without_none(hint))
+    known: dict[Any, st.SearchStrategy[Any]] = {
+        bool: st.booleans(),
+        int: integers,
+        float: leases,
+        str: texts,
+        ProposalID: proposal_ids,
+        RequestID: request_ids,
+        Update: updates,
+        Link: links,
+        Founding: foundings,
+        Snapshot: snapshots,
+        DecidedLink: st.builds(DecidedLink, number=integers, link=links),
+    }
+    return known[hint]
+
+
+messages |= {
+    snake_name(kind): st.builds(kind, **{f: values_of(hint) for f, hint in hints_of(kind).items()})
+    for kind in MESSAGES.values()
+    if snake_name(kind) not in messages
 }
 """By the name that the wire format gives each."""
 

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterator
 from dataclasses import replace
-from typing import Any, get_args
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -35,21 +35,23 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import (
+    SHARED,
     Answered,
     CatchUp,
     Decided,
     Envelope,
-    FetchPart,
     Forward,
     IAmAt,
     OtherChain,
-    SnapshotPart,
     Sync,
     WhereAreYou,
+    snake_name,
 )
+from multipaxos.composition import MESSAGES
 from multipaxos.runtime import codec
-from multipaxos.runtime.codec import MalformedDatagramError, templates, wire
+from multipaxos.runtime.codec import MalformedDatagramError, templates
 from multipaxos.runtime.codec.parts import REREAD_BYTES_MAX
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 
 def set_to(value: str) -> Update:
@@ -190,10 +192,10 @@ def test_every_message_has_the_documented_form(message: Any, type_: str, fields:
 
 
 def test_every_type_of_message_is_tested() -> None:
-    """A message that is added to the wire format must be added here and to the generators."""
-    tags = {structure.__struct_config__.tag for structure in get_args(wire.AnyDatagram)}
+    """A strategy's own message is generated from its fields, and has its example in the manual."""
+    tags = set(map(snake_name, MESSAGES.values()))
 
-    assert {type_ for _, type_, _ in ON_THE_WIRE} == tags
+    assert {type_ for _, type_, _ in ON_THE_WIRE} >= set(map(snake_name, SHARED))
     assert set(generators.messages) == tags
 
 

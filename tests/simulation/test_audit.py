@@ -8,13 +8,14 @@ from tests.simulation.test_planted_bugs import pass_on
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import DecidedLink, Nothing, Snapshot
-from multipaxos.chain.messages import CatchUp, ChainMessage, Decided, Envelope, SnapshotPart
+from multipaxos.chain.messages import CatchUp, ChainMessage, Decided, Envelope
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import CLUSTER, FOUNDED_CHAIN, SimulatedCluster
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.speed.parts import SnapshotPart
 
 
 def started(uids: str, bug: str | None, *, audited: bool) -> SimulatedCluster:

@@ -6,6 +6,7 @@ import pytest
 from tests.chain.support import Hand, request
 from tests.strategies.support import others, result_of, running_with_master
 
+from multipaxos.chain.fields import CLIENT_LENGTH_MAX, INTEGER_MAX
 from multipaxos.chain.links import (
     LINK_BYTES_MAX,
     UPDATE_BYTES_MAX,
@@ -19,7 +20,6 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import compose
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import encode_link
-from multipaxos.runtime.codec.wire import CLIENT_LENGTH_MAX, INTEGER_MAX
 from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
 
 TINY = 2000

@@ -7,13 +7,14 @@ from tests.strategies.support import MASTER, PLAIN, instances, kind_of, messages
 
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.links import Founding, NewMaster, RequestID, Session, Snapshot, Update
-from multipaxos.chain.messages import CatchUp, Decided, FetchPart, SnapshotPart, Sync
+from multipaxos.chain.messages import CatchUp, Decided, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.weather import CALM, ROUGH, Weather
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed import parts, replay, transfer
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 PART_CHARACTERS = 2_000
 FETCHING = compose(["replay", "parts", "sync"])

@@ -1,7 +1,5 @@
 """Values, links and messages in words."""
 
-from typing import get_args
-
 import pytest
 
 from composable_paxos import (
@@ -25,20 +23,20 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import (
+    SHARED,
     Answered,
     CatchUp,
     ChainMessage,
     Decided,
-    FetchPart,
     Forward,
     IAmAt,
     OtherChain,
-    SnapshotPart,
     Sync,
     WhereAreYou,
 )
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import text_of
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 from multipaxos.trace import describe_link, plain, printable, quoted
 from multipaxos.trace.text import describe_message
 
@@ -171,7 +169,7 @@ def test_messages_are_described(message: Message | ChainMessage, shown: str) -> 
 
 def test_no_message_is_left_out() -> None:
     """Every type of message that there is stands in the test above."""
-    assert {type(message) for message, _ in MESSAGES} == {*get_args(Message | ChainMessage)}
+    assert {type(message) for message, _ in MESSAGES} >= {*SHARED, SnapshotPart, FetchPart}
 
 
 def test_a_message_of_any_trace_is_text() -> None:

@@ -1,7 +1,7 @@
 """From the protocol's values to plain ones and back."""
 
 import json
-from typing import Any, get_args
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -11,6 +11,7 @@ from tests.runtime import generators
 from composable_paxos import LOWEST, Message, ProposalID
 from multipaxos.chain.links import Chosen, DecidedLink, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.messages import ChainMessage
+from multipaxos.composition import MESSAGES
 from multipaxos.trace import (
     parse_link,
     parse_message,
@@ -41,7 +42,7 @@ def test_every_message_comes_back_as_it_was(message: Message | ChainMessage) -> 
 
 def test_the_messages_that_come_back_are_all_there_are() -> None:
     """The test above leaves no message out."""
-    names = {each.__name__ for each in (*get_args(Message), *get_args(ChainMessage))}
+    names = set(MESSAGES)
 
     assert {name.replace("_", "") for name in generators.messages} == {n.lower() for n in names}
 
@@ -77,7 +78,8 @@ def test_nobodys_proposal_comes_back_too() -> None:
         {"type": "Prepare", "proposal_id": "A"},
         {"type": "Prepare", "proposal_id": "-1.A"},
         {"type": "Prepare", "proposal_id": "2.A", "value": 1},
-        {"type": "Sing", "proposal_id": "2.A"},
+        {"type": "Sing a song", "proposal_id": "2.A"},
+        {"type": "Sing", "value": [{"type": "Updates", "updates": "x"}]},
         {"type": ["Prepare"], "proposal_id": "2.A"},
         {"type": "Sync", "votes_from": True},
         {"type": "Sync", "votes_from": 1.5},

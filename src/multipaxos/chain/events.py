@@ -65,6 +65,7 @@ class Reason(StrEnum):
     NO_MEMBER = "no member"  # The chain does not name this server in its present life.
     NO_MEMORY = "no memory"  # This server has no memory yet.
     UNSURE = "unsure"  # This server has started again, and may have an old copy of its state.
+    NO_STRATEGY = "no strategy"  # None of this server's strategies takes such a message.
     OTHER_CHAIN = "other chain"  # The message is about another chain (chain).
     OTHER_FOUNDING = "other founding"  # A catch-up tells of another link 0 (chain).
     TOO_FAR = "too far"  # A catch-up skips more links than is plausible (links).

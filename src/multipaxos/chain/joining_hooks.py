@@ -19,11 +19,9 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import (
     QUOTA_RELEASE,
     RELEASE,
-    CatchUp,
     Envelope,
     IAmAt,
     OtherChain,
-    SnapshotPart,
     WhereAreYou,
 )
 from multipaxos.chain.request_queue import RequestQueue
@@ -150,10 +148,6 @@ class JoiningHooks(RequestQueue):
 
 def _is_for_newcomers(envelope: Envelope) -> bool:
     """Tell whether *envelope* founds a chain, or carries its whole state."""
-    match envelope.message:
-        case CatchUp() | SnapshotPart():
-            return True
-        case Prepare() | Accept():
-            return envelope.instance == 0
-        case _:
-            return False
+    if isinstance(envelope.message, Prepare | Accept):
+        return envelope.instance == 0
+    return getattr(envelope.message, "is_for_newcomers", False)

@@ -1,13 +1,19 @@
 """
-The messages between servers beyond Paxos itself, and the envelope that carries every message.
+The messages that several strategies share, and the envelope that carries every message.
+
+A message that only one strategy uses is declared in that strategy's file. Either way it is a frozen
+dataclass, whose fields have the types that :mod:`multipaxos.chain.fields` allows.
 
 As in :mod:`composable_paxos.paxos`, a verb asks or tells, a participle answers.
 """
 
+import re
 from dataclasses import dataclass
-from typing import TypeAlias
+from functools import lru_cache
+from typing import Annotated, Any, ClassVar, Protocol, get_args
 
 from composable_paxos import Message, PeerID, ProposalID
+from multipaxos.chain.fields import Limits, Natural
 from multipaxos.chain.links import DecidedLink, Founders, Founding, RequestID, Snapshot, Update
 from multipaxos.machines.state_machine import Result
 
@@ -25,6 +31,18 @@ BACKUP_RELEASE = 2
 QUOTA_RELEASE = 3
 VOTERS_RELEASE = 3
 
+DIGEST_MAX = 2**32 - 1
+
+
+class ChainMessage(Protocol):
+    """
+    Any message beyond the five of Paxos.
+
+    A server without memory takes only those whose class sets ``is_for_newcomers`` to true.
+    """
+
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sync:
@@ -35,13 +53,15 @@ class Sync:
     link, and the digest of the state before it; None if the sender does not say.
     """
 
-    votes_from: int
-    digest: tuple[int, int] | None = None
+    votes_from: Natural
+    digest: tuple[Natural, Annotated[int, Limits(ge=0, le=DIGEST_MAX)]] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CatchUp:
     """Server to one that is behind: the state before the envelope's instance."""
+
+    is_for_newcomers: ClassVar[bool] = True
 
     founding: Founding
     snapshot: Snapshot
@@ -51,31 +71,7 @@ class CatchUp:
 class Decided:
     """Server to one that missed a few *links*: these, in order."""
 
-    links: tuple[DecidedLink, ...]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SnapshotPart:
-    """
-    Server to one that is far behind: part *number* of the *snapshot* at link *at*.
-
-    Part 0 holds all but the state's entries, each other part some of these. The receiver asks for
-    the next part until one *is last*.
-    """
-
-    founding: Founding
-    at: int
-    number: int
-    is_last: bool
-    snapshot: Snapshot
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FetchPart:
-    """Server that is far behind to its helper: send part *number* of the snapshot at *at*."""
-
-    at: int
-    number: int
+    links: Annotated[tuple[DecidedLink, ...], Limits(min_length=1)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +83,7 @@ class OtherChain:
 class Forward:
     """Server to the master: propose these updates of my clients."""
 
-    updates: tuple[Update, ...]
+    updates: Annotated[tuple[Update, ...], Limits(min_length=1)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,12 +113,15 @@ class IAmAt:
     """
     The reply to a :class:`WhereAreYou` whose birth was *asked_in*.
 
-    *birth* is the answering server's own. It is a *newborn* if it knows no chain; otherwise
-    *founding* is link 0. *may_have_voted_on* is the last link on which it may have voted. *heard*
-    is the newest vote of the asking server that it knows: link and proposal. *release* is its
-    protocol; *founders* matter to older ones only. One that *has a backup* wants to begin the chain
-    with that. *clock* is what its clock shows, in seconds; None if the asking server would not
-    understand that. It names its *voters* only to a server on another chain.
+    The other fields describe the sender:
+
+    - *birth*, *release*: its present life, and its protocol release.
+    - *newborn*: true if it knows no chain. Otherwise *founding* is link 0.
+    - *may_have_voted_on*: the last link on which it may have voted.
+    - *heard*: the link and proposal of the newest vote that it has seen from the asking server.
+    - *has_backup*: true if it will found the chain with a backup.
+    - *clock*: its time in seconds; None if the asking server would not understand that.
+    - *voters*: sent only to a server on another chain. *founders*: used only by release 0.
     """
 
     asked_in: str
@@ -138,18 +137,17 @@ class IAmAt:
     voters: tuple[PeerID, ...] = ()
 
 
-ChainMessage: TypeAlias = (
-    Sync
-    | CatchUp
-    | Decided
-    | SnapshotPart
-    | FetchPart
-    | OtherChain
-    | Forward
-    | Answered
-    | WhereAreYou
-    | IAmAt
+SHARED: tuple[type, ...] = (
+    *get_args(Message),
+    *(Sync, CatchUp, Decided, OtherChain, Forward, Answered, WhereAreYou, IAmAt),
 )
+"""The messages that every server knows, whatever its strategies."""
+
+
+@lru_cache
+def snake_name(kind: type) -> str:
+    """Return ``catch_up`` for CatchUp: its type on the wire, and its method after ``receive_``."""
+    return re.sub(r"(?<=.)(?=[A-Z])", "_", kind.__name__).lower()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -106,7 +106,7 @@ class ChainPosition:
         self.unsaved_links: list[DecidedLink] = []
         self.outbox = Outbox()
         self._waiting: set[RequestID] = set()
-        self._to_self: deque[tuple[int, Message]] = deque()
+        self._to_self: deque[tuple[int, Message | Envelope]] = deque()
 
     @property
     def durable(self) -> DurableState:
@@ -206,8 +206,7 @@ class ChainPosition:
 
     def send(self, receiver: PeerID, message: Message | ChainMessage) -> None:
         """Send *message* about the instance in progress; to oneself, at the end of this event."""
-        if receiver == self.uid:
-            assert isinstance(message, Message), "only Paxos messages go to oneself"
+        if receiver == self.uid and isinstance(message, Message):
             self._to_self.append((self.instance, message))
             return
         envelope = Envelope(
@@ -219,14 +218,17 @@ class ChainPosition:
             message=message,
             decided_by=self.decided_by,
         )
-        self.outbox.send += (envelope,)
+        if receiver == self.uid:
+            self._to_self.append((self.instance, envelope))
+        else:
+            self.outbox.send += (envelope,)
 
-    def broadcast(self, message: Message) -> None:
+    def broadcast(self, message: Message | ChainMessage) -> None:
         """Send *message* to all voters, this server included."""
         for uid in self.voters:
             self.send(uid, message)
 
-    def take_later(self, message: Message) -> None:
+    def take_later(self, message: Message | ChainMessage) -> None:
         """Handle *message*, about the instance in progress, before this event ends."""
         self.send(self.uid, message)
 

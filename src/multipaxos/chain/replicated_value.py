@@ -39,15 +39,10 @@ from multipaxos.chain.links import (
 )
 from multipaxos.chain.messages import (
     Answered,
-    CatchUp,
     ChainMessage,
-    Decided,
     Envelope,
-    Forward,
-    IAmAt,
     OtherChain,
-    Sync,
-    WhereAreYou,
+    snake_name,
 )
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.strategy import Strategy, StrategyError
@@ -103,26 +98,16 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
             self.receive_in_instance(message)
 
     def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
-        """Handle a message that is not one of Paxos."""
-        match message:
-            case Sync():
-                self.receive_sync(envelope, message)
-            case CatchUp():
-                self.receive_catch_up(envelope, message)
-            case Decided():
-                self.receive_decided(envelope, message)
-            case Forward():
-                self.receive_forward(envelope, message)
-            case Answered():
-                self.receive_answered(message)
-            case OtherChain():
-                self.receive_other_chain(envelope)
-            case WhereAreYou():
-                self.receive_where_are_you(envelope, message)
-            case IAmAt():
-                self.receive_i_am_at(envelope, message)
-            case _:
-                pass  # The parts of a snapshot, which a plain server never fetches.
+        """Pass a message beyond Paxos to the method of its name, such as ``receive_catch_up``."""
+        if isinstance(message, Answered):
+            self.receive_answered(message)
+        elif isinstance(message, OtherChain):
+            self.receive_other_chain(envelope)
+        elif handle := getattr(self, f"receive_{snake_name(type(message))}", None):
+            handle(envelope, message)
+        else:
+            refusal = Refusal(Reason.NO_STRATEGY, "no strategy of this server takes it")
+            self.note_refusal(message, refusal, sender=envelope.sender)
 
     def timeout(self, timer: Timer) -> None:
         """Handle the end of *timer*: its strategy has a method such as ``timeout_catch_up``."""
@@ -139,7 +124,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         """
         while self._to_self:
             instance, message = self._to_self.popleft()
-            if instance == self.instance:
+            if isinstance(message, Envelope):
+                self.receive(message)
+            elif instance == self.instance:
                 self.receive_in_instance(message)
             elif isinstance(message, Prepare):
                 # The link closed before this server promised the number to itself.

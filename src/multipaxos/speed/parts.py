@@ -1,6 +1,6 @@
 """Parts: a large state is fetched part by part."""
 
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 
 from immutables import Map
@@ -8,7 +8,9 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import CatchUp, Envelope, FetchPart, SnapshotPart, Sync
+from multipaxos.chain.fields import Natural
+from multipaxos.chain.links import Founding, Snapshot
+from multipaxos.chain.messages import CatchUp, Envelope, Sync
 from multipaxos.chain.strategy import Strategy
 from multipaxos.speed.quick import QuickValue
 from multipaxos.speed.transfer import (
@@ -31,6 +33,32 @@ PAUSE_SECONDS = 0.001
 
 CUT = Timer("cut")
 OFFER = Timer("offer")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SnapshotPart:
+    """
+    Helper to a server that is far behind: part *number* of the *snapshot* at link *at*.
+
+    Part 0 holds all but the state's entries, and each other part some of these. *is_last*: true if
+    there is no further part to ask for.
+    """
+
+    is_for_newcomers: ClassVar[bool] = True
+
+    founding: Founding
+    at: Natural
+    number: Natural
+    is_last: bool = field(metadata={"wire": "last"})
+    snapshot: Snapshot
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FetchPart:
+    """Server that is far behind to its helper: send part *number* of the snapshot at *at*."""
+
+    at: Natural
+    number: Natural
 
 
 class Partitioning(QuickValue):
@@ -110,9 +138,8 @@ class Partitioning(QuickValue):
         for uid in sorted(self._offers):
             self.send(uid, Sync(votes_from=self.votes_from))
 
-    @override
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
-        super().receive_fetch_part(envelope, message)
+        """Send the requested part."""
         self._offers.pop(envelope.sender, None)
         self._notice_if_late(envelope.sender, message)
         outgoing = self.outgoing
@@ -179,9 +206,12 @@ class Partitioning(QuickValue):
         if self._incoming() is None:
             super().ask_for_help(uid)
 
-    @override
+    def receive_snapshot_part(self, envelope: Envelope, message: SnapshotPart) -> None:
+        """Call :meth:`receive_part`, which users' strategies extend under that name."""
+        self.receive_part(envelope, message)
+
     def receive_part(self, envelope: Envelope, message: SnapshotPart) -> None:
-        super().receive_part(envelope, message)
+        """Add a part to the incoming snapshot, and ask for the next one."""
         self._notice_if_late(envelope.sender, message)
         incoming = self._incoming()
         if not isinstance(message.snapshot.value, Map) or message.at <= self.instance:

@@ -7,7 +7,7 @@ from typing_extensions import override
 from composable_paxos import Accept, Message, PeerID
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DurableState
-from multipaxos.chain.messages import ChainMessage, Envelope, FetchPart, SnapshotPart
+from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.speed.transfer import OutgoingSnapshot
 
@@ -67,21 +67,7 @@ class QuickValue(BaseReplicatedValue):
         """Return whether *uid* needs textbook messages. False by default."""
         return False
 
-    # -- a large state -----------------------------------------------------------------------------
-
-    @override
-    def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
-        super().receive_of_chain(envelope, message)
-        if isinstance(message, SnapshotPart):
-            self.receive_part(envelope, message)
-        elif isinstance(message, FetchPart):
-            self.receive_fetch_part(envelope, message)
-
-    def receive_part(self, envelope: Envelope, message: SnapshotPart) -> None:
-        """Handle a part of the snapshot at a later instance."""
-
-    def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
-        """Handle the request for a part."""
+    # -- helping -----------------------------------------------------------------------------------
 
     def repeat_request(self, uid: PeerID) -> None:
         """Resend the Accept in flight, if there is one, to *uid* alone."""

@@ -9,15 +9,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import isfinite
 from typing import Any, TypeAlias
 
-from composable_paxos import Message, ProposalID
+from composable_paxos import ProposalID
 from multipaxos.chain.events import Reason
 from multipaxos.chain.links import DecidedLink, Outcome, RequestID
-from multipaxos.chain.messages import ChainMessage
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.charter import Charter
 from multipaxos.trace.events import VERSION, TraceEvent
 from multipaxos.trace.quorums import quorums_of
-from multipaxos.trace.unplain import TRACED_VALUE, unplain
+from multipaxos.trace.unplain import TRACED_VALUE, parse_message, unplain
 
 _Check: TypeAlias = Callable[[object], bool]
 
@@ -268,9 +267,13 @@ def _is_count(value: object) -> bool:
 
 
 def _parses_as(hint: Any) -> _Check:
+    return _parses(lambda value: unplain(value, hint))
+
+
+def _parses(parse: Callable[[object], object]) -> _Check:
     def check(value: object) -> bool:
         try:
-            unplain(value, hint)
+            parse(value)
         except ValueError:
             return False
         return True
@@ -287,7 +290,7 @@ _CHECKS: Mapping[str, tuple[_Check, str]] = {
     "disk fault": (lambda value: value in DISK_FAULTS, f"one of {', '.join(DISK_FAULTS)}"),
     "engine": (lambda value: value in ENGINES, f"one of {', '.join(ENGINES)}"),
     "list": (lambda value: isinstance(value, list | tuple), "a list"),
-    "message": (_parses_as(Message | ChainMessage), "a message of the protocol"),
+    "message": (_parses(parse_message), "a message of the protocol"),
     "object": (lambda value: isinstance(value, dict), "an object"),
     "outcome": (_parses_as(Outcome), "an outcome"),
     "pairs": (_parses_as(tuple[tuple[str, str], ...]), "a list of pairs of names"),

@@ -16,7 +16,7 @@ REASON_LENGTH_MAX = 200
 NOTHING = "0."
 """How a trace writes :data:`composable_paxos.LOWEST`, which means no proposal."""
 
-
+_IN_THE_NAME = ("type", "proposal_id")
 _BYTE = re.compile(r"\\U0010ff([89a-f][0-9a-f])")
 """A character that stands for a byte: see :mod:`multipaxos.machines.texts`."""
 
@@ -170,8 +170,29 @@ def message_content(  # noqa: C901, PLR0911 - one case per message
             return f"{_describe_read(message['result'])} as of link {message['link']}"
         case "IAmAt":
             return describe_place(message)
-        case _:
+        case "Prepare" | "Accept" | "Accepted" | "Sync" | "WhereAreYou":
             return ""
+        case _:
+            named = ((name, value) for name, value in message.items() if name not in _IN_THE_NAME)
+            return ", ".join(f"{printable(name)} {_field(value, say)}" for name, value in named)
+
+
+def _field(value: Any, say: Callable[[Any], str]) -> str:
+    """Describe the plain *value* of a field in a message that has no wording of its own."""
+    match value:
+        case {"type": "Updates" | "NewMaster" | "Founding" | "Nothing"}:
+            return say(value)
+        case {"type": "Update"}:
+            return say({"type": "Updates", "updates": [value]})
+        case {"type": "DecidedLink"}:
+            return links_in_words([value["number"]])
+        case {"type": "Snapshot"}:
+            return describe_state(value["value"])
+        case list():
+            shown = [_field(item, say) for item in value[:ARGUMENTS_MAX]]
+            return f"[{', '.join(shown + ['...'] * (len(shown) < len(value)))}]"
+        case _:
+            return printable(str(value), length_max=LENGTH_MAX)
 
 
 def links_in_words(numbers: Sequence[Any]) -> str:

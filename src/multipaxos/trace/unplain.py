@@ -1,13 +1,14 @@
 """Converts plain trace values back to the protocol's types, for checkers."""
 
 import types
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import fields, is_dataclass
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields, is_dataclass
 from functools import cache
 from typing import Any, TypeAlias, Union, get_args, get_origin, get_type_hints
 
 from composable_paxos import Message, ProposalID
-from multipaxos.chain.links import Link, Outcome, RequestID
+from multipaxos.chain.fields import without_none
+from multipaxos.chain.links import DecidedLink, Link, Outcome, RequestID, Snapshot, Update
 from multipaxos.chain.messages import ChainMessage
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.values import freeze
@@ -31,9 +32,36 @@ def unplain(value: object, hint: Any) -> Any:
         raise ValueError(f"{_shown(value)} is not a valid {_named(hint)}") from error
 
 
+@dataclass(frozen=True, slots=True)
+class UsersMessage:
+    """A message of a user's strategy, whose class is not at hand: its *name* and plain *fields*."""
+
+    name: str
+    fields: Mapping[str, object]
+
+
 def parse_message(message: object) -> Message | ChainMessage:
     """Parse the plain *message*. Raises ValueError."""
-    return unplain(message, Message | ChainMessage)  # type: ignore[no-any-return]
+    # Imported late, because commands that only print should not load all strategies.
+    from multipaxos.composition import MESSAGES  # noqa: PLC0415
+
+    match message:
+        case {"type": str(name)} if name in MESSAGES:
+            return unplain(message, MESSAGES[name])  # type: ignore[no-any-return]
+        case {"type": str(name), **named} if name.isidentifier():
+            _check_records(named.values())
+            return UsersMessage(name, named)
+        case _:
+            raise ValueError(f"{_shown(message)} is not a message")
+
+
+def _check_records(values: Iterable[object]) -> None:
+    """Raise ValueError unless every object in *values* is one that a message may hold."""
+    for value in values:
+        if isinstance(value, dict):
+            unplain(value, Link | Update | DecidedLink | Snapshot)
+        elif isinstance(value, list):
+            _check_records(value)
 
 
 def parse_link(link: object) -> Link:
@@ -74,6 +102,9 @@ def _reader(hint: Any) -> _Reader:
     if special is not None:
         return special
     origin, arguments = get_origin(hint), get_args(hint)
+    if without_none(hint) in (ProposalID, RequestID):
+        read = _reader(without_none(hint))
+        return lambda value: None if value is None else read(value)
     if origin in (Union, types.UnionType):
         return _read_union(arguments)
     if origin is tuple:

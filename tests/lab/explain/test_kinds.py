@@ -1,12 +1,9 @@
 """There are words for every kind of event that the schema knows, and for every message."""
 
-from typing import get_args
-
 import pytest
 
-from composable_paxos import Message
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.messages import ChainMessage
+from multipaxos.chain.messages import SHARED
 from multipaxos.instruments.lab.explain import explain
 from multipaxos.trace import KINDS, TraceEvent
 
@@ -130,10 +127,8 @@ def test_every_message_has_a_sentence_and_a_reason(kind: str, name: str) -> None
 
 
 def test_no_message_is_forgotten_here() -> None:
-    """The table above has all that the protocol knows."""
-    classes = (*get_args(Message), *get_args(ChainMessage))
-
-    assert sorted(MESSAGES) == sorted(message.__name__ for message in classes)
+    """The table above has all shared messages; those of one strategy need no words of their own."""
+    assert {message.__name__ for message in SHARED} <= MESSAGES.keys()
 
 
 @pytest.mark.parametrize("timer", list(Timer))

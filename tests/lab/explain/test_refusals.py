@@ -29,6 +29,7 @@ DETAILS: dict[Reason, tuple[dict[str, object], str]] = {
     Reason.NO_MEMORY: ({}, "B has no memory yet, so it ignores the Accept."),
     Reason.NO_MEMBER: ({}, "The chain names others there, not the current life of B."),
     Reason.UNSURE: ({}, "B has just started, and its disk may be an older copy."),
+    Reason.NO_STRATEGY: ({}, "A runs a strategy that B lacks"),
     Reason.OTHER_CHAIN: ({"chain": "other"}, "about chain other, and B keeps another one"),
     Reason.OTHER_FOUNDING: ({"chain": "other"}, "another link 0, that of chain other"),
     Reason.TOO_FAR: ({"links": 999}, "A offers a jump over 999 links."),

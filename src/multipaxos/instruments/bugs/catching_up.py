@@ -2,11 +2,11 @@
 
 from typing_extensions import override
 
-from multipaxos.chain.messages import Envelope, FetchPart
-from multipaxos.speed.quick import QuickValue
+from multipaxos.chain.messages import Envelope
+from multipaxos.speed.parts import FetchPart, Partitioning
 
 
-class SendsPartsOfAnotherSnapshot(QuickValue):
+class SendsPartsOfAnotherSnapshot(Partitioning):
     """
     Sends parts of whatever snapshot it has.
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from composable_paxos import Accept, Accepted, Promise
 from multipaxos.chain.messages import Answered, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import own_messages
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config, ServerConfig
 from multipaxos.instruments.simulation.addresses import Ask, Configuration
@@ -54,6 +55,7 @@ class SocketlessMessenger(PeerMessenger):
             position=lambda: (replica.chain_id, replica.instance),
             ask=ask,
             uses_templates=isinstance(replica, Express),
+            own_messages=own_messages(replica),
         )
         self._bytes_max = replica.link_bytes_max + ENVELOPE_BYTES
         self._packets: dict[str, Packet] = {}

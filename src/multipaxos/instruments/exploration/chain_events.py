@@ -10,6 +10,7 @@ from multipaxos.chain.links import DurableState, RequestID, Snapshot
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
+from multipaxos.composition import check_sendable
 from multipaxos.instruments.exploration.chain_bounds import ChainBounds
 from multipaxos.instruments.exploration.chain_clock import HOURGLASSES, Turn, Turned, turn_of
 from multipaxos.instruments.exploration.chain_process import Chance, Process, copy_of
@@ -197,6 +198,9 @@ class Stage:
     def _perform(self, played: Played, event: Callable[[], None]) -> None:
         event()
         outbox = played.process.replica.take_outbox()
+        for part in parts_of(outbox):
+            for envelope in part.send:
+                check_sendable(played.process.replica, envelope.message)
         played.outboxes.append((played.process.disk, outbox))
         played.process = played.process.after(outbox)
         played.turns.extend(turn_of(*change) for change in outbox.timers.items())

@@ -3,11 +3,12 @@
 from immutables import Map
 
 from composable_paxos import PeerID
-from multipaxos.chain.messages import CatchUp, Decided, Envelope, SnapshotPart
+from multipaxos.chain.messages import CatchUp, Decided, Envelope
 from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.shown import states_apart
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.speed.parts import SnapshotPart
 
 TRANSFERS = frozenset({Decided, CatchUp, SnapshotPart})
 """The kinds of message that carry links or state."""

@@ -11,13 +11,14 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from composable_paxos import Accepted, Nack, PeerID, Promise
-from multipaxos.chain.messages import FetchPart, Forward, SnapshotPart
+from multipaxos.chain.messages import Forward
 from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.fault_plan import FaultKind
 from multipaxos.instruments.simulation.faults import Fault, draw_fault
 from multipaxos.instruments.simulation.moments import Aim, Moment
 from multipaxos.instruments.simulation.variety import AIMED_FROM, ServerVariety, Variety
 from multipaxos.instruments.simulation.weather import Hindrance
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

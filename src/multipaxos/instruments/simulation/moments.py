@@ -14,8 +14,9 @@ from typing_extensions import override
 from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import NewMaster
-from multipaxos.chain.messages import CatchUp, Decided, Envelope, FetchPart, Forward, SnapshotPart
+from multipaxos.chain.messages import CatchUp, Decided, Envelope, Forward
 from multipaxos.instruments.simulation.observation import ClusterObserver
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 
 class Moment(StrEnum):

@@ -8,8 +8,9 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
-from multipaxos.chain.messages import Envelope
+from multipaxos.chain.messages import SHARED, Envelope
 from multipaxos.chain.settings import Membership
+from multipaxos.composition import check_sendable
 from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
 from multipaxos.instruments.simulation.audit import Audit
@@ -119,6 +120,8 @@ class Processes(Staging):
 
     def send(self, envelope: Envelope) -> None:
         """Carry *envelope* on the network in use: this is every server's messenger."""
+        if type(envelope.message) not in SHARED:
+            check_sendable(self.servers[envelope.sender].replica, envelope.message)
         if self.audit is not None:
             self.audit.sent(envelope)
         if self.is_manual:

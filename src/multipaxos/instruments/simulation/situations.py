@@ -14,9 +14,10 @@ from composable_paxos import Accept, Accepted, PeerID, Prepare
 from multipaxos.chain.effects import Answer, Outbox
 from multipaxos.chain.events import Event, EventKind, Reason
 from multipaxos.chain.links import FORGOTTEN, NOT_PROPOSED
-from multipaxos.chain.messages import Envelope, FetchPart, SnapshotPart
+from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.observation import ClusterObserver
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 FORGETFUL = {Reason.NO_MEMBER, Reason.VOTES_FROM}
 """The reasons for which a server that forgot its votes refuses to vote."""

@@ -14,11 +14,12 @@ from collections import Counter
 from typing_extensions import override
 
 from composable_paxos import Accepted, PeerID, Prepare, Promise
-from multipaxos.chain.messages import Envelope, FetchPart, IAmAt, SnapshotPart
+from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.dice import Dice
 from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.weather import often_short
+from multipaxos.speed.parts import FetchPart, SnapshotPart
 
 ALWAYS_COPIED = 8
 """The number of messages of each kind that are copied before the probability starts to fall."""

@@ -19,9 +19,9 @@ in a TCP stream. Its ``type`` tells which message it is; the envelope's fields a
         },
     }
 
-:mod:`multipaxos.runtime.codec.wire` defines the fields of each message and link, with their
-character sets and ranges. A proposal is ``[number, uid]``, or ``null`` for none. A value may be any
-text without lone surrogates, which UTF-8 cannot encode.
+The module ``wire`` defines the fields of links and of the oldest messages, with their character
+sets and ranges; ``derived`` takes those of all other messages from their dataclasses. A proposal is
+``[number, uid]``. A value may be any text without lone surrogates, which UTF-8 cannot encode.
 
 Encoding and decoding round-trip exactly. Decoding raises :class:`MalformedDatagramError` for any
 invalid input, and encoding raises it for anything that decoding would refuse. All storage formats
@@ -32,6 +32,7 @@ import re
 
 import msgspec
 
+from multipaxos.chain.fields import CLIENT_PATTERN, UID_PATTERN
 from multipaxos.chain.links import DurableState, Snapshot
 from multipaxos.chain.messages import Envelope
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
@@ -129,7 +130,7 @@ def value_bytes(value: str) -> int:
 
 def is_uid(text: str) -> bool:
     """Return whether *text* can name a server: 1 to 16 letters, digits, ``_-``."""
-    return re.search(wire.UID_PATTERN, text) is not None
+    return re.search(UID_PATTERN, text) is not None
 
 
 def is_cluster_name(text: str) -> bool:
@@ -139,7 +140,7 @@ def is_cluster_name(text: str) -> bool:
 
 def is_client_id(text: str) -> bool:
     """Return whether *text* can name a client: 1 to 40 letters, digits, ``_-.:``."""
-    return re.search(wire.CLIENT_PATTERN, text) is not None
+    return re.search(CLIENT_PATTERN, text) is not None
 
 
 def decode_envelope(datagram: bytes = b"", *, text: bytes | None = None) -> Envelope:

@@ -1,6 +1,9 @@
 """Converts envelopes and messages between JSON and the protocol's dataclasses."""
 
-from typing import Any, TypeAlias, assert_never
+from collections.abc import Mapping
+from functools import cache, lru_cache, reduce
+from operator import or_
+from typing import Any, assert_never, get_args
 
 import msgspec
 from msgspec import Raw
@@ -8,10 +11,13 @@ from msgspec import Raw
 import composable_paxos as paxos
 from composable_paxos import ProposalID
 from multipaxos.chain import links, messages
+from multipaxos.chain.fields import fault_in_message
 from multipaxos.chain.messages import Envelope
 from multipaxos.machines.values import result_to_plain
 from multipaxos.runtime.codec import wire
+from multipaxos.runtime.codec.derived import Format, format_of
 from multipaxos.runtime.codec.parts import (
+    MalformedDatagramError,
     acceptance_from_wire,
     acceptance_to_wire,
     decode,
@@ -19,26 +25,48 @@ from multipaxos.runtime.codec.parts import (
     encode,
     encode_link,
     founders_from_wire,
-    founding_from_wire,
     founding_or_none_from_wire,
     founding_or_none_to_wire,
-    founding_to_wire,
     link_from_wire,
     link_to_wire,
     proposal_id_from_wire,
     proposal_or_none_to_wire,
     result_from_wire,
-    snapshot_from_wire,
-    snapshot_to_wire,
-    update_from_wire,
-    update_to_wire,
 )
 
 RELEASE_DIGITS_MAX = 4
 
-AnyMessage: TypeAlias = paxos.Message | messages.ChainMessage
+_HANDWRITTEN = {structure.__name__: structure for structure in get_args(wire.Handwritten)}
 
-_datagrams: msgspec.json.Decoder[wire.AnyDatagram] = msgspec.json.Decoder(wire.AnyDatagram)
+
+class UnknownMessageError(MalformedDatagramError):
+    """The datagram holds a message of a strategy that this server lacks."""
+
+
+class _Typed(msgspec.Struct):
+    type: wire.Name
+
+
+_typed = msgspec.json.Decoder(_Typed)
+
+
+@cache
+def _built_in() -> Mapping[str, type]:
+    # Imported late, because commands that only check values should not load all strategies.
+    from multipaxos.composition import MESSAGES  # noqa: PLC0415
+
+    return MESSAGES
+
+
+@lru_cache
+def _decoder(own: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
+    """Return the decoder for the built-in messages and the *own* ones."""
+    structures = (
+        _HANDWRITTEN.get(kind.__name__) or format_of(kind).structure
+        for kind in (*_built_in().values(), *own)
+    )
+    return msgspec.json.Decoder(reduce(or_, structures))
+
 
 # ---------------------------------------------------------------------------------------- envelopes
 
@@ -57,22 +85,28 @@ def encode_envelope(envelope: Envelope) -> bytes:
         "receiver": envelope.receiver,
         "decided": envelope.decided_by,
     }
-    match envelope.message:
-        case (
-            paxos.Prepare() | paxos.Promise() | paxos.Accept() | paxos.Accepted() | paxos.Nack()
-        ) as message:
-            datagram = _paxos_to_wire(message, head)
-        case message:
-            datagram = _chain_to_wire(message, head)
-    return encode(datagram, _datagrams)
+    message, kind = envelope.message, type(envelope.message)
+    if isinstance(message, paxos.Message):
+        return encode(_paxos_to_wire(message, head), _decoder(()))
+    if isinstance(message, messages.Answered | messages.WhereAreYou | messages.IAmAt):
+        return encode(_chain_to_wire(message, head), _decoder(()))
+    if _built_in().get(kind.__name__) is not kind and (fault := fault_in_message(message)):
+        raise MalformedDatagramError(fault)
+    derived = format_of(kind)
+    return encode(derived.to_wire(message, head), derived.decoder)
 
 
-def decode_envelope(datagram: bytes) -> Envelope:
-    """Return the envelope in *datagram*; MalformedDatagramError for anything else."""
-    return _envelope_from_wire(decode(datagram, _datagrams))
+def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
+    """
+    Return the envelope in *text*; MalformedDatagramError for anything else.
 
-
-def _envelope_from_wire(datagram: wire.AnyDatagram) -> Envelope:
+    *own* are the messages that the user's strategies declare.
+    """
+    try:
+        datagram = decode(text, _decoder(own))
+    except MalformedDatagramError:
+        _check_known(text, own)
+        raise
     return Envelope(
         cluster=datagram.cluster,
         chain_id=datagram.chain,
@@ -84,7 +118,17 @@ def _envelope_from_wire(datagram: wire.AnyDatagram) -> Envelope:
     )
 
 
-def _paxos_to_wire(message: paxos.Message, head: dict[str, Any]) -> wire.AnyDatagram:
+def _check_known(text: bytes, own: tuple[type, ...]) -> None:
+    """Raise UnknownMessageError if *text* has a type that is neither built in nor in *own*."""
+    try:
+        name = decode(text, _typed).type
+    except MalformedDatagramError:
+        return
+    if name not in map(messages.snake_name, (*_built_in().values(), *own)):
+        raise UnknownMessageError(f"no strategy of this server takes a message of type {name}")
+
+
+def _paxos_to_wire(message: paxos.Message, head: dict[str, Any]) -> wire.Datagram:
     match message:
         case paxos.Prepare():
             return wire.Prepare(**head, proposal=message.proposal_id)
@@ -118,36 +162,10 @@ def _paxos_to_wire(message: paxos.Message, head: dict[str, Any]) -> wire.AnyData
             assert_never(message)
 
 
-def _chain_to_wire(  # noqa: C901, PLR0911 - one case per message
-    message: messages.ChainMessage, head: dict[str, Any]
-) -> wire.AnyDatagram:
+def _chain_to_wire(
+    message: messages.Answered | messages.WhereAreYou | messages.IAmAt, head: dict[str, Any]
+) -> wire.Datagram:
     match message:
-        case messages.Sync():
-            return wire.Sync(**head, votes_from=message.votes_from, digest=message.digest)
-        case messages.CatchUp():
-            return wire.CatchUp(
-                **head,
-                founding=founding_to_wire(message.founding),
-                snapshot=snapshot_to_wire(message.snapshot),
-            )
-        case messages.Decided():
-            decided = tuple((each.number, link_to_wire(each.link)) for each in message.links)
-            return wire.Decided(**head, links=decided)
-        case messages.SnapshotPart():
-            return wire.SnapshotPart(
-                **head,
-                founding=founding_to_wire(message.founding),
-                at=message.at,
-                number=message.number,
-                last=message.is_last,
-                snapshot=snapshot_to_wire(message.snapshot),
-            )
-        case messages.FetchPart():
-            return wire.FetchPart(**head, at=message.at, number=message.number)
-        case messages.OtherChain():
-            return wire.OtherChain(**head)
-        case messages.Forward():
-            return wire.Forward(**head, updates=tuple(map(update_to_wire, message.updates)))
         case messages.Answered():
             return wire.Answered(
                 **head,
@@ -176,7 +194,9 @@ def _chain_to_wire(  # noqa: C901, PLR0911 - one case per message
             assert_never(message)
 
 
-def _message_from_wire(datagram: wire.AnyDatagram) -> AnyMessage:
+def _message_from_wire(  # noqa: PLR0911 - one case per message
+    datagram: Any,
+) -> paxos.Message | messages.ChainMessage:
     match datagram:
         case wire.Prepare():
             return paxos.Prepare(proposal_id=ProposalID(*datagram.proposal))
@@ -206,50 +226,6 @@ def _message_from_wire(datagram: wire.AnyDatagram) -> AnyMessage:
                 proposal_id=ProposalID(*datagram.proposal),
                 promised_id=proposal_id_from_wire(datagram.promised),
             )
-        case chain_datagram:
-            return _chain_from_wire(chain_datagram)
-
-
-def _chain_from_wire(  # noqa: C901, PLR0911 - one case per message
-    datagram: wire.Sync
-    | wire.CatchUp
-    | wire.Decided
-    | wire.SnapshotPart
-    | wire.FetchPart
-    | wire.OtherChain
-    | wire.Forward
-    | wire.Answered
-    | wire.WhereAreYou
-    | wire.IAmAt,
-) -> messages.ChainMessage:
-    match datagram:
-        case wire.Sync():
-            return messages.Sync(votes_from=datagram.votes_from, digest=datagram.digest)
-        case wire.CatchUp():
-            return messages.CatchUp(
-                founding=founding_from_wire(datagram.founding),
-                snapshot=snapshot_from_wire(datagram.snapshot),
-            )
-        case wire.Decided():
-            decided = (
-                links.DecidedLink(number=number, link=link_from_wire(link))
-                for number, link in datagram.links
-            )
-            return messages.Decided(links=tuple(decided))
-        case wire.SnapshotPart():
-            return messages.SnapshotPart(
-                founding=founding_from_wire(datagram.founding),
-                at=datagram.at,
-                number=datagram.number,
-                is_last=datagram.last,
-                snapshot=snapshot_from_wire(datagram.snapshot),
-            )
-        case wire.FetchPart():
-            return messages.FetchPart(at=datagram.at, number=datagram.number)
-        case wire.OtherChain():
-            return messages.OtherChain()
-        case wire.Forward():
-            return messages.Forward(updates=tuple(map(update_from_wire, datagram.updates)))
         case wire.Answered():
             return messages.Answered(
                 request_id=links.RequestID(datagram.client, datagram.sequence),
@@ -275,7 +251,8 @@ def _chain_from_wire(  # noqa: C901, PLR0911 - one case per message
                 voters=datagram.voters,
             )
         case _:
-            assert_never(datagram)
+            derived: Format = datagram.format
+            return derived.from_wire(datagram)
 
 
 # A server of release 0 refuses unknown fields, but echoes a birth unchanged. So the release is

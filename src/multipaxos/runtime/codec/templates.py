@@ -11,11 +11,11 @@ from dataclasses import replace
 from functools import lru_cache
 
 from composable_paxos import Accept, Accepted, PeerID, ProposalID
+from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import Nothing
 from multipaxos.chain.messages import Envelope
 from multipaxos.runtime.codec import envelopes
 from multipaxos.runtime.codec.parts import MalformedDatagramError, decode_link, encode_link
-from multipaxos.runtime.codec.wire import INTEGER_MAX
 
 _NO_VALUE = b"null"
 _SOME_VALUE = b'{"kind":"nothing"}'
@@ -43,11 +43,11 @@ def encode_envelope(envelope: Envelope) -> bytes:
     return b"".join((head, b"%d" % envelope.instance, middle, value, b"}"))
 
 
-def decode_envelope(text: bytes) -> Envelope:
+def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
     """Return the envelope in *text*; MalformedDatagramError for anything else."""
     form = _FORM.match(text)
     if form is None or not text.endswith(b"}"):
-        return envelopes.decode_envelope(text)
+        return envelopes.decode_envelope(text, own)
     head, number, middle, null = form.groups()
     try:
         known = _read(head, middle, _NO_VALUE if null else _SOME_VALUE)

@@ -1,5 +1,5 @@
 """
-The wire format, field by field: one structure for each kind of message and link.
+The wire format, field by field: the structures of links, states and the oldest messages.
 
 These structures mirror the JSON in a packet capture; the protocol's dataclasses document what the
 fields mean. Every name has a character set and a length limit, and every number a range. Anything
@@ -10,22 +10,16 @@ from typing import Annotated, Any, TypeAlias
 
 from msgspec import Meta, Raw, Struct
 
+from multipaxos.chain.fields import CLIENT_PATTERN, INTEGER_MAX, NUMBER_MAX, UID_PATTERN
+from multipaxos.chain.messages import DIGEST_MAX
 from multipaxos.machines.charter import ADDRESS_LENGTH_MAX, MEMBERS_MAX, UID_LENGTH_MAX
 
-NUMBER_MAX = 10**9
-"""The highest proposal number: eleven days of a thousand rounds a second on one link."""
-INTEGER_MAX = 2**53 - 1
-"""The highest instance or sequence number: the largest integer that is safe in any JSON parser."""
 LEASE_SECONDS_MAX = 3600.0
-DIGEST_MAX = 2**32 - 1
 SERVERS_MAX = MEMBERS_MAX
 CLUSTER_LENGTH_MAX = 32
 NAME_LENGTH_MAX = 32
-CLIENT_LENGTH_MAX = 40
 
-UID_PATTERN = rf"\A[A-Za-z0-9_-]{{1,{UID_LENGTH_MAX}}}\Z"
 CLUSTER_PATTERN = rf"\A[A-Za-z0-9_.-]{{1,{CLUSTER_LENGTH_MAX}}}\Z"
-CLIENT_PATTERN = rf"\A[A-Za-z0-9_.:-]{{1,{CLIENT_LENGTH_MAX}}}\Z"
 NAME_PATTERN = rf"\A[A-Za-z0-9_.:-]{{1,{NAME_LENGTH_MAX}}}\Z"
 
 Uid: TypeAlias = Annotated[str, Meta(pattern=UID_PATTERN)]
@@ -224,53 +218,6 @@ class Nack(Datagram, tag="nack", kw_only=True):
     promised: Proposal | None
 
 
-class Sync(Datagram, tag="sync", kw_only=True):
-    """``{"type":"sync",…,"votes_from":0,"digest":[12,3405691582]}``; the digest may be missing."""
-
-    votes_from: Integer
-    digest: tuple[Integer, Digest] | None = None
-
-
-class CatchUp(Datagram, tag="catch_up", kw_only=True):
-    """``{"type":"catch_up",…,"founding":{…},"snapshot":{…}}``."""
-
-    founding: Founding
-    snapshot: Snapshot
-
-
-class Decided(Datagram, tag="decided", kw_only=True):
-    """``{"type":"decided",…,"links":[[5,{…}],[6,{…}]]}``: each link with its number."""
-
-    links: Annotated[tuple[tuple[Integer, Link], ...], Meta(min_length=1)]
-
-
-class SnapshotPart(Datagram, tag="snapshot_part", kw_only=True):
-    """``{"type":"snapshot_part",…,"founding":{…},"at":9,"number":1,"last":false,"snapshot":{…}}``."""
-
-    founding: Founding
-    at: Integer
-    number: Integer
-    last: bool
-    snapshot: Snapshot
-
-
-class FetchPart(Datagram, tag="fetch_part", kw_only=True):
-    """``{"type":"fetch_part",…,"at":9,"number":1}``."""
-
-    at: Integer
-    number: Integer
-
-
-class OtherChain(Datagram, tag="other_chain", kw_only=True):
-    """``{"type":"other_chain",…}``."""
-
-
-class Forward(Datagram, tag="forward", kw_only=True):
-    """``{"type":"forward",…,"updates":[…]}``."""
-
-    updates: Annotated[tuple[Update, ...], Meta(min_length=1)]
-
-
 class Answered(Datagram, tag="answered", kw_only=True):
     """``{"type":"answered",…,"client":"c","sequence":8,"at":12,"result":"hello"}``."""
 
@@ -310,20 +257,7 @@ class IAmAt(Datagram, tag="i_am_at", kw_only=True):
     voters: Annotated[tuple[Uid, ...], Meta(max_length=SERVERS_MAX)] = ()
 
 
-AnyDatagram: TypeAlias = (
-    Prepare
-    | Promise
-    | Accept
-    | Accepted
-    | Nack
-    | Sync
-    | CatchUp
-    | Decided
-    | SnapshotPart
-    | FetchPart
-    | OtherChain
-    | Forward
-    | Answered
-    | WhereAreYou
-    | IAmAt
+Handwritten: TypeAlias = (
+    Prepare | Promise | Accept | Accepted | Nack | Answered | WhereAreYou | IAmAt
 )
+"""The messages whose wire format differs from their dataclass. All others are derived from it."""

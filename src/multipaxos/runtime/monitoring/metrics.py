@@ -6,12 +6,10 @@ Every server has a registry of its own: a process may hold several.
 
 from collections.abc import Callable, Collection, Mapping
 from itertools import product
-from typing import get_args
 
 from prometheus_client import CollectorRegistry, Counter, Histogram
 from prometheus_client.exposition import choose_encoder
 
-from composable_paxos import Message
 from multipaxos.chain.events import Event, EventKind, Reason
 from multipaxos.chain.links import (
     Chosen,
@@ -20,7 +18,8 @@ from multipaxos.chain.links import (
     RequestID,
     Unknown,
 )
-from multipaxos.chain.messages import ChainMessage, Envelope
+from multipaxos.chain.messages import Envelope
+from multipaxos.composition import MESSAGES
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, StateMachine
 
@@ -74,10 +73,9 @@ class Metrics:
         self._called: dict[RequestID, list[float]] = {}
         self._happened = {kind: self._counter(*counted) for kind, counted in COUNTED.items()}
         reasons: dict[object, str] = {reason: reason.value for reason in Reason}
-        types = {each: each.__name__ for each in (*get_args(Message), *get_args(ChainMessage))}
         self._refused = _each(self._counter("messages_refused", REFUSED, "reason"), reasons)
-        self._sent = _each(self._counter("messages_sent", SENT, "type"), types)
-        self._received = _each(self._counter("messages_received", RECEIVED, "type"), types)
+        self._sent = _ByType(self._counter("messages_sent", SENT, "type"))
+        self._received = _ByType(self._counter("messages_received", RECEIVED, "type"))
         self._requests = self._counter("requests", REQUESTS, "command", "outcome")
         # Labels that clients could invent would let them fill the memory.
         self._ended = {
@@ -147,6 +145,17 @@ class Metrics:
     ) -> Histogram:
         name = f"multipaxos_{what}_seconds"
         return Histogram(name, text, labels, buckets=buckets, registry=self.registry)
+
+
+class _ByType(dict[type, Counter]):
+    """A counter for each class of message. A user's own gets one when it first appears."""
+
+    def __init__(self, counter: Counter) -> None:
+        super().__init__({kind: counter.labels(name) for name, kind in MESSAGES.items()})
+        self._counter = counter
+
+    def __missing__(self, kind: type) -> Counter:
+        return self.setdefault(kind, self._counter.labels(kind.__name__))
 
 
 def _each(counter: Counter, labels: Mapping[object, str]) -> dict[object, Counter]:

@@ -11,7 +11,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, DecidedLink, Link
 from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import SHORTCUTS
+from multipaxos.composition import SHORTCUTS, own_messages
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
 from multipaxos.machines.state_machine import Command, StateMachine, apply_safely
@@ -106,6 +106,7 @@ class Node:
             ask=lambda uid: self.driver.run(replica.ask_where, uid),
             tcp_only=options.transport == "tcp",
             uses_templates=isinstance(replica, Express),
+            own_messages=own_messages(replica),
             rng=replica.rng,
         )
         self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)

@@ -17,6 +17,7 @@ class Refusal(StrEnum):
     UNKNOWN_KEY = "unknown key"
     BROKEN_SEAL = "broken seal"
     MALFORMED = "malformed"
+    NO_STRATEGY = "no strategy"
     OTHER_CLUSTER = "other cluster"
     OTHER_RECEIVER = "other receiver"
     UNKNOWN_SENDER = "unknown sender"

@@ -15,16 +15,11 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.protocol import DatagramProtocol
 from typing_extensions import override
 
-from composable_paxos import Accept, Prepare
+from composable_paxos import Accept, Accepted, Nack, Prepare, Promise
 from multipaxos.chain.messages import CatchUp, Envelope, IAmAt, WhereAreYou
 from multipaxos.configuration.config import Address, Config
 from multipaxos.machines.charter import Charter
-from multipaxos.runtime.codec import (
-    MalformedDatagramError,
-    decode_envelope,
-    encode_envelope,
-    templates,
-)
+from multipaxos.runtime.codec import MalformedDatagramError, envelopes, templates
 from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
@@ -80,6 +75,7 @@ class PeerMessenger:
         addresses: PeerAddresses | None = None,
         tcp_only: bool = False,
         uses_templates: bool = False,
+        own_messages: tuple[type, ...] = (),
         rng: Random | None = None,
     ) -> None:
         self._uid = uid
@@ -89,8 +85,10 @@ class PeerMessenger:
         )
         self.address_book = AddressBook(configured, position)
         self._cluster = config.cluster
-        self._encode = templates.encode_envelope if uses_templates else encode_envelope
-        self._decode = templates.decode_envelope if uses_templates else decode_envelope
+        codec = templates if uses_templates else envelopes
+        self._encode: Callable[[Envelope], bytes] = codec.encode_envelope
+        self._decode: Callable[[bytes, tuple[type, ...]], Envelope] = codec.decode_envelope
+        self._own_messages = own_messages
         self.seals = Seals(config.cluster, uid)
         self._questions = Questions(self._own.port)
         self._on_envelopes = on_envelopes
@@ -172,13 +170,13 @@ class PeerMessenger:
 
         A message that came *by stream* may be longer than a datagram, and from any port.
         """
-        envelopes = []
+        opened = []
         for message, source in arrived:
             envelope = self._open(message, source, by_stream=by_stream)
             if envelope is not None:
-                envelopes.append(envelope)
-        if envelopes:
-            self._on_envelopes(envelopes)
+                opened.append(envelope)
+        if opened:
+            self._on_envelopes(opened)
 
     def is_known_host(self, host: str) -> bool:
         """Return whether some other server of the cluster has the address *host*."""
@@ -201,12 +199,15 @@ class PeerMessenger:
         try:
             is_bare = not (self.seals.extra_bytes or message.startswith(MARK))
             text, key = (message, None) if is_bare else self.seals.open(message)
-            envelope = self._decode(text)
+            envelope = self._decode(text, self._own_messages)
         except SealError as error:
             self.refuse(error.refusal, str(error), source)
             return None
         except MalformedDatagramError as error:
-            self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
+            if isinstance(error, envelopes.UnknownMessageError):
+                self.refuse(Refusal.NO_STRATEGY, str(error), source)
+            else:
+                self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
             return None
         fault = self._find_fault(envelope, source, by_stream=by_stream)
         if fault is not None:
@@ -239,7 +240,7 @@ class PeerMessenger:
         if isinstance(message, Prepare | Accept):
             speaker = message.proposal_id.uid
         else:
-            speaker = getattr(message, "acceptor", sender)
+            speaker = message.acceptor if isinstance(message, Promise | Accepted | Nack) else sender
         if speaker != sender:
             return Refusal.WRONG_SPEAKER, f"{sender} claims to be {speaker}"
         return None

@@ -105,6 +105,14 @@ RULES_OF_VOTES = (
         mark="is_same = theirs",
     ),
     Rule(
+        id="refuse-no-strategy",
+        title="A strategy may have messages of its own",
+        text="Such a message goes to the method of its name. A server that lacks the strategy "
+        "ignores it, and counts that.",
+        function=f"{_BASE}.receive_of_chain",
+        mark="snake_name",
+    ),
+    Rule(
         id="refuse-other-founding",
         title="A chain that began differently is not adopted",
         text="A server that knows link 0 of its chain accepts no state or links based on another "

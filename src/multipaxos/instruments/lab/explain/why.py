@@ -1,8 +1,10 @@
 """Explain each event: the rule that decided it, and how it applies."""
 
 from collections.abc import Callable, Mapping
+from inspect import getdoc
 from typing import TypeAlias
 
+from multipaxos.composition import MESSAGES
 from multipaxos.instruments.invariants.names import (
     ACCEPTED_WITHIN_PROMISE,
     AGREEMENT,
@@ -47,13 +49,25 @@ def why(now: Moment) -> Why | None:
 
 
 def _why_sent(now: Moment) -> Why | None:
-    explain = _SENT.get(str(now.fields["message"]["type"]))
-    return None if explain is None else explain(now)
+    return _SENT.get(str(now.fields["message"]["type"]), _why_of_a_strategy)(now)
 
 
 def _why_delivered(now: Moment) -> Why | None:
-    explain = _DELIVERED.get(str(now.fields["message"]["type"]))
-    return None if explain is None else explain(now)
+    return _DELIVERED.get(str(now.fields["message"]["type"]), _why_of_a_strategy)(now)
+
+
+def _why_of_a_strategy(now: Moment) -> Why:
+    """Explain a message that has no explanation of its own, by its docstring if that is known."""
+    kind = str(now.fields["message"]["type"])
+    purpose = getdoc(MESSAGES[kind]) if kind in MESSAGES else "It comes from a user's strategy."
+    return "refuse-no-strategy", (
+        f"{text(kind, 60)} is not a message of Paxos itself. {text(_first_line(purpose), 400)}"
+    )
+
+
+def _first_line(docstring: str | None) -> str:
+    """Return the first line of *docstring*, without its markup."""
+    return (docstring or "").partition("\n")[0].replace("*", "")
 
 
 def _why_other_chain(now: Moment) -> Why:

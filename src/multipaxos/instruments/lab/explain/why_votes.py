@@ -237,6 +237,13 @@ def _other_chain(now: Moment) -> Why:
     )
 
 
+def _no_strategy(now: Moment) -> Why:
+    return "refuse-no-strategy", (
+        f"{name(now.fields['sender'])} runs a strategy that {now.who} lacks, so {now.who} ignores "
+        "its message. To the sender, that is no different from a lost message."
+    )
+
+
 def _other_founding(now: Moment) -> Why:
     return "refuse-other-founding", (
         f"What {name(now.fields['sender'])} sends is based on another link 0, that of chain "
@@ -279,6 +286,7 @@ _REFUSALS = {
     "no memory": _no_memory,
     "no member": _no_member,
     "unsure": _unsure,
+    "no strategy": _no_strategy,
     "other chain": _other_chain,
     "other founding": _other_founding,
     "too far": _too_far,

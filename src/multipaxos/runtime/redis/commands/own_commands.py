@@ -6,6 +6,7 @@ from functools import partial
 
 import msgspec
 
+from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import ConfigError, parse_address
 from multipaxos.machines import pipelines
@@ -23,7 +24,6 @@ from multipaxos.machines.pipelines import (
 from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, CommandForm, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, text_of
-from multipaxos.runtime.codec.wire import INTEGER_MAX
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands.actions import (
     DRAWN,

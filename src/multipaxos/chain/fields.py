@@ -1,0 +1,140 @@
+"""
+What the fields of a message may hold.
+
+The codec derives a message's wire format from the types of its fields. The simulator and the
+explorer encode nothing, so they check messages here, and refuse what real servers could not send.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from functools import lru_cache
+from math import isfinite
+from types import NoneType, UnionType
+from typing import Annotated, Any, TypeAlias, Union, get_args, get_origin, get_type_hints
+
+from composable_paxos import LOWEST, ProposalID
+from multipaxos.chain.links import DecidedLink, Founding, Link, RequestID, Snapshot, Update
+from multipaxos.machines.charter import UID_LENGTH_MAX
+
+INTEGER_MAX = 2**53 - 1
+"""The largest integer that is safe in any JSON parser."""
+NUMBER_MAX = 10**9
+"""The highest proposal number: eleven days of a thousand rounds a second on one link."""
+CLIENT_LENGTH_MAX = 40
+UID_PATTERN = rf"\A[A-Za-z0-9_-]{{1,{UID_LENGTH_MAX}}}\Z"
+CLIENT_PATTERN = rf"\A[A-Za-z0-9_.:-]{{1,{CLIENT_LENGTH_MAX}}}\Z"
+
+SCALARS = (bool, int, float, str)
+RECORDS: tuple[Any, ...] = (ProposalID, RequestID, Update, Link, Founding, DecidedLink, Snapshot)
+"""The protocol's own types that a field may have. Each has its encoding in the codec."""
+
+_ALLOWED = (
+    "bool, int, float, str, ProposalID, RequestID, Update, Link, Snapshot, tuple[X, Y], "
+    "tuple[X, ...] or X | None"
+)
+_SURROGATE = re.compile("[\ud800-\udfff]")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Limits:
+    """Narrows a field of a built-in message on the wire: ``Annotated[int, Limits(ge=0)]``."""
+
+    ge: int | None = None
+    le: int | None = None
+    min_length: int | None = None
+
+
+Natural: TypeAlias = Annotated[int, Limits(ge=0, le=INTEGER_MAX)]
+
+
+@lru_cache
+def hints_of(kind: type) -> Mapping[str, Any]:
+    """Return the type of each field of the dataclass *kind*."""
+    hints = get_type_hints(kind, include_extras=True)
+    return {field.name: hints[field.name] for field in fields(kind)}
+
+
+def without_none(hint: Any) -> Any:
+    """Return ``X`` if *hint* is ``X | None``; otherwise None."""
+    options = get_args(hint)
+    if get_origin(hint) not in (Union, UnionType) or NoneType not in options:
+        return None
+    return Union[tuple(option for option in options if option is not NoneType)]  # noqa: UP007 - computed
+
+
+def is_frozen_dataclass(kind: object) -> bool:
+    """Tell whether *kind* is a frozen dataclass, as every message is."""
+    parameters = getattr(kind, "__dataclass_params__", None)
+    return isinstance(kind, type) and parameters is not None and bool(parameters.frozen)
+
+
+@lru_cache
+def fault_in_class(kind: type) -> str:
+    """Return why no message of class *kind* can be sent; empty if they can."""
+    name = kind.__name__
+    if not is_frozen_dataclass(kind):
+        return f"{name} is not a frozen dataclass"
+    try:
+        hints = hints_of(kind)
+    except NameError as error:
+        return f"a field of {name} has an unknown type: {error}"
+    if "type" in hints:
+        return f"{name} has a field named 'type', which traces use for the message's name"
+    if not all(field.init for field in fields(kind)):
+        return f"{name} has a field that its constructor does not take"
+    wrong = [field for field, hint in hints.items() if not _is_allowed(hint)]
+    return f"the type of {name}.{wrong[0]} must be {_ALLOWED}" if wrong else ""
+
+
+def fault_in_message(message: object) -> str:
+    """Return why *message* cannot be sent; empty if it can."""
+    kind: type = type(message)
+    if fault := fault_in_class(kind):
+        return fault
+    for field, hint in hints_of(kind).items():
+        if not _fits(value := getattr(message, field), hint):
+            return f"{kind.__name__}.{field} cannot hold {value!r:.80}"
+    return ""
+
+
+def _is_allowed(hint: Any) -> bool:
+    origin, items = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        return _is_allowed(items[0])
+    if origin is tuple:
+        return bool(items) and all(_is_allowed(item) for item in items if item is not Ellipsis)
+    inner = without_none(hint)
+    return hint in (*SCALARS, *RECORDS) if inner is None else _is_allowed(inner)
+
+
+def _fits(value: Any, hint: Any) -> bool:  # noqa: PLR0911 - one case per type
+    origin, items = get_origin(hint), get_args(hint)
+    if origin is Annotated:
+        return _fits(value, items[0])
+    if origin is tuple:
+        if not isinstance(value, tuple):
+            return False
+        items = items[:1] * len(value) if items[-1] is Ellipsis else items
+        return len(items) == len(value) and all(map(_fits, value, items))
+    if (inner := without_none(hint)) is not None:
+        return value is None or _fits(value, inner)
+    if hint in (int, float):
+        is_integer = type(value) is int and abs(value) <= INTEGER_MAX
+        return is_integer or (hint is type(value) is float and isfinite(value))
+    if hint is str:
+        return isinstance(value, str) and not _SURROGATE.search(value)
+    return isinstance(value, hint) and _is_valid_id(value)
+
+
+def _is_valid_id(value: object) -> bool:
+    """Tell whether *value* is within its limits, if it is a proposal's or a request's id."""
+    match value:
+        case ProposalID(number, uid) if value != LOWEST:
+            return 1 <= number <= NUMBER_MAX and bool(re.match(UID_PATTERN, uid))
+        case RequestID(client, sequence):
+            return 0 <= sequence <= INTEGER_MAX and bool(re.match(CLIENT_PATTERN, client))
+        case Update(request_id=request_id):
+            return _is_valid_id(request_id)
+        case _:
+            return True

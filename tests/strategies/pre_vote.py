@@ -1,0 +1,67 @@
+"""A user's strategy with two messages and a timer of its own."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from typing_extensions import override
+
+from composable_paxos import PeerID, ProposalID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import Link
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.strategy import Strategy
+
+
+@dataclass(frozen=True)
+class PreVote:
+    """Proposer to all: tell me whether you would vote on this proposal."""
+
+    proposal_id: ProposalID
+    value: Link
+
+
+@dataclass(frozen=True)
+class Willing:
+    """The reply, if the answer is yes: I would vote on *link*."""
+
+    link: int
+
+
+class PreVoting(BaseReplicatedValue):
+    """Asks whether a quorum would vote before it begins a round."""
+
+    strategy = Strategy(inside="master")
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self.willing: set[PeerID] | None = None
+
+    @override
+    def start_round(self) -> None:
+        self.willing = set()
+        self.broadcast(PreVote(ProposalID(2, self.uid), self.paxos.wish))
+        self.set_timer(Timer("pre vote"), 0.1)
+
+    def receive_pre_vote(self, envelope: Envelope, message: PreVote) -> None:
+        """Reply if this server would vote."""
+        if self.vote_refusal(message.proposal_id) is None:
+            self.send(envelope.sender, Willing(self.instance))
+
+    def receive_willing(self, envelope: Envelope, message: Willing) -> None:
+        """Begin the round once a quorum is willing."""
+        if self.willing is not None and message.link == self.instance:
+            self.willing.add(envelope.sender)
+            if self.quorums.can_decide(self.willing):
+                self.timeout_pre_vote()
+
+    def timeout_pre_vote(self) -> None:
+        """Begin the round anyway: the others may lack this strategy."""
+        is_asking, self.willing = self.willing is not None, None
+        if is_asking and self.may_propose():
+            super().start_round()
+
+    @override
+    def instance_began(self, *, learned: Link | None) -> None:
+        self.willing = None
+        super().instance_began(learned=learned)

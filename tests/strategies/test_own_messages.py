@@ -1,0 +1,241 @@
+"""A message is a frozen dataclass beside its strategy; everything else follows from that."""
+
+import inspect
+import json
+from dataclasses import dataclass, field, make_dataclass
+from pathlib import Path
+from typing import Annotated, Any
+
+import pytest
+from tests.chain.support import FOUNDING, LOWEST_B, Hand, refusals, sent
+from tests.strategies import pre_vote
+from tests.strategies.pre_vote import PreVote, PreVoting, Willing
+
+from composable_paxos import LOWEST, Prepare, ProposalID
+from multipaxos.chain.fields import fault_in_message
+from multipaxos.chain.links import DecidedLink, Link, Nothing, RequestID, Snapshot, Update, Updates
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.strategy import StrategyError
+from multipaxos.composition import (
+    UnknownStrategyError,
+    check_sendable,
+    compose,
+    find_strategy,
+    own_messages,
+    try_out,
+)
+from multipaxos.runtime.codec import MalformedDatagramError, envelopes
+from multipaxos.speed.parts import FetchPart
+from multipaxos.trace import parse_message, plain
+from multipaxos.trace.text import describe_message
+
+PRE_VOTING = "tests.strategies.pre_vote:PreVoting"
+UPDATE = Update(request_id=RequestID("c", 7), command=("SET", "x"), since=1)
+
+
+def carry(message: Any) -> Envelope:
+    """Return *message* in an envelope from A to B."""
+    return Envelope(cluster="c", chain_id="", instance=1, sender="A", receiver="B", message=message)
+
+
+def holding(hint: object, value: object) -> Any:
+    """Return a message whose only field has the type *hint*, and holds *value*."""
+    return make_dataclass("Note", [("item", hint)], frozen=True)(value)
+
+
+def test_a_message_goes_to_the_method_of_its_name() -> None:
+    """A broadcast also reaches the sender, in the same event."""
+    hand = Hand(compose((PRE_VOTING, "resolution")))
+    hand.start()
+
+    assert [uid for uid, _ in sent(hand.write("x"), PreVote)] == ["B", "C"]
+    assert [uid for uid, _ in sent(hand.receive(Willing(1)), Prepare)] == ["B", "C"]
+
+
+@pytest.mark.parametrize("message", [Willing(1), FetchPart(at=9, number=1)], ids=type)
+def test_a_server_without_the_strategy_ignores_the_message(message: Any) -> None:
+    """The refusal is traced, and so counted."""
+    outbox = Hand().receive(message)
+
+    assert (sent(outbox), outbox.save) == ([], None)
+    assert refusals(outbox) == ["no strategy of this server takes it"]
+
+
+def test_the_wire_format_follows_from_the_fields() -> None:
+    """A field that is named like one of the envelope gets an underscore."""
+    text = envelopes.encode_envelope(carry(Willing(5)))
+
+    assert text == (
+        b'{"type":"willing","cluster":"c","chain":"","link":1,"from":"A","to":"B","link_":5}'
+    )
+    assert envelopes.decode_envelope(text, own_messages(Hand(PreVoting).value)) == carry(Willing(5))
+    with pytest.raises(envelopes.UnknownMessageError, match="a message of type willing"):
+        envelopes.decode_envelope(text)
+
+
+@pytest.mark.parametrize(
+    "hint, value, shown",
+    [
+        (bool, True, "True"),
+        (int, -7, "-7"),
+        (float, 0.5, "0.5"),
+        (str, "é\n", "é\\n"),
+        (Annotated[int, "a remark"], 7, "7"),
+        (ProposalID, LOWEST, "0."),
+        (ProposalID | None, LOWEST_B, str(LOWEST_B)),
+        (RequestID | None, RequestID("c", 7), "c/7"),
+        (int | None, None, "None"),
+        (Update, UPDATE, '"x"'),
+        (Link, Updates(updates=(UPDATE,)), '"x"'),
+        (Link | None, None, "None"),
+        (Link | None, Nothing(), "nothing"),
+        (tuple[tuple[int, Link], ...], ((1, Nothing()),), "[[1, nothing]]"),
+        (tuple[int, ...], tuple(range(9)), "[0, 1, 2, 3, 4, 5, ...]"),
+        (DecidedLink, DecidedLink(number=0, link=FOUNDING), "link 0"),
+        (Snapshot, Snapshot(value="x"), '"x"'),
+    ],
+)
+def test_every_allowed_type_is_sent_traced_and_shown(hint: Any, value: Any, shown: str) -> None:
+    """Whoever reads the trace needs neither the strategy nor the class."""
+    message = holding(hint, value)
+
+    text = envelopes.encode_envelope(carry(message))
+    traced = json.loads(json.dumps(plain(message)))
+
+    assert envelopes.decode_envelope(text, (type(message),)) == carry(message)
+    assert parse_message(traced)
+    assert describe_message(traced) == f"Note  item {shown}"
+
+
+@dataclass
+class Mutable:
+    """Not frozen."""
+
+
+@pytest.mark.parametrize(
+    "message, fault",
+    [
+        ("hello", "str is not a frozen dataclass"),
+        (Mutable(), "Mutable is not a frozen dataclass"),
+        (holding(set[str], set()), "the type of Note.item must be bool, int"),
+        (holding(tuple, ()), "the type of Note.item must be"),
+        (holding(int | str, 1), "the type of Note.item must be"),
+        (holding("Missing", 1), "unknown type: name 'Missing' is not defined"),
+        (make_dataclass("Note", [("type", int)], frozen=True)(1), "a field named 'type'"),
+        (
+            make_dataclass("Note", [("item", int, field(default=1, init=False))], frozen=True)(),
+            "its constructor does not take",
+        ),
+        (holding(int, 2**64), "Note.item cannot hold 18446744073709551616"),
+        (holding(int, True), "cannot hold True"),
+        (holding(float, float("inf")), "cannot hold inf"),
+        (holding(str, "\ud800"), "cannot hold"),
+        (holding(Link, None), "cannot hold None"),
+        (holding(tuple[int, ...], [1]), "cannot hold"),
+        (holding(tuple[int, int], (1,)), "cannot hold"),
+        (holding(ProposalID, ProposalID(2, "no uid")), "cannot hold"),
+        (holding(ProposalID, ProposalID(2**40, "A")), "cannot hold"),
+        (holding(RequestID, RequestID("no client", 1)), "cannot hold"),
+    ],
+    ids=lambda value: value[:20] if isinstance(value, str) else "",
+)
+def test_the_simulator_refuses_what_the_codec_refuses(message: Any, fault: str) -> None:
+    """Both name the cause."""
+    with pytest.raises(StrategyError, match=fault):
+        check_sendable(Hand().value, message)
+    with pytest.raises(MalformedDatagramError, match=fault):
+        envelopes.encode_envelope(carry(message))
+
+
+@dataclass(frozen=True)
+class Even:
+    """Checks its own field."""
+
+    number: int
+    proposal_id: ProposalID = LOWEST
+
+    def __post_init__(self) -> None:
+        assert self.number % 2 == 0, "odd"
+
+
+@pytest.mark.parametrize(
+    "fields",
+    ['"number":1', '"number":"2"', '"number":2,"more":1', '"number":2,"proposal_id":[0,"A"]'],
+)
+def test_an_invalid_message_of_a_known_type_is_malformed(fields: str) -> None:
+    """No input from the network raises anything else."""
+    text = f'{{"type":"even","cluster":"c","chain":"","link":1,"from":"A","to":"B",{fields}}}'
+
+    with pytest.raises(MalformedDatagramError) as caught:
+        envelopes.decode_envelope(text.encode(), (Even,))
+
+    assert caught.type is MalformedDatagramError
+
+
+def test_a_message_that_no_method_takes_cannot_be_sent() -> None:
+    """A real receiver would not find its class."""
+    assert not fault_in_message(Even(2))
+    with pytest.raises(StrategyError, match="the strategy needs a method receive_even"):
+        check_sendable(Hand(PreVoting).value, Even(2))
+
+
+@dataclass(frozen=True)
+class Sync:
+    """Has the name of a built-in message."""
+
+
+@dataclass(frozen=True)
+class Crowd:
+    """Has a field that cannot be sent."""
+
+    uids: frozenset[str]
+
+
+class TakesSync(BaseReplicatedValue):
+    """Declares a message whose name is taken."""
+
+    def receive_sync(self, envelope: Envelope, message: Any) -> None:  # type: ignore[explicit-override]
+        """Do nothing."""
+
+
+class TakesCrowd(BaseReplicatedValue):
+    """Declares a message that cannot be sent."""
+
+    def receive_crowd(self, envelope: Envelope, message: Crowd) -> None:
+        """Do nothing."""
+
+
+class Misspells(BaseReplicatedValue):
+    """Has a method for a message that does not exist."""
+
+    def start(self) -> None:  # type: ignore[explicit-override]
+        """Do nothing."""
+
+    def receive_odd(self, envelope: Envelope, message: Even) -> None:
+        """Do nothing."""
+
+
+@pytest.mark.parametrize(
+    "name, fault",
+    [
+        ("TakesSync", "has a message Sync, but that name is taken"),
+        ("TakesCrowd", "servers cannot send: the type of Crowd.uids must be"),
+        ("Misspells", "has a method 'receive_odd'"),
+    ],
+)
+def test_a_wrong_declaration_is_refused_before_any_server_starts(name: str, fault: str) -> None:
+    """The error names the class and the cause."""
+    with pytest.raises(UnknownStrategyError, match=fault):
+        find_strategy(f"tests.strategies.test_own_messages:{name}")
+
+
+def test_two_strategies_cannot_have_messages_of_one_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A receiver could not tell them apart."""
+    (tmp_path / "copied_pre_vote.py").write_text(inspect.getsource(pre_vote))
+    monkeypatch.syspath_prepend(tmp_path)
+
+    with pytest.raises(UnknownStrategyError, match="two strategies have a message named"):
+        try_out((PRE_VOTING, "copied_pre_vote:PreVoting"))
