@@ -28,7 +28,7 @@ MISTAKES = {
         1, 283, {"len(self.nodes) // 2 + 1": "(len(self.nodes) + 1) // 2"}
     ),
     "duplicated promise counted twice": Mistake(
-        2, 79, {"self.promises[sender] =": "self.promises[len(self.promises)] ="}
+        2, 102, {"self.promises[sender] =": "self.promises[len(self.promises)] ="}
     ),
     "no retransmission": Mistake(
         2, 2, {'self.set_timer("retry", random.uniform(0.1, 0.3))': "pass"}
@@ -41,8 +41,8 @@ MISTAKES = {
     "number reused after a restart": Mistake(
         3, 41, {'disk.get("round", 0)': "0", "max(self.round, self.promised[0])": "self.round"}
     ),
-    "restart forgets the accepted value": Mistake(3, 9, {'disk.get("accepted")': "None"}),
-    "promise of an older round counted": Mistake(2, 63, {'body["ballot"] != self.ballot or ': ""}),
+    "restart forgets the accepted value": Mistake(3, 30, {'disk.get("accepted")': "None"}),
+    "promise of an older round counted": Mistake(2, 59, {'body["ballot"] != self.ballot or ': ""}),
     "votes of different rounds added up": Mistake(2, 14, {'tuple(body["ballot"])': "0"}),
     "empty value taken for none": Mistake(1, 64, {"if last is not None": "if last and last[1]"}),
     "accepting does not raise the promise": Mistake(

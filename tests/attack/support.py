@@ -5,6 +5,7 @@ import sys
 import textwrap
 from pathlib import Path
 
+from msgspec.structs import replace
 from tests.attack.mistakes import Mistake
 
 from multipaxos.instruments.attack.campaign import Outcome, campaign
@@ -73,7 +74,9 @@ def attacked(
 
     def plan(is_lockstep: bool) -> list[Setup]:
         setups = [*MILESTONES[milestone - 1].setups("1", runs, is_lockstep=is_lockstep)]
-        return setups if only is None else [setups[only - 1]]
+        if only is None:
+            return setups
+        return [replace(setups[only - 1], patience_seconds=5.0)]  # It saves time in a stuck run.
 
     with Program(command, timeout_seconds=timeout_seconds) as program:
         return campaign(program, plan, shrinks=shrinks)

@@ -70,7 +70,10 @@ WRITTEN = call("c1", "write 0", {}, 1, 2)
 )
 def test_an_anomaly_is_said_in_a_sentence(calls: list[Call], sentence: str) -> None:
     """It names the first reply that was impossible."""
-    assert anomaly_in(calls) == sentence
+    anomaly = anomaly_in(calls)
+
+    assert anomaly is not None
+    assert anomaly[1] == sentence
 
 
 @pytest.mark.parametrize("reply, end", [(None, math.inf), (0, 2), (13, 2), (1000, 2)])

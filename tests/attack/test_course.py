@@ -4,6 +4,7 @@ import csv
 import io
 import json
 import re
+import sys
 import zipfile
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,6 +12,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 from tests.attack.support import HASTY, PYTHON, SOLUTIONS, attacked, source_of
+from tests.docs.commands import run_here
+from tests.docs.documents import blocks_in
 
 from multipaxos.cli import main
 from multipaxos.instruments.course import hand_ins as reading
@@ -56,6 +59,15 @@ def test_the_starter_runs_solves_nothing_and_overwrites_nothing() -> None:
 
     assert (first.exit_code, second.exit_code) == (0, 2)
     assert "it has reported no decision" in str(attacked((*PYTHON, "server.py"), 1).last.violation)
+
+
+def test_the_first_page_shows_what_its_server_gets(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A student who types it in sees the same."""
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent))
+    (shown,) = (each for each in blocks_in("docs/course/start.md") if each.kind == "console course")
+    course("start python")
+
+    assert run_here(shown, Path.cwd()) == shown.text
 
 
 @pytest.mark.parametrize("is_zipped", [True, False])

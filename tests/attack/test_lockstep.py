@@ -10,10 +10,12 @@ from tests.attack.mistakes import MISTAKES, Mistake
 from tests.attack.support import HASTY, TIMEOUT_SECONDS, attacked, script, server, solution
 
 from multipaxos.instruments.attack.campaign import Saved, from_file, to_file
+from multipaxos.instruments.attack.picture import scene_of
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import Violation
 from multipaxos.instruments.attack.run import play, replay
 from multipaxos.instruments.attack.steps import Action, Setup, Step
+from multipaxos.instruments.diagram.steps import Arrow, Tip
 
 needs_node = pytest.mark.skipif(not shutil.which("node"), reason="needs: apt-get install nodejs")
 
@@ -176,6 +178,29 @@ def test_a_timer_never_fires_early_and_a_cancelled_one_not_at_all(tmp_path: Path
         run = replay(program, Setup(workload="log", nodes=1), steps, settles=False, watched=True)
 
     assert [event.text for event in run.events if event.text] == ["kept True"]
+
+
+def test_a_reply_that_a_retry_follows_is_drawn_as_lost(tmp_path: Path) -> None:
+    """The second reply counts, so a store that applies the retry again is caught."""
+    methods = """
+    value = None
+    def on_write(self, client, body):
+        self.value = body["value"]
+        self.reply(client, body, {"type": "write_ok"})
+    def on_cas(self, client, body):
+        fits, self.value = self.value == body["from"], body["to"]
+        self.reply(client, body, {"type": "cas_ok"} if fits else {"type": "error", "code": 22})
+    """
+    write = {"type": "write", "key": 0, "value": 0, "msg_id": 1}
+    swap = {"type": "cas", "key": 0, "from": 0, "to": 1, "msg_id": 2}
+    steps = [Step(Action.REQUEST, "n1", sender="c1", body=body) for body in (write, swap, swap)]
+
+    with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(program, Setup(workload="lin-kv", faults=("retries",)), steps, settles=False)
+
+    arrows = [row for row in scene_of(run).steps if isinstance(row, Arrow)]
+    assert [arrow.words for arrow in arrows if arrow.tip is Tip.LOST] == ["cas_ok"]
+    assert "from 0 to 1 failed with error 22, but" in str(run.violation)
 
 
 def test_the_first_milestone_neither_loses_nor_repeats_a_message(tmp_path: Path) -> None:

@@ -8,7 +8,8 @@ import pytest
 from tests.attack.support import attacked, script, server
 
 from multipaxos.instruments.attack import process, scheduler
-from multipaxos.instruments.attack.process import CannotStartError
+from multipaxos.instruments.attack.campaign import campaign
+from multipaxos.instruments.attack.process import CannotStartError, Program
 
 
 @pytest.mark.parametrize(
@@ -69,6 +70,27 @@ def test_a_program_that_never_answers_is_ended() -> None:
     outcome = attacked(script("import time; time.sleep(999)"), 1, timeout_seconds=0.1)
 
     assert "did not answer init within 0.1 s" in str(outcome.last.violation)
+
+
+def test_a_slow_program_is_ended_when_the_time_for_the_whole_attack_is_up() -> None:
+    """Otherwise one student could hold up the grading of a class."""
+    command = script("import time; time.sleep(999)")
+
+    with Program(command, timeout_seconds=999, seconds_max=0.1) as program:
+        outcome = campaign(program, lambda _: ())
+
+    assert "is too slow" in str(outcome.last.violation)
+
+
+def test_a_flood_in_small_portions_is_ended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A run keeps all that was printed, so this would fill the memory."""
+    monkeypatch.setattr(process, "RUN_BYTES_MAX", process.MIB)
+    deed = 'self.send(self.name, body | {"padding": "x" * 99_999})'
+    command = server(tmp_path, f"    def on_propose(self, client, body): {deed}")
+
+    assert "prints too much in one run" in str(attacked(command, 1).last.violation)
 
 
 def test_a_flood_of_log_lines_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -146,6 +146,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text scenario": check_scenario,
     "console": check_here,
     "console live": check_live,
+    "console course": check_here,  # tests/attack runs it, after the starter is written.
     "console shell": check_elsewhere,
 }
 """Whatever is not in here must not be in a document."""

@@ -103,8 +103,8 @@ class Call:
         )
 
 
-def anomaly_in(calls: Sequence[Call]) -> str | None:
-    """Explain the first impossible reply, if there is one. Raises UndecidedError."""
+def anomaly_in(calls: Sequence[Call]) -> tuple[Call, str] | None:
+    """Return the first call with an impossible reply, and why; or None. Raises UndecidedError."""
     if _is_linearizable(calls):
         return None
     replies = sorted((call for call in calls if call.reply), key=lambda call: call.returned)
@@ -112,7 +112,7 @@ def anomaly_in(calls: Sequence[Call]) -> str | None:
     culprit = replies[first]
     others = [call for call in _until(calls, culprit) if call is not culprit]
     same_key = [call for call in others if call.request["key"] == culprit.request["key"]]
-    return _explain(culprit, same_key)
+    return culprit, _explain(culprit, same_key)
 
 
 def _is_linearizable(calls: Sequence[Call]) -> bool:

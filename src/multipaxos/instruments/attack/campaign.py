@@ -14,6 +14,7 @@ from multipaxos.instruments.attack.lockstep import opts_in
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import DETERMINISM, STUCK, Violation, shown
 from multipaxos.instruments.attack.run import Run, play, replay
+from multipaxos.instruments.attack.services import SERVICES
 from multipaxos.instruments.attack.shrink import needs_calm, script_of, shrink
 from multipaxos.instruments.attack.steps import Event, Setup, Step
 from multipaxos.instruments.simulation.dice import Dice
@@ -159,6 +160,15 @@ class Saved(msgspec.Struct, kw_only=True, omit_defaults=True):
     events: tuple[Event, ...] | None = None
     rule: str = ""
     sentence: str = ""
+
+    def __post_init__(self) -> None:
+        names = (*self.setup.names, *SERVICES)
+        for event in self.events or ():
+            lacks_step = event.kind == "step" and event.step is None
+            lacks_message = event.kind == "output" and event.message is None
+            is_banner = event.kind in ("wires", "calm")
+            if lacks_step or lacks_message or not (is_banner or event.node in names):
+                raise ValueError(f"the event at {event.at:g} s is damaged")
 
 
 def to_file(run: Run) -> bytes:

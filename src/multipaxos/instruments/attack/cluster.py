@@ -2,6 +2,7 @@
 
 import re
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -95,6 +96,7 @@ class Cluster(ABC):
         self.on_timer: Callable[[str, str, float], None] = lambda *_: None
         self.after_event: Callable[[str, Sequence[Message]], None] = lambda *_: None
         self.choose_cut: Callable[[str, Sequence[Message]], int | None] = lambda *_: None
+        self._sent: Counter[tuple[str, str, str, int]] = Counter()
         self._services = Services()
         self._number_max = 0
 
@@ -231,9 +233,9 @@ class Cluster(ABC):
 
     def _post(self, sender: str, message: Message) -> None:
         sent_in = self.steps[-1].number if self.steps else 0
-        step = Step(Action.DELIVER, message.dest, message.kind, sender, sent_in)
-        while step.address in self.packets:
-            step = replace(step, nth=step.nth + 1)
+        route = (sender, message.dest, message.kind, sent_in)
+        step = Step(Action.DELIVER, message.dest, message.kind, sender, sent_in, self._sent[route])
+        self._sent[route] += 1
         packet = self.packets[step.address] = Packet(sender, message.dest, message, step)
         self.events.append(Event("output", self.time.now, sender, step, message))
         self.on_send(packet)

@@ -102,7 +102,8 @@ class KeyValue(Workload):
             self.undecided = True
             return
         if anomaly is not None:
-            raise Violation(LINEARIZABILITY, anomaly)
+            call, sentence = anomaly
+            raise Violation(LINEARIZABILITY, sentence, reply=call.reply)
 
     @override
     def settle(self, scheduler: Scheduler) -> None:

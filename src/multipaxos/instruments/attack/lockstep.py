@@ -88,12 +88,14 @@ class LockstepCluster(Cluster):
 
     def _boot(self, node: Node) -> None:
         process = self.program.idle.pop() if self.program.idle else self.program.start()
-        process.skip_log()
+        process.reuse()
         self._init(node, process)
         early: list[Message] = []
         answer = await_init(process, early)
-        if early or answer.get("lockstep") is not True:
-            raise process.fault(PROTOCOL, 'must first print init_ok, with "lockstep": true')
+        if answer.get("lockstep") is not True:
+            raise process.fault(PROTOCOL, 'did not answer init with "lockstep": true')
+        if early:
+            raise process.fault(PROTOCOL, f"printed {shown(early[0])} outside an event")
         if answer.get("reusable") is True:
             self._reusable.add(process)
         seed = self._dice.choice(f"{node.name}/{node.starts}", range(2**31))

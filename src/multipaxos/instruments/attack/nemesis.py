@@ -87,9 +87,8 @@ class Nemesis:
         if self._happens(tactic.isolated) and any(map(self._is_result, outputs)):
             self._set_cut("isolated", between([name], [n for n in self._names if n != name]))
         self._send_all()
-        if outputs and self._sent[name] and self._happens(tactic.straggler):
-            straggler = self._random.choice(self._sent[name][-STRAGGLERS_MAX:])
-            self.scheduler.network.carry(straggler, delay_seconds=0.0)
+        if outputs and self._happens(tactic.straggler):
+            self._send_stragglers(name)
         if outputs and name in self._cluster.up and self._strikes(name, tactic.crash):
             self._cluster.take(Step(Action.CRASH, name))
         if self._cluster.nodes[name].process is None:
@@ -124,6 +123,13 @@ class Nemesis:
         for packet in broadcast:
             if packet.receiver in chosen:
                 self._later(held_seconds, partial(self.scheduler.send, packet))
+
+    def _send_stragglers(self, name: str) -> None:
+        """Repeat an old message to *name*. A timer often begins a new round: then repeat many."""
+        latest, steps = self._sent[name][-STRAGGLERS_MAX:], self._cluster.steps
+        count = len(latest) if steps and steps[-1].action is Action.TIMER else min(1, len(latest))
+        for packet in self._random.sample(latest, count):
+            self.scheduler.network.carry(packet, delay_seconds=0.0)
 
     def _deliver_leftovers(self) -> None:
         """Deliver messages that seemed lost. They may reveal that a second value was chosen."""

@@ -69,6 +69,17 @@ def excerpt(scene: Scene, *, since: float, rows_max: int, keeps_end: bool) -> Sc
     return replace(scene, steps=(*rows, last))
 
 
+def clients_view(scene: Scene) -> Scene:
+    """Return *scene* with only what the clients saw, and the faults."""
+    return replace(scene, steps=tuple(filter(_is_seen_outside, scene.steps)))
+
+
+def _is_seen_outside(row: Step) -> bool:
+    if isinstance(row, Arrow):
+        return row.by_client
+    return isinstance(row, Banner) or row.kind in ("paused", "resumed")
+
+
 def label(message: Message, *, names: bool = True) -> str:
     """Return *message* in a few words: ``prepare ballot=[1,n2]``."""
     fields = {name: value for name, value in message.body.items() if name not in UNSHOWN}

@@ -1,5 +1,6 @@
 """The processes of the program under attack, and what to say when one misbehaves."""
 
+import math
 import os
 import shutil
 import signal
@@ -33,6 +34,9 @@ MIB = 2**20
 LINE_BYTES_MAX = 4 * MIB
 OUTPUT_LINES_MAX, OUTPUT_BYTES_MAX = 20_000, 32 * MIB
 """A process floods if it prints more than this without being sent anything."""
+RUN_BYTES_MAX = 128 * MIB
+"""It also floods if it prints this much in one run; each line counts LINE_BYTES_EXTRA more."""
+LINE_BYTES_EXTRA = 200
 LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
 LAST_LINES = 12
@@ -55,7 +59,8 @@ class Process:
         self.name = ""
         self.awaited: str | None = None
         self._waited_seconds = 0.0
-        self._lines = self._bytes = 0
+        self._lines = self._bytes = self._run_bytes = 0
+        self._is_killed = False
         self._complaint = ""
         self._log_path = log_path
         self._log_read = 0
@@ -100,6 +105,9 @@ class Process:
                 raise self.fault(
                     STUCK, f"floods its output: {self._lines:,} lines in answer to one message"
                 )
+            self._run_bytes += len(line) + LINE_BYTES_EXTRA
+            if self._run_bytes > RUN_BYTES_MAX:
+                raise self.fault(STUCK, "floods its output: it prints too much in one run")
             if not line.isspace():
                 return self._parse(line)
         raise self._ended()
@@ -109,24 +117,26 @@ class Process:
         start, self._log_read = self._log_read, self.log_bytes
         return self._log_between(start, self._log_read)
 
-    def skip_log(self) -> None:
-        """Leave what it has logged so far out of :meth:`new_log`."""
-        self._log_read = self.log_bytes
+    def reuse(self) -> None:
+        """Forget what it has printed and logged so far."""
+        self._log_read, self._run_bytes = self.log_bytes, 0
 
     def fault(self, rule: str, deed: str) -> Violation:
         """Return the violation of *rule* by this node's *deed*, with its last lines of log."""
         log = self._log_between(0, self.log_bytes)[-LAST_LINES:]
         return Violation(rule, f"{self.name} {deed}.", log=log)
 
-    def watch(self, timeout_seconds: float) -> None:
+    def watch(self, timeout_seconds: float, *, is_overdue: bool) -> None:
         """Kill it if it takes or logs too much. Another thread calls this at every tick."""
         # Counting ticks leaves out the time in which the whole machine stood still.
         self._waited_seconds += TICK_SECONDS
         awaited = self.awaited
-        if self._complaint:
+        if self._complaint or self._is_killed:
             return
         if self.log_bytes > LOG_BYTES_MAX:
             self._complaint = f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
+        elif awaited is not None and is_overdue:
+            self._complaint = "is too slow: the time for the whole attack is up"
         elif awaited is not None and self._waited_seconds > timeout_seconds:
             self._complaint = (
                 f"did not {awaited} within {timeout_seconds:g} s. It must read its input line by "
@@ -143,8 +153,10 @@ class Process:
 
     def kill(self) -> None:
         """End it, and all that it has started."""
-        reaper.kill_tree(self.pid)
-        self._child.wait()
+        if not self._is_killed:  # Its id may belong to another process by now.
+            self._is_killed = True
+            reaper.kill_tree(self.pid)
+            self._child.wait()
 
     def release(self) -> None:
         """Close the pipes and remove the log, once it has ended and no thread reads them."""
@@ -196,13 +208,15 @@ class Program:
         *,
         folder: Path | None = None,
         timeout_seconds: float = TIMEOUT_SECONDS,
+        seconds_max: float = math.inf,
     ) -> None:
-        """Run *command* in *folder*, and wait up to *timeout_seconds* for each answer."""
+        """Run *command* in *folder*. Wait *timeout_seconds* for an answer, *seconds_max* in all."""
         self.command = tuple(command)
         self.idle: list[Process] = []
         self.starts = 0
         self._folder = folder
         self._timeout_seconds = timeout_seconds
+        self._seconds_left = seconds_max
         self._running: list[Process] = []
         self._closing = threading.Event()
         self._watchdog = threading.Thread(target=self._watch, daemon=True)
@@ -263,6 +277,7 @@ class Program:
 
     def _watch(self) -> None:
         while not self._closing.wait(TICK_SECONDS):
+            self._seconds_left -= TICK_SECONDS
             for process in self._running.copy():
                 with suppress(FileNotFoundError):  # It has just been ended.
-                    process.watch(self._timeout_seconds)
+                    process.watch(self._timeout_seconds, is_overdue=self._seconds_left < 0)

@@ -34,17 +34,24 @@ class Violation(Exception):  # noqa: N818 - it is one, and the name says so
     A program broke a *rule*; the *sentence* says how.
 
     *log* holds its last lines of standard error, if they may help. What happened before the time
-    *since* does not matter.
+    *since* does not matter, nor what came after the impossible *reply*.
     """
 
     def __init__(
-        self, rule: str, sentence: str, *, log: Sequence[str] = (), since: float = 0.0
+        self,
+        rule: str,
+        sentence: str,
+        *,
+        log: Sequence[str] = (),
+        since: float = 0.0,
+        reply: Body | None = None,
     ) -> None:
         super().__init__(f"{rule}: {sentence}")
         self.rule = rule
         self.sentence = sentence
         self.log = tuple(log)
         self.since = since
+        self.reply = reply
 
 
 class Message(Struct, frozen=True):

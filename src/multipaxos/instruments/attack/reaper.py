@@ -15,11 +15,14 @@ from contextlib import suppress
 
 def kill_tree(pid: int) -> None:
     """Kill the process *pid*, which leads a process group, and what it has started."""
-    with suppress(OSError):
-        if sys.platform == "win32":
+    if sys.platform == "win32":
+        with suppress(OSError):
             command = ["taskkill", "/F", "/T", "/PID", str(pid)]
             subprocess.run(command, capture_output=True, check=False)  # noqa: S603
-        else:
+        with suppress(OSError):
+            os.kill(pid, signal.SIGTERM)  # In case taskkill has failed.
+    else:
+        with suppress(OSError):
             os.killpg(pid, signal.SIGKILL)
 
 

@@ -14,7 +14,7 @@ from multipaxos.instruments.attack.key_value import KeyValue
 from multipaxos.instruments.attack.lockstep import LockstepCluster
 from multipaxos.instruments.attack.nemesis import Nemesis
 from multipaxos.instruments.attack.process import Program
-from multipaxos.instruments.attack.protocol import PROGRESS, Violation
+from multipaxos.instruments.attack.protocol import PROGRESS, Body, Violation
 from multipaxos.instruments.attack.real_time import RealTimeCluster
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, Event, Setup, Step
@@ -109,9 +109,17 @@ def _playing(
         workload.check()
     except Violation as violation:
         run.violation = violation
+        if violation.reply is not None and not lockstep:
+            _end_at(run, violation.reply)
     finally:
         cluster.close()
     run.undecided, run.summary = workload.undecided, workload.summary()
+
+
+def _end_at(run: Run, reply: Body) -> None:
+    """Drop the events after *reply*, since a run in real time cannot be shrunk."""
+    while (message := run.events[-1].message) is None or message.body is not reply:
+        run.events.pop()
 
 
 def _inject_faults(cluster: Cluster, workload: Workload) -> None:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import PROGRESS, SPEED
 from multipaxos.instruments.attack.run import Run, replay
-from multipaxos.instruments.attack.steps import Setup, Step
+from multipaxos.instruments.attack.steps import Action, Setup, Step
 from multipaxos.instruments.simulation.leaving_out import leave_out
 
 EFFORT_MAX = 100_000
@@ -77,6 +77,8 @@ class _Shrinking:
             before = self.script
             self._take_fewer_nodes()
             self._leave_out_groups()
+            for action in (Action.REQUEST, Action.CRASH, Action.TIMER):
+                self._leave_out_causes(action)
             leave_out(self.script, self._accepts)
             self._finish_events()
         return self.run
@@ -99,6 +101,15 @@ class _Shrinking:
                 others = [step for step in self.script if group_of(step) != group]
                 if len(others) < len(self.script):
                     self._accepts(others)
+
+    def _leave_out_causes(self, action: Action) -> None:
+        """Leave out steps of *action*. The deliveries that they caused become impossible too."""
+
+        def accepts(kept: tuple[int, ...]) -> bool:
+            steps = [s for s in self.script if s.action is not action or s.number in kept]
+            return len(steps) < len(self.script) and self._accepts(steps)
+
+        leave_out(tuple(step.number for step in self.script if step.action is action), accepts)
 
     def _finish_events(self) -> None:
         """Try whole events instead of interrupted ones."""

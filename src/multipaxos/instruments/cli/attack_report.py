@@ -7,12 +7,14 @@ from rich.console import Console
 from rich.text import Text
 
 from multipaxos.instruments.attack.campaign import Outcome
-from multipaxos.instruments.attack.picture import excerpt, scene_of
-from multipaxos.instruments.attack.protocol import DETERMINISM, PROGRESS, STUCK
+from multipaxos.instruments.attack.picture import clients_view, excerpt, scene_of
+from multipaxos.instruments.attack.protocol import DETERMINISM, LINEARIZABILITY, PROGRESS, STUCK
 from multipaxos.instruments.attack.run import Run
 from multipaxos.instruments.attack.shrink import script_of
+from multipaxos.instruments.attack.steps import Action
 from multipaxos.instruments.diagram.text import draw_text, legend
 from multipaxos.instruments.words.values import counted
+from multipaxos.trace import printable
 from multipaxos.trace.colours import GREEN, RED
 
 WIDTH = 100
@@ -52,14 +54,17 @@ def tell_failure(console: Console, run: Run) -> None:
     has_steps = any(event.kind == "step" for event in run.events)
     if has_steps and violation.rule not in (STUCK, DETERMINISM):
         keeps_end = violation.rule != PROGRESS and not (run.is_lockstep and violation.since)
-        scene = excerpt(
-            scene_of(run), since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end
-        )
+        scene = scene_of(run)
+        if violation.rule == LINEARIZABILITY and not run.is_lockstep:
+            scene = clients_view(scene)
+        scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
         console.print(draw_text(scene, width=width))
         console.print(Text(legend(scene).plain.replace("saved first", "saved"), style="dim"))
     if violation.log:
         console.print("Its last lines of standard error:")
         console.print(textwrap.indent("\n".join(violation.log), "  "), end="\n\n")
-    for line in str(violation).splitlines():
+    for line in map(printable, str(violation).splitlines()):
         is_quotation = line.startswith(" ")
         console.print(line if is_quotation else textwrap.fill(line, width), style=f"bold {RED}")
+    if not run.is_lockstep and any(step.action is Action.REPEAT for step in run.steps):
+        console.print("Some messages arrived twice, which Maelstrom never does; see --faults.")

@@ -54,6 +54,13 @@ USAGE = (
     default=10.0,
     help="How long a node may take to start, or for one event. Default: 10.",
 )
+@click.option(
+    "--time-limit",
+    metavar="S",
+    type=Seconds(),
+    default=1800.0,
+    help="How long one milestone of one student may take. Default: 1800.",
+)
 @click.option("--one", is_flag=True, help="FOLDER is the hand-in of one student.")
 @click.option(
     "--csv",
@@ -82,7 +89,7 @@ def course(words: tuple[str, ...], **options: Any) -> None:
     context = click.get_current_context()
     for name in options if words[:1] != ("grade",) else ():
         if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
-            raise BadInputError(f"--{name} is only for 'course grade FOLDER'.")
+            raise BadInputError(f"--{name.replace('_', '-')} is only for 'course grade FOLDER'.")
     match words:
         case ():
             _list()
@@ -132,6 +139,7 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
         command=command,
         runs=options["runs"],
         timeout_seconds=options["timeout"],
+        seconds_max=options["time_limit"],
     )
     try:
         students = [one_hand_in(export)] if options["one"] else hand_ins(export)

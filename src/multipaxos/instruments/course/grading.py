@@ -27,7 +27,8 @@ class Scheme:
     """
     How a class is graded: the *points* for each milestone, and the teacher's *seed*.
 
-    A *command* replaces the search for a server, and *runs* the milestones' numbers of runs.
+    A *command* replaces the search for a server, and *runs* the milestones' numbers of runs. An
+    event may take *timeout_seconds*, and a milestone *seconds_max*.
     """
 
     points: Mapping[Milestone, float]
@@ -35,6 +36,7 @@ class Scheme:
     command: Sequence[str] = ()
     runs: int | None = None
     timeout_seconds: float
+    seconds_max: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,20 +84,25 @@ def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
         hand_in.unpack(Path(name))
         try:
             folder, command = _program_in(Path(name), scheme.command)
-            with Program(command, folder=folder, timeout_seconds=scheme.timeout_seconds) as program:
-                failures = [_failure(program, milestone, scheme) for milestone in scheme.points]
+            failures = [_failure(command, folder, milestone, scheme) for milestone in scheme.points]
         except (NoProgramError, CannotStartError) as error:
             failures = [f"Not run: {error}"] * len(scheme.points)
     marks = [Mark(*item, why) for item, why in zip(scheme.points.items(), failures, strict=True)]
     return Grade(hand_in.student, marks, hand_in.remarks)
 
 
-def _failure(program: Program, milestone: Milestone, scheme: Scheme) -> str:
-    outcome = campaign(
-        program,
-        lambda is_lockstep: milestone.setups(scheme.seed, scheme.runs, is_lockstep=is_lockstep),
-        shrinks=False,
-    )
+def _failure(command: Sequence[str], folder: Path, milestone: Milestone, scheme: Scheme) -> str:
+    with Program(
+        command,
+        folder=folder,
+        timeout_seconds=scheme.timeout_seconds,
+        seconds_max=scheme.seconds_max,
+    ) as program:
+        outcome = campaign(
+            program,
+            lambda is_lockstep: milestone.setups(scheme.seed, scheme.runs, is_lockstep=is_lockstep),
+            shrinks=False,
+        )
     violation = outcome.last.violation
     return "" if violation is None else "\n".join([str(violation), *violation.log])
 

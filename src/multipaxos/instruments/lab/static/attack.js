@@ -41,7 +41,7 @@ function draw(view) {
   part("slider").max = view.steps;
   part("slider").value = view.step;
   part("position").textContent = `step ${view.step} of ${view.steps}`;
-  part("picture").replaceChildren(...attackPicture(view, goTo));
+  part("picture").replaceChildren(...attackPicture(view, part("picture").scrollWidth, goTo));
   part("picture").querySelector(".is-now")?.scrollIntoView({ block: "nearest" });
   const cards = [currentCard(view), ...view.nodes.map(nodeCard), inFlightCard(view), logCard(view)];
   part("side").replaceChildren(...cards.filter(Boolean));

@@ -67,7 +67,8 @@ _output = sys.stdout
 def run(server_class: type[Node]) -> None:
     """Hand each line of the input to a server of *server_class*."""
     sys.stdout = sys.stderr  # What you print goes to the log, and into the picture.
-    for line in sys.stdin:
+    server = server_class()
+    for line in sys.stdin.buffer:
         message = json.loads(line)
         sender, body = message["src"], message["body"]
         if body["type"] == "init":
@@ -75,7 +76,7 @@ def run(server_class: type[Node]) -> None:
             server.name, server.nodes = body["node_id"], body["node_ids"]
             server.reply(sender, body, {"type": "init_ok", "lockstep": True, "reusable": True})
         else:
-            _handle(server, sender, body, message["now"])  # type: ignore[possibly-undefined]
+            _handle(server, sender, body, message["now"])
         sys.stderr.flush()
         _output.flush()
 
