@@ -29,6 +29,7 @@ from multipaxos.chain.links import (
 from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError
 from multipaxos.client.following import follow
 from multipaxos.client.servers import Progress, Servers
+from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import (
     Close,
     Elsewhere,
@@ -41,7 +42,6 @@ from multipaxos.client.steps import (
     Step,
     Steps,
 )
-from multipaxos.client.talk import Talk
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member
 from multipaxos.machines.charter import Rules as ChainRules
 from multipaxos.machines.pipelines import TOGETHER, Pipelining
@@ -158,7 +158,7 @@ class FakeConnection:
                 link = {"link": self.server.link_in_progress - 1}
                 return resp.bulk(json.dumps(link | self.server.status))
             case ["MULTIPAXOS", "MEMBERS", *_] if self.server.cluster.knows_members:
-                return resp.bulk(json.dumps(self.server.cluster.roster(self.server)))
+                return resp.bulk(json.dumps(self.server.cluster.member_list(self.server)))
             case ["COMMAND", "DOCS"]:
                 return _docs(self.server.cluster.machine)
             case ["MULTIPAXOS", "WATCH", link, index, *key]:
@@ -287,7 +287,7 @@ class FakeCluster:
     def _rules(self) -> ChainRules:
         return ChainRules(sessions_max=256, machine_version=self.machine.version)
 
-    def roster(self, server: FakeServer) -> dict[str, Any]:
+    def member_list(self, server: FakeServer) -> dict[str, Any]:
         """Return what *server* tells of the members; of those that are down it hears nothing."""
         charter = self.snapshots[server.link_in_progress - 1].charter
         assert charter is not None, "the chain knows its members"
@@ -468,15 +468,15 @@ class VirtualShell:
         connection.beat()
 
 
-def make_talk(
+def make_session(
     clock: FakeClock,
     *endpoints: Endpoint,
     servers: Servers | None = None,
     progress: Progress | None = None,
     password: str | None = None,
-) -> Talk:
-    """Return a talk named c, in virtual time."""
-    return Talk(
+) -> ClientSession:
+    """Return a session named c, in virtual time."""
+    return ClientSession(
         "c",
         servers or Servers(endpoints or THREE),
         progress or Progress(),

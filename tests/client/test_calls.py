@@ -26,7 +26,7 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
-from multipaxos.client.fate import Fate
+from multipaxos.client.request_state import RequestState
 from multipaxos.client.servers import (
     Progress,
     Servers,
@@ -133,13 +133,13 @@ def test_reasons_of_the_chain_are_known_to_be_final() -> None:
         outcome = outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
         assert isinstance(outcome, Unknown)
         reply = _error(f"UNKNOWN {outcome.reason}")
-        assert Fate().judge(A, reply) == outcome
+        assert RequestState().judge(A, reply) == outcome
 
 
 def test_fate_without_any_attempt_is_not_reachable() -> None:
     """If there was no time to try anything, nothing was sent."""
     with pytest.raises(NotReachableError, match="no time"):
-        Fate().outcome()
+        RequestState().outcome()
 
 
 def _error(text: str) -> object:

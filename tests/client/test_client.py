@@ -1,4 +1,4 @@
-"""The one-lane client against a server that says what the test wants."""
+"""The one-slot client against a server that says what the test wants."""
 
 import socket
 import threading

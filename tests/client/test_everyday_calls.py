@@ -22,7 +22,7 @@ from multipaxos import (
 from multipaxos.client import async_methods
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.asynchronous import Streams
-from multipaxos.client.opening import find_cluster
+from multipaxos.client.cluster import find_cluster
 from multipaxos.client.servers import Identity
 from multipaxos.client.steps import Endpoint
 from multipaxos.configuration.config import built_in_config

@@ -13,7 +13,7 @@ from typing_extensions import override
 
 from multipaxos import Value, connect
 from multipaxos.client import Client, ClosedError, NotReachableError
-from multipaxos.client.lanes import Lanes
+from multipaxos.client.pool import Pool
 
 pytestmark = CAN_FORK
 
@@ -60,11 +60,11 @@ def asks_nobody(servers: Network, ask: Callable[[], object]) -> Callable[[], Non
     return check
 
 
-def names_of(lanes: Lanes[Any]) -> set[str]:
-    """Return the names under which *lanes* ask, one request at a time."""
-    lane = lanes.take()
-    lanes.put_back(lane)
-    return {lane.talk.name}
+def names_of(pool: Pool[Any]) -> set[str]:
+    """Return the names under which *pool* ask, one request at a time."""
+    slot = pool.take()
+    pool.put_back(slot)
+    return {slot.session.name}
 
 
 def test_a_child_has_no_connection_of_its_parent() -> None:
@@ -87,19 +87,19 @@ def test_a_child_asks_under_another_name() -> None:
     """Else the chain would take its requests for repetitions of its parent's."""
     with network() as (_, value):
         value.set("x")
-        lanes = value._lanes  # noqa: SLF001 - names show at servers, which the child cannot reach
-        ours = names_of(lanes)
+        pool = value._pool  # noqa: SLF001 - names show at servers, which the child cannot reach
+        ours = names_of(pool)
 
         def check() -> None:
-            theirs = names_of(lanes)
+            theirs = names_of(pool)
             assert not theirs & ours
             in_child(lambda: check_against(ours | theirs))
 
         def check_against(names: set[str]) -> None:
-            assert not names_of(lanes) & names
+            assert not names_of(pool) & names
 
         in_child(check)
-        assert names_of(lanes) == ours
+        assert names_of(pool) == ours
 
 
 def test_a_child_does_not_wait_for_the_threads_of_its_parent() -> None:
@@ -110,7 +110,7 @@ def test_a_child_does_not_wait_for_the_threads_of_its_parent() -> None:
         waiting.start()
         while not servers.servers[A].proposals():
             pass
-        lanes = value._lanes  # noqa: SLF001 - another thread holds it for a moment only
+        pool = value._pool  # noqa: SLF001 - another thread holds it for a moment only
 
         def check() -> None:
             value.timeout_seconds = 0.5
@@ -119,7 +119,7 @@ def test_a_child_does_not_wait_for_the_threads_of_its_parent() -> None:
             with pytest.raises(ClosedError):
                 value.get()
 
-        with lanes.lock:
+        with pool.lock:
             in_child(check)
         servers.kill(A)
         value.close()

@@ -11,17 +11,17 @@ from tests.client.cluster import (
     FakeCluster,
     SocketCluster,
     VirtualShell,
-    make_talk,
+    make_session,
 )
 
 from multipaxos import Value, connect
 from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.client import CommandError, OtherServerError, RefusedError, amending
-from multipaxos.client.amending import Asking, amend
+from multipaxos.client import CommandError, OtherServerError, RefusedError, reconfiguration
 from multipaxos.client.following import follow
-from multipaxos.client.roster import Member, Roster
+from multipaxos.client.member_list import Member, MemberList
+from multipaxos.client.reconfiguration import Asking, reconfigure
 from multipaxos.client.servers import Servers
-from multipaxos.client.talk import LEARN_AFTER_SECONDS, LEARN_SECONDS
+from multipaxos.client.session import LEARN_AFTER_SECONDS, LEARN_SECONDS
 from multipaxos.machines.charter import CHANGED_MEANWHILE
 from multipaxos.machines.state_machine import Command, Failure
 
@@ -36,12 +36,12 @@ class Scene:
         self.cluster.name_members(A, B, C)
         self.clock = FakeClock()
         self.shell = VirtualShell(self.cluster, self.clock)
-        self.talk = make_talk(self.clock, A)
+        self.session = make_session(self.clock, A)
 
     def set(self, text: str) -> Outcome:
         """Return what becomes of a write."""
         deadline = self.clock.time + 6
-        return self.shell.run(self.talk.execute(("SET", text), deadline=deadline))
+        return self.shell.run(self.session.execute(("SET", text), deadline=deadline))
 
     def questions(self) -> int:
         """Return how often the members were asked for."""
@@ -148,7 +148,7 @@ def test_links_of_a_refused_chain_do_not_date_requests() -> None:
     with pytest.raises(OtherServerError):
         scene.set("z")
 
-    assert scene.talk.progress.link == 2
+    assert scene.session.progress.link == 2
 
 
 # ----------------------------------------------------------------------------------------- changing
@@ -237,12 +237,12 @@ def test_member_that_cannot_vote_does_not_count(
 class Changing:
     """A server whose members change between the look and the change."""
 
-    def __init__(self, *rosters: Roster) -> None:
+    def __init__(self, *rosters: MemberList) -> None:
         self.rosters = list(rosters)
         self.commands: list[Command] = []
 
-    def look(self, *, asks_around: bool) -> Asking[Roster]:
-        """Return the next roster."""
+    def look(self, *, asks_around: bool) -> Asking[MemberList]:
+        """Return the next member list."""
         assert not asks_around
         yield from ()
         return self.rosters.pop(0)
@@ -261,9 +261,9 @@ class Changing:
         yield from ()
 
 
-def roster(since: int, *members: str) -> Roster:
-    """Return a roster: a member in capitals votes, others are expected."""
-    return Roster(
+def member_list(since: int, *members: str) -> MemberList:
+    """Return a member list: a member in capitals votes, others are expected."""
+    return MemberList(
         uid="A",
         cluster="main",
         chain="first",
@@ -288,10 +288,11 @@ def roster(since: int, *members: str) -> Roster:
 
 def test_change_is_repeated_if_only_an_expected_server_came() -> None:
     """That is no other operator's decision."""
-    server = Changing(roster(3, "A", "b"), roster(5, "A", "B"))
+    server = Changing(member_list(3, "A", "b"), member_list(5, "A", "B"))
 
     link = follow(
-        amend(server, amending.remove("B"), force=True, patience_seconds=1), lambda step: step
+        reconfigure(server, reconfiguration.remove("B"), force=True, patience_seconds=1),
+        lambda step: step,
     )
 
     assert link == 6
@@ -300,8 +301,8 @@ def test_change_is_repeated_if_only_an_expected_server_came() -> None:
 
 def test_change_is_not_repeated_if_somebody_else_decided_something() -> None:
     """Two operators do not undo each other."""
-    server = Changing(roster(3, "A", "B"), roster(5, "A", "B", "c"))
-    steps = amend(server, amending.remove("B"), force=True, patience_seconds=1)
+    server = Changing(member_list(3, "A", "B"), member_list(5, "A", "B", "c"))
+    steps = reconfigure(server, reconfiguration.remove("B"), force=True, patience_seconds=1)
 
     with pytest.raises(CommandError, match="the members or rules changed at link 5"):
         follow(steps, lambda step: step)

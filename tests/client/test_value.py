@@ -219,7 +219,7 @@ def test_close_from_another_thread_ends_a_watch(value: Value, what: str) -> None
 def test_watch_that_nobody_has_any_more_is_gone(value: Value) -> None:
     """A loop that is left keeps no connection, though nobody closed the watch."""
     value.set("x")
-    shells = value._lanes.shells  # noqa: SLF001 - to see what it keeps
+    shells = value._pool.shells  # noqa: SLF001 - to see what it keeps
 
     changes = value.watch()
     value.set("y")
@@ -246,7 +246,7 @@ def test_request_under_way_is_unknown_when_its_value_is_closed(cluster: SocketCl
     """A request that was sent may be chosen, closed or not."""
     value = _connect(cluster, timeout_seconds=60)
     cluster.servers[A].is_hung = True
-    shell = next(iter(value._lanes.shells))  # noqa: SLF001 - to see that it was sent
+    shell = next(iter(value._pool.shells))  # noqa: SLF001 - to see that it was sent
     outcomes: list[object] = []
     thread = threading.Thread(target=lambda: outcomes.append(value.execute("SET", "x")))
     thread.start()

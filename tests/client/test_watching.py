@@ -12,7 +12,7 @@ from tests.client.cluster import (
     FakeClock,
     FakeCluster,
     VirtualShell,
-    make_talk,
+    make_session,
 )
 from typing_extensions import override
 
@@ -45,9 +45,11 @@ class Scene:
         self.clock = FakeClock()
         self.shell = VirtualShell(self.cluster, self.clock)
         servers, progress = Servers(endpoints), Progress()
-        talk, scout = (make_talk(self.clock, servers=servers, progress=progress) for _ in range(2))
+        session, scout = (
+            make_session(self.clock, servers=servers, progress=progress) for _ in range(2)
+        )
         self.progress = progress
-        self.watching = Watching(talk, scout, link=0, key=key)
+        self.watching = Watching(session, scout, link=0, key=key)
 
     def next(self) -> Change:
         """Return the next change."""
@@ -359,9 +361,9 @@ def test_other_connections_are_closed_after_a_look(scene: Scene) -> None:
 def test_watch_begins_behind_a_read(machine: StateMachine | None) -> None:
     """Every kind of state can be watched as a whole: some read of it tells where to begin."""
     scene = Scene(machine=machine)
-    talk = make_talk(scene.clock)
+    session = make_session(scene.clock)
 
-    link = scene.shell.run(newest_link(talk, None, deadline=scene.clock.time + 1))
+    link = scene.shell.run(newest_link(session, None, deadline=scene.clock.time + 1))
 
     assert link == len(scene.cluster.links) - 1
 
@@ -384,19 +386,19 @@ class Counter(StateMachine):
 def test_a_key_where_there_are_none_is_an_error() -> None:
     """What cannot be read cannot be watched; the error is the server's."""
     scene = Scene(machine=Counter())
-    talk = make_talk(scene.clock)
+    session = make_session(scene.clock)
 
     with pytest.raises(CommandError, match="unknown command"):
-        scene.shell.run(newest_link(talk, "k", deadline=scene.clock.time + 1))
+        scene.shell.run(newest_link(session, "k", deadline=scene.clock.time + 1))
 
 
 def test_machine_that_reads_nothing_known_is_watched() -> None:
     """The watch begins behind the links that are decided for certain: nothing new is left out."""
     scene = Scene(machine=Counter())
     scene.cluster.someone_does("ADD")
-    talk = make_talk(scene.clock)
+    session = make_session(scene.clock)
 
-    link = scene.shell.run(newest_link(talk, None, deadline=scene.clock.time + 1))
+    link = scene.shell.run(newest_link(session, None, deadline=scene.clock.time + 1))
 
     assert link == 1
 

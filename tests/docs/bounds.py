@@ -119,7 +119,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "Wait for members to answer before a membership change: "
-            "<client.amending.PATIENCE_SECONDS_MAX> s."
+            "<client.reconfiguration.PATIENCE_SECONDS_MAX> s."
         ),
     ],
     "Between servers": [

@@ -37,7 +37,7 @@ from multipaxos.runtime.codec import wire
 from multipaxos.runtime.monitoring.metrics import OUTCOMES
 from multipaxos.runtime.node import status
 from multipaxos.runtime.peers.arrivals import Refusal as DatagramRefusal
-from multipaxos.runtime.redis.commands.actions import Rules, Say, Session
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules, Say
 from multipaxos.runtime.redis.commands.command_table import forms
 from multipaxos.runtime.redis.commands.interpreter import TABLE, interpret
 from multipaxos.trace import KINDS, VERSION
@@ -108,7 +108,7 @@ def test_what_is_unlike_redis_is_so() -> None:
 
     for request, reply, _ in differences[:-1]:
         words = [word.encode() for word in shlex.split(request.strip("`"))]
-        said = interpret(words, session=Session(), rules=rules)
+        said = interpret(words, session=ConnectionState(), rules=rules)
         assert isinstance(said, Say), request
         assert said.reply.decode().startswith(f"-{reply.strip('`')}"), request
 

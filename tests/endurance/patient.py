@@ -11,7 +11,7 @@ from typing_extensions import override
 
 from multipaxos import connect
 from multipaxos.cli import main
-from multipaxos.cli.opening import opener
+from multipaxos.cli.connections import opener
 from multipaxos.client import Client
 from multipaxos.configuration.config import load_config
 

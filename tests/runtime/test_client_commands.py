@@ -29,6 +29,7 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Become,
+    ConnectionState,
     Greet,
     Propose,
     Quit,
@@ -36,7 +37,6 @@ from multipaxos.runtime.redis.commands.actions import (
     RefusedError,
     Rules,
     Say,
-    Session,
     TellInfo,
     TellRole,
     Welcome,
@@ -48,25 +48,31 @@ from multipaxos.runtime.redis.port.replies import Info, info_text, role_reply, w
 RULES = Rules(machine=Register(), value_bytes_max=100)
 PROTECTED = replace(RULES, password="sésame")
 DICTIONARY = replace(RULES, machine=Dictionary())
-STRANGER = Session(number=7, is_trusted=False)
-IN_RESP3 = Session(encoding=resp.Encoding(3))
+STRANGER = ConnectionState(number=7, is_trusted=False)
+IN_RESP3 = ConnectionState(encoding=resp.Encoding(3))
 NOBODY = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
 
 
-def ask(*arguments: str | bytes, session: Session | None = None, rules: Rules = RULES) -> Action:
+def ask(
+    *arguments: str | bytes, session: ConnectionState | None = None, rules: Rules = RULES
+) -> Action:
     """Return what a request of these *arguments* asks for."""
     texts = [each.encode() if isinstance(each, str) else each for each in arguments]
-    return interpret(texts, session=session or Session(number=7), rules=rules)
+    return interpret(texts, session=session or ConnectionState(number=7), rules=rules)
 
 
-def say(*arguments: str | bytes, session: Session | None = None, rules: Rules = RULES) -> bytes:
+def say(
+    *arguments: str | bytes, session: ConnectionState | None = None, rules: Rules = RULES
+) -> bytes:
     """Return the reply to a request that is answered at once."""
     action = ask(*arguments, session=session, rules=rules)
     assert isinstance(action, Say), action
     return action.reply
 
 
-def become(*arguments: str, session: Session | None = None, rules: Rules = RULES) -> Session:
+def become(
+    *arguments: str, session: ConnectionState | None = None, rules: Rules = RULES
+) -> ConnectionState:
     """Return the session that a request leads to."""
     action = ask(*arguments, session=session, rules=rules)
     assert isinstance(action, Become | Welcome), action
@@ -166,7 +172,7 @@ def test_any_request_means_something_or_is_refused(
 ) -> None:
     """Nothing that arrives raises."""
     rules = DICTIONARY if is_dictionary else PROTECTED
-    interpret(request, session=Session(is_trusted=is_trusted), rules=rules)
+    interpret(request, session=ConnectionState(is_trusted=is_trusted), rules=rules)
 
 
 def test_each_argument_has_its_bound() -> None:
@@ -235,7 +241,7 @@ def test_what_came_later_takes_no_command_from_anybody(name: str) -> None:
     rules = Rules(machine=Stopwatch(), value_bytes_max=100)
     machine = Pipelining(GuardedMachine(Stopwatch()))
 
-    action = interpret([name.encode()], session=Session(), rules=rules)
+    action = interpret([name.encode()], session=ConnectionState(), rules=rules)
 
     assert isinstance(action, Propose)
     assert apply_safely(machine, None, action.command) == (None, name)
@@ -326,7 +332,7 @@ def test_clients_have_names() -> None:
     assert info.startswith(b"=")
     for field in (b"id=7 ", b"name=ann ", b"resp=3 ", b"lib-name=redis-py ", b"lib-ver=8.1\n"):
         assert field in info
-    assert become("RESET", session=session) == Session(number=7)
+    assert become("RESET", session=session) == ConnectionState(number=7)
 
 
 @pytest.mark.parametrize(

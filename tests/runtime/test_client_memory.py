@@ -8,9 +8,9 @@ from tests.runtime.clients import Service, Transport, request, with_replica
 from multipaxos.chain.links import Chosen
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Result
-from multipaxos.runtime.node.memory import Headroom, memory_bytes
 from multipaxos.runtime.redis.commands import resp, transactions
 from multipaxos.runtime.redis.port.connection import ClientConnection
+from multipaxos.system.memory import Headroom, memory_bytes
 
 LARGE = "x" * 100_000
 MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")

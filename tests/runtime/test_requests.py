@@ -17,9 +17,9 @@ from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.memory import Headroom
 from multipaxos.runtime.node.requests import SHORT_OF_MEMORY, Requests
 from multipaxos.runtime.peers.messenger import PeerMessenger
+from multipaxos.system.memory import Headroom
 
 
 def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tuple[Requests, Clock]:

@@ -9,12 +9,12 @@ from tests.runtime.test_client_commands import ask
 
 from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.role import Role
-from multipaxos.runtime.redis.commands.actions import Session, TellSentinel
+from multipaxos.runtime.redis.commands.actions import ConnectionState, TellSentinel
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 
 A, B, C = (Address(host=f"10.0.0.{number}", port=7001) for number in (1, 2, 3))
-CLIENT = Session(own="10.0.0.1:7001")
+CLIENT = ConnectionState(own="10.0.0.1:7001")
 
 
 class Source:
@@ -36,7 +36,7 @@ class Source:
         return {"A": A, "B": B, "C": C}
 
 
-def told(*words: str, source: Source, session: Session = CLIENT) -> Any:
+def told(*words: str, source: Source, session: ConnectionState = CLIENT) -> Any:
     """Return what a client reads that asks *words*."""
     asked = ask("SENTINEL", *words)
     assert isinstance(asked, TellSentinel)

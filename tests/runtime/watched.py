@@ -21,12 +21,12 @@ from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.monitor import Monitor
 from multipaxos.runtime.node.health import Health
-from multipaxos.runtime.node.memory import Headroom
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.readiness import why_not_ready
 from multipaxos.runtime.redis.port.port import ClientPort
+from multipaxos.system.memory import Headroom
 from multipaxos.trace import Silence
 
 HTTP = Address(host="127.0.0.1", port=9101)

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from multipaxos.cli import main
-from multipaxos.cli.opening import as_addresses_say, read_via
+from multipaxos.cli.connections import as_addresses_say, read_via
 from multipaxos.cli.parameters import password_option, read_config
 from multipaxos.configuration.config import built_in_config
 from multipaxos.configuration.tls_files import TlsFiles

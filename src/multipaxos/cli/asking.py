@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from multipaxos.cli.connections import opener
 from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.opening import opener
 from multipaxos.cli.parameters import server_of
 from multipaxos.client import Client, ClientError, Endpoint, Identity, OtherServerError
 from multipaxos.configuration.config import Config

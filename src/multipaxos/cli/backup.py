@@ -11,9 +11,9 @@ import click
 
 from multipaxos.cli.failures import failure_of
 from multipaxos.cli.parameters import FilePath
-from multipaxos.cli.reaching import ClientCommand, Reach, Server, client_options
 from multipaxos.cli.requests import tell
 from multipaxos.cli.status import ask_all
+from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
 from multipaxos.runtime.storage.backup_file import Header, end_line, read_header
@@ -27,7 +27,7 @@ PIPE = Path("-")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
 @client_options
-def backup(reach: Reach, path: Path, force: bool, quiet: bool) -> None:
+def backup(targets: Targets, path: Path, force: bool, quiet: bool) -> None:
     """
     Copy the state into FILE, or to standard output if that is "-".
 
@@ -39,18 +39,18 @@ def backup(reach: Reach, path: Path, force: bool, quiet: bool) -> None:
     command is invalid.
     """
     if path == PIPE:
-        header, size = _fetch(reach, sys.stdout.buffer)
+        header, size = _fetch(targets, sys.stdout.buffer)
         sys.stdout.buffer.flush()
     else:
         with whole_file(path, may_replace=force) as file:
-            header, size = _fetch(reach, file)
+            header, size = _fetch(targets, file)
     if quiet:
         return
     line = f"done: {in_words(header)}, {size:,} bytes"
     if path == PIPE:
         click.echo(line, err=True)
     else:
-        tell(reach, line, done=f"{path} is complete", file=str(path), bytes=size, **plain(header))
+        tell(targets, line, done=f"{path} is complete", file=str(path), bytes=size, **plain(header))
 
 
 def in_words(header: Header) -> str:
@@ -98,14 +98,14 @@ class _Copy:
         self.size += self._file.write(part)
 
 
-def _fetch(reach: Reach, file: BinaryIO) -> tuple[Header, int]:
+def _fetch(targets: Targets, file: BinaryIO) -> tuple[Header, int]:
     """Write a backup to *file*, trying each server in turn; return its header and size."""
     errors: dict[str, ClientError] = {}
-    for uid, server in _masters_last(reach).items():
+    for uid, server in _masters_last(targets).items():
         copy = _Copy(file)
         try:
-            with reach.client(server) as client:
-                copy.fetch(client, reach.timeout_seconds)
+            with targets.client(server) as client:
+                copy.fetch(client, targets.timeout_seconds)
         except ClientError as error:
             errors[uid] = error
             if not copy.undo():
@@ -118,10 +118,10 @@ def _fetch(reach: Reach, file: BinaryIO) -> tuple[Header, int]:
     raise failure_of(type(first)(told), is_read=True) from first
 
 
-def _masters_last(reach: Reach) -> Mapping[str, Server]:
+def _masters_last(targets: Targets) -> Mapping[str, Server]:
     """Return the servers in the order to try them: the master, which is busiest, comes last."""
-    if len(reach.servers) == 1:
-        return reach.servers
-    found = ask_all(reach)
+    if len(targets.servers) == 1:
+        return targets.servers
+    found = ask_all(targets)
     masters = {status["master"] for status in found.values() if not isinstance(status, ClientError)}
-    return dict(sorted(reach.servers.items(), key=lambda item: item[0] in masters))
+    return dict(sorted(targets.servers.items(), key=lambda item: item[0] in masters))

@@ -37,22 +37,24 @@ def client(
     value, or did not answer in time; in the last case the value may or may not be chosen.
     """
     from multipaxos.cli.failures import interruption_told
-    from multipaxos.cli.reaching import Reach, find_servers
+    from multipaxos.cli.targets import Targets, find_servers
     from multipaxos.cli.waiting import wait_explained
     from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
     from multipaxos.trace import printable
 
     config = read_config(config_path, password_path)
     server_of(config, uid)
-    reach = Reach(config=config, servers=find_servers(config, uid), timeout_seconds=timeout_seconds)
+    targets = Targets(
+        config=config, servers=find_servers(config, uid), timeout_seconds=timeout_seconds
+    )
     check_value(value, config)
     try:
-        with reach.client() as connection:
+        with targets.client() as connection:
             if no_wait:
                 connection.propose_without_waiting(value, timeout_seconds=timeout_seconds)
                 _print("sent, without waiting for the outcome", "The value was sent. This")
                 return
-            with wait_explained(reach), interruption_told():
+            with wait_explained(targets), interruption_told():
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)
     except NotReachableError as error:
         raise FailedError(f"Server {uid} cannot be reached: {error}. Nothing was sent.") from error

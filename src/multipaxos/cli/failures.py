@@ -22,7 +22,7 @@ from multipaxos.client import (
     RefusedError,
     UnknownOutcomeError,
 )
-from multipaxos.client.fate import BUSY
+from multipaxos.client.request_state import BUSY
 from multipaxos.trace import printable
 
 ABOUT_TLS = ("TLS", "certificate")

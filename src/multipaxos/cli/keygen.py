@@ -101,15 +101,15 @@ def _check_servers(
     config_path: Path | None,
 ) -> None:
     """Fail unless all servers have the newest of *keys*; any others would be locked out."""
-    from multipaxos.cli.reaching import Reach, find_servers
     from multipaxos.cli.status import ask_everybody
+    from multipaxos.cli.targets import Targets, find_servers
     from multipaxos.client import ClientError
 
     config = read_config(config_path, password_path)
-    reach = Reach(
+    targets = Targets(
         config=config, servers=find_servers(config, None), timeout_seconds=timeout_seconds
     )
-    _, found = ask_everybody(reach)
+    _, found = ask_everybody(targets)
     newest = names_of(keys)[-1]
     silent = [uid for uid, answer in found.items() if isinstance(answer, ClientError)]
     behind = [

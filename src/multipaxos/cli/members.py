@@ -8,14 +8,14 @@ from typing import Any
 
 import click
 
+from multipaxos.cli.connections import opener
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.failures import NoResultError, interruption_told
-from multipaxos.cli.opening import opener
 from multipaxos.cli.parameters import HostAndPort, Seconds
-from multipaxos.cli.reaching import Reach, client_options
 from multipaxos.cli.requests import tell
+from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, Member, RefusedError, Value, connect
-from multipaxos.client.amending import AFTERWARDS, JUST_NOW
+from multipaxos.client.reconfiguration import AFTERWARDS, JUST_NOW
 from multipaxos.configuration.address import Address
 from multipaxos.runtime.codec import is_uid
 from multipaxos.trace import printable
@@ -71,7 +71,7 @@ def force_option(command: Any) -> Any:
 @force_option
 @client_options
 def members(
-    reach: Reach,
+    targets: Targets,
     change: str | None,
     uids: tuple[str, ...],
     peer: Address | None,
@@ -93,21 +93,21 @@ def members(
     match change, uids:
         case None, ():
             _refuse_addresses(peer, client, "describe a new server: use them with add or replace")
-            _show(reach)
+            _show(targets)
         case "add", (uid,):
             where = _addresses(uid, peer, client)
-            _change(reach, lambda value: value.add_member(uid, **where, force=force))
-            _await_vote(reach, uid, deadline, wait_seconds)
+            _change(targets, lambda value: value.add_member(uid, **where, force=force))
+            _await_vote(targets, uid, deadline, wait_seconds)
         case "replace", (old, uid):
             where = _addresses(uid, peer, client)
-            _change(reach, lambda value: value.replace_member(old, uid, **where, force=force))
-            _await_vote(reach, uid, deadline, wait_seconds)
+            _change(targets, lambda value: value.replace_member(old, uid, **where, force=force))
+            _await_vote(targets, uid, deadline, wait_seconds)
         case "remove", (uid,):
             _refuse_addresses(
                 peer, client, "describe a new server: to remove one, give only its name"
             )
-            link = _change(reach, lambda value: value.remove_member(uid, force=force))
-            _await_next_link(reach, uid, link, deadline, wait_seconds)
+            link = _change(targets, lambda value: value.remove_member(uid, force=force))
+            _await_next_link(targets, uid, link, deadline, wait_seconds)
         case _:
             typed = printable(" ".join([change or "", *uids]))
             raise BadInputError(
@@ -120,12 +120,12 @@ def members(
 # ------------------------------------------------------------------------------------------ to show
 
 
-def _show(reach: Reach) -> None:
-    with reach.value(is_read=True) as value:
+def _show(targets: Targets) -> None:
+    with targets.value(is_read=True) as value:
         found = value.members()
     lines = lines_of(found)
     tell(
-        reach,
+        targets,
         "\n".join(lines),
         done="The members were read",
         members=[asdict(member) for member in found],
@@ -174,8 +174,8 @@ def _refuse_addresses(peer: Address | None, client: Address | None, why: str) ->
         raise BadInputError(f"--peer and --client {why}.")
 
 
-def _change(reach: Reach, change: Callable[[Value], int]) -> int:
-    with reach.value() as value, interruption_told(), force_explained():
+def _change(targets: Targets, change: Callable[[Value], int]) -> int:
+    with targets.value() as value, interruption_told(), force_explained():
         return change(value)
 
 
@@ -192,9 +192,9 @@ def force_explained() -> Iterator[None]:
         raise
 
 
-def _await_vote(reach: Reach, uid: str, deadline: float, wait_seconds: float) -> None:
+def _await_vote(targets: Targets, uid: str, deadline: float, wait_seconds: float) -> None:
     """Wait until *uid* votes."""
-    if not reach.as_json:
+    if not targets.as_json:
         click.echo(f"{uid} is added: waiting until it runs, has caught up, and votes", err=True)
 
     def look(value: Value) -> Member | None:
@@ -203,7 +203,7 @@ def _await_vote(reach: Reach, uid: str, deadline: float, wait_seconds: float) ->
             raise NoResultError("refused", f"{uid} is no longer expected: somebody removed it.")
         return found if found.votes else None
 
-    if _wait_for(reach, look, deadline) is None:
+    if _wait_for(targets, look, deadline) is None:
         raise NoResultError(
             "pending",
             f"{uid} does not vote yet, after {wait_seconds:g} seconds. It will vote as soon as it "
@@ -211,11 +211,11 @@ def _await_vote(reach: Reach, uid: str, deadline: float, wait_seconds: float) ->
             f"the members? To give up, use 'multipaxos members remove {uid}'.",
             EXIT_FAILED,
         )
-    tell(reach, f"done: {uid} votes", done=f"{uid} votes", uid=uid, votes=True)
+    tell(targets, f"done: {uid} votes", done=f"{uid} votes", uid=uid, votes=True)
 
 
 def _await_next_link(
-    reach: Reach, uid: str, link: int, deadline: float, wait_seconds: float
+    targets: Targets, uid: str, link: int, deadline: float, wait_seconds: float
 ) -> None:
     """Wait until a link after *link* is decided: until then the cluster may need *uid*."""
 
@@ -223,7 +223,7 @@ def _await_next_link(
         newest: int = value.status()["link"]
         return newest if newest > link else None
 
-    if _wait_for(reach, look, deadline, without=uid) is None:
+    if _wait_for(targets, look, deadline, without=uid) is None:
         raise NoResultError(
             "pending",
             f"{uid} is removed as of link {link}, but no later link was decided within "
@@ -231,18 +231,18 @@ def _await_next_link(
             EXIT_FAILED,
         )
     said = f"{uid} is no longer a member: you can stop it"
-    tell(reach, f"done: {said}", done=said, uid=uid, votes=False, link=link)
+    tell(targets, f"done: {said}", done=said, uid=uid, votes=False, link=link)
 
 
 def _wait_for(
-    reach: Reach,
+    targets: Targets,
     look: Callable[[Value], Any],
     deadline: float,
     *,
     without: str | None = None,
 ) -> Any:
     """Call *look* on members other than *without* until it finds something; None if time is up."""
-    with reach.value() as value:
+    with targets.value() as value:
         addresses = [
             member.client
             for member in value.members()
@@ -252,9 +252,9 @@ def _wait_for(
         try:
             with connect(
                 addresses,
-                timeout_seconds=reach.timeout_seconds,
-                password=reach.config.client_password,
-                open_socket=opener(reach.config),
+                timeout_seconds=targets.timeout_seconds,
+                password=targets.config.client_password,
+                open_socket=opener(targets.config),
             ) as value:
                 while time.monotonic() < deadline:
                     found = look(value)

@@ -18,9 +18,9 @@ from multipaxos.cli.parameters import (
     read_config,
     timeout_option,
 )
-from multipaxos.cli.reaching import Reach, find_servers
 from multipaxos.cli.requests import tell
 from multipaxos.cli.status import ask_everybody
+from multipaxos.cli.targets import Targets, find_servers
 from multipaxos.client import ClientError, RefusedError
 from multipaxos.machines.charter import Rules, quorums_of
 from multipaxos.runtime.node.majority import STILL_ASKING
@@ -69,13 +69,13 @@ def recover(
     """
     with errors_told(as_json=as_json):
         config = read_config(config_path, password_path)
-        reach = Reach(
+        targets = Targets(
             config=config,
             servers=find_servers(config, None),
             timeout_seconds=timeout_seconds,
             as_json=as_json,
         )
-        reach, answers = ask_everybody(reach)
+        targets, answers = ask_everybody(targets)
         best = survivor_of(
             {uid: each for uid, each in answers.items() if not isinstance(each, ClientError)}
         )
@@ -90,11 +90,11 @@ def recover(
                 "missing members may come back, wait for it instead.",
                 EXIT_NOT_DONE,
             )
-        chain = _go_on_alone(reach, best)
+        chain = _go_on_alone(targets, best)
         said = f"{best.uid} continues alone, as chain {chain}"
         advice = "Add other servers, started without state, with 'multipaxos members add'."
         tell(
-            reach,
+            targets,
             f"done: {said}. {missing}. {advice}",
             done=said,
             uid=best.uid,
@@ -153,15 +153,15 @@ def _refuse_if_enough(
         )
 
 
-def _go_on_alone(reach: Reach, best: Survivor) -> str:
+def _go_on_alone(targets: Targets, best: Survivor) -> str:
     """Let the *best* survivor continue, once it has confirmed that the others are silent."""
-    server = reach.servers[best.uid]
+    server = targets.servers[best.uid]
     deadline = time.monotonic() + ASKING_SECONDS_MAX
     try:
-        with reach.client(server) as client:
+        with targets.client(server) as client:
             while True:
                 try:
-                    return client.go_on_alone(best.chain, timeout_seconds=reach.timeout_seconds)
+                    return client.go_on_alone(best.chain, timeout_seconds=targets.timeout_seconds)
                 except RefusedError as error:
                     if not str(error).startswith(STILL_ASKING) or time.monotonic() > deadline:
                         raise

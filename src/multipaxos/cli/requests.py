@@ -17,7 +17,7 @@ from multipaxos.cli.entry import (
 )
 from multipaxos.cli.failures import NoResultError, interruption_told
 from multipaxos.cli.parameters import SHOWN_LENGTH_MAX, check_text
-from multipaxos.cli.reaching import EXPLANATION_SECONDS_MAX, Reach
+from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
 from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.calls import result_of
@@ -26,30 +26,30 @@ from multipaxos.trace import printable
 # ------------------------------------------------------------------------------------------- to ask
 
 
-def check_texts(reach: Reach, *texts: str) -> None:
+def check_texts(targets: Targets, *texts: str) -> None:
     """Refuse texts that the servers would refuse; exit code 2."""
     for text in texts:
-        check_text(text, reach.config)
+        check_text(text, targets.config)
 
 
-def ask(reach: Reach, *command: str) -> Chosen:
+def ask(targets: Targets, *command: str) -> Chosen:
     """Execute *command*; return its link and its result."""
-    check_texts(reach, *command)
-    with wait_explained(reach), reach.value() as value, interruption_told():
+    check_texts(targets, *command)
+    with wait_explained(targets), targets.value() as value, interruption_told():
         return chosen_of(value.execute(*command))
 
 
-def ask_about(reach: Reach, key: str | None, *command: str, is_read: bool = False) -> Chosen:
+def ask_about(targets: Targets, key: str | None, *command: str, is_read: bool = False) -> Chosen:
     """
     Execute a *command* about *key*, or about a state without keys if that is None.
 
     If the servers hold the other kind of state, the error says so.
     """
-    check_texts(reach, *command)
+    check_texts(targets, *command)
     interruption = nullcontext() if is_read else interruption_told()
     with (
-        wait_explained(reach),
-        reach.value(is_read=is_read) as value,
+        wait_explained(targets),
+        targets.value(is_read=is_read) as value,
         keys_explained(value, key),
         interruption,
     ):
@@ -111,30 +111,30 @@ def refuse_count(what: str, takes: str, arguments: tuple[str, ...]) -> BadInputE
 # ------------------------------------------------------------------------------------------ to tell
 
 
-def tell(reach: Reach, line: str, *, done: str, **fields: Any) -> None:
+def tell(targets: Targets, line: str, *, done: str, **fields: Any) -> None:
     """
     Print *line*, or *fields* as JSON.
 
     *done* says what was done, for the error message if printing fails.
     """
     try:
-        click.echo(json.dumps(fields) if reach.as_json else line)
+        click.echo(json.dumps(fields) if targets.as_json else line)
     except OSError as error:
         raise OutputLostError(f"{done}. This", error) from error
 
 
-def tell_done(reach: Reach, chosen: Chosen, key: str | None, *, why_not: str) -> None:
+def tell_done(targets: Targets, chosen: Chosen, key: str | None, *, why_not: str) -> None:
     """Print that the value, or that of *key*, was set; or *why_not*, with exit code 3."""
-    if chosen.result or reach.as_json:
+    if chosen.result or targets.as_json:
         line = f"done: link {chosen.link}"
         done = f"The value was set, in link {chosen.link}" if chosen.result else "Nothing was done"
-        tell(reach, line, done=done, link=chosen.link, key=key, result=chosen.result)
+        tell(targets, line, done=done, link=chosen.link, key=key, result=chosen.result)
     if not chosen.result:
-        refuse_as_not_done(reach, f"{why_not}, as of link {chosen.link}")
+        refuse_as_not_done(targets, f"{why_not}, as of link {chosen.link}")
 
 
-def refuse_as_not_done(reach: Reach, why: str) -> NoReturn:
+def refuse_as_not_done(targets: Targets, why: str) -> NoReturn:
     """Exit with code 3 and the message *why*, unless the result was printed as JSON."""
-    if reach.as_json:
+    if targets.as_json:
         raise click.exceptions.Exit(EXIT_NOT_DONE)
     raise FailedError(f"not done: {why}", EXIT_NOT_DONE)

@@ -20,15 +20,15 @@ from multipaxos.cli.parameters import (
     server_of,
     state_directory,
 )
-from multipaxos.cli.reaching import Reach, find_servers
 from multipaxos.cli.status import ask_all
+from multipaxos.cli.targets import Targets, find_servers
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config
+from multipaxos.runtime.operations.restore import beginning_path
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.base import SUFFIXES
 from multipaxos.runtime.storage.file_system import REAL_FILES
-from multipaxos.runtime.storage.restore import beginning_path
 
 ASKING_SECONDS = 2.0
 
@@ -113,8 +113,10 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
                 f"Server {other} was already given a backup: {given}. Only one server may have "
                 "one: remove that file first."
             )
-    reach = Reach(config=config, servers=find_servers(config, None), timeout_seconds=ASKING_SECONDS)
-    for other, status in ask_all(reach).items():
+    targets = Targets(
+        config=config, servers=find_servers(config, None), timeout_seconds=ASKING_SECONDS
+    )
+    for other, status in ask_all(targets).items():
         if not isinstance(status, ClientError) and status["chain"]:
             raise BadInputError(
                 f"Cluster {config.cluster} already has data, says server {other}. To go back to "

@@ -5,9 +5,9 @@ import click
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.failures import interruption_told
 from multipaxos.cli.members import force_explained, force_option
-from multipaxos.cli.reaching import Reach, client_options
 from multipaxos.cli.requests import tell
 from multipaxos.cli.status import ask_everybody
+from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError
 from multipaxos.trace import printable
 
@@ -19,7 +19,7 @@ DIGITS_MAX = 9
 @click.argument("words", metavar="[NAME VALUE]", nargs=-1)
 @force_option
 @client_options
-def rules(reach: Reach, change: str | None, words: tuple[str, ...], force: bool) -> None:
+def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: bool) -> None:
     """
     Show the rules of the chain: the settings that all servers must share.
 
@@ -31,29 +31,29 @@ def rules(reach: Reach, change: str | None, words: tuple[str, ...], force: bool)
     """
     match change, words:
         case None, ():
-            with reach.value(is_read=True) as value:
+            with targets.value(is_read=True) as value:
                 found = value.rules()
             width = max(map(len, found))
             lines = [f"{name.ljust(width)}  {number}" for name, number in found.items()]
-            tell(reach, "\n".join(lines), done="The rules were read", **found)
+            tell(targets, "\n".join(lines), done="The rules were read", **found)
         case "set", (name, text):
             if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
                 raise BadInputError(f'A rule is a whole number, not "{printable(text)}".')
             number = int(text)
             if name == "machine_version" and not force:
-                _check_versions(reach, number)
-            with reach.value() as value, interruption_told(), force_explained():
+                _check_versions(targets, number)
+            with targets.value() as value, interruption_told(), force_explained():
                 link = value.set_rule(name, number, force=force)
             said = f"{name} is {number} after link {link}"
-            tell(reach, f"done: {said}", done=said, link=link, name=name, value=number)
+            tell(targets, f"done: {said}", done=said, link=link, name=name, value=number)
         case _:
             typed = printable(" ".join([change or "", *words]))
             raise BadInputError(f"Use 'rules' or 'rules set NAME VALUE', not 'rules {typed}'.")
 
 
-def _check_versions(reach: Reach, version: int) -> None:
+def _check_versions(targets: Targets, version: int) -> None:
     """Refuse a *version* of the state machine that some server's program does not have."""
-    _, found = ask_everybody(reach)
+    _, found = ask_everybody(targets)
     lacking = [
         f"{uid} has only up to {status['machine_version']}"
         for uid, status in found.items()

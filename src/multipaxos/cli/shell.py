@@ -8,7 +8,7 @@ import click
 
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError, OutputLostError
 from multipaxos.cli.failures import error_as_json
-from multipaxos.cli.reaching import ClientCommand, Reach, client_options
+from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.text_file import decoded, standard_input
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @click.command(cls=ClientCommand, short_help="Type commands at a prompt, or pipe them in.")
 @client_options
-def shell(reach: Reach) -> None:
+def shell(targets: Targets) -> None:
     r"""
     Execute commands typed at a prompt, one per line.
 
@@ -36,8 +36,8 @@ def shell(reach: Reach) -> None:
     """
     from multipaxos.cli.shell_session import ShellSession
 
-    with reach.value() as value:
-        session = ShellSession(reach, value)
+    with targets.value() as value:
+        session = ShellSession(targets, value)
         if sys.stdin is not None and sys.stdin.isatty() and sys.stdout.isatty():
             from multipaxos.cli.shell_prompt import converse
 
@@ -69,7 +69,7 @@ def _run(session: "ShellSession", lines: Iterable[str]) -> int:
             raise
         except click.ClickException as error:
             code = error.exit_code
-            _tell(error, number, as_json=session.reach.as_json)
+            _tell(error, number, as_json=session.targets.as_json)
         first = first or code
         if code == EXIT_FAILED:
             # Later lines may depend on this one, and would time out, too.

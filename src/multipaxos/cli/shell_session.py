@@ -10,11 +10,11 @@ from rich.text import Text
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, EXIT_USAGE, BadInputError
 from multipaxos.cli.failures import NoResultError, failure_of
 from multipaxos.cli.output import open_console
-from multipaxos.cli.reaching import Reach
 from multipaxos.cli.requests import check_texts, chosen_of, keys_explained, tell
 from multipaxos.cli.results import result_lines
 from multipaxos.cli.shell_words import QuotingError, words_of
 from multipaxos.cli.status import ask_all, json_of, lines_of
+from multipaxos.cli.targets import Targets
 from multipaxos.cli.usages import usage_hint
 from multipaxos.cli.watch import print_changes
 from multipaxos.client import ClientError, Value
@@ -35,14 +35,14 @@ class EndOfShellError(Exception):
 
 class ShellSession:
     """
-    Executes lines on the *value* of the servers in *reach*.
+    Executes lines on the *value* of the servers in *targets*.
 
     State: the syntax of the commands, once it was needed.
     """
 
-    def __init__(self, reach: Reach, value: Value) -> None:
+    def __init__(self, targets: Targets, value: Value) -> None:
         """Print to standard output."""
-        self.reach = reach
+        self.targets = targets
         self.value = value
         self.console = open_console()
         self._own: Mapping[str, Callable[[Sequence[str]], int]] = {
@@ -56,7 +56,7 @@ class ShellSession:
     @cached_property
     def usages(self) -> dict[str, str]:
         """The syntax of each command, the state machine's and the shell's own."""
-        return {**self.reach.usages(), **OWN_USAGES}
+        return {**self.targets.usages(), **OWN_USAGES}
 
     def do(self, line: str) -> int:
         """
@@ -71,7 +71,7 @@ class ShellSession:
             raise BadInputError(str(error)) from error
         if not words:
             return 0
-        self.value.timeout_seconds = self.reach.timeout_seconds
+        self.value.timeout_seconds = self.targets.timeout_seconds
         name, *arguments = words
         own = self._own.get(name.lower())
         return self._execute(name.upper(), arguments) if own is None else own(arguments)
@@ -79,14 +79,14 @@ class ShellSession:
     # -- the state machine's -----------------------------------------------------------------------
 
     def _execute(self, name: str, arguments: Sequence[str]) -> int:
-        check_texts(self.reach, name, *arguments)
+        check_texts(self.targets, name, *arguments)
         try:
             chosen = chosen_of(self.value.execute(name, *arguments))
         except ClientError as error:
             raise self._explained(name, failure_of(error)) from error
-        if self.reach.as_json:
+        if self.targets.as_json:
             result = result_to_plain(chosen.result)
-            tell(self.reach, "", done="It was done", link=chosen.link, result=result)
+            tell(self.targets, "", done="It was done", link=chosen.link, result=result)
         else:
             self._show(result_lines(chosen.result), chosen.link)
         return EXIT_NOT_DONE if chosen.result is False else 0
@@ -124,8 +124,8 @@ class ShellSession:
 
     def _status(self, arguments: Sequence[str]) -> int:
         _refuse_surplus("status", arguments, 0)
-        found = ask_all(self.reach)
-        if self.reach.as_json:
+        found = ask_all(self.targets)
+        if self.targets.as_json:
             click.echo(json.dumps(json_of(found)))
         else:
             for line in lines_of(found, self.console.width):
@@ -135,11 +135,11 @@ class ShellSession:
 
     def _watch(self, arguments: Sequence[str]) -> int:
         _refuse_surplus("watch", arguments, 1)
-        check_texts(self.reach, *arguments)
+        check_texts(self.targets, *arguments)
         key = arguments[0] if arguments else None
         try:
             with keys_explained(self.value, key):
-                print_changes(self.value, key, reach=self.reach)
+                print_changes(self.value, key, targets=self.targets)
         except ClientError as error:
             raise failure_of(error, is_read=True) from error
         return 0

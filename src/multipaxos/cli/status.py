@@ -12,8 +12,8 @@ import click
 from rich.text import Text
 
 from multipaxos.cli.alarms import alarm_lines, alarms_of_cluster, split_of
+from multipaxos.cli.connections import as_addresses_say, read_via
 from multipaxos.cli.entry import EXIT_FAILED
-from multipaxos.cli.opening import as_addresses_say, read_via
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
     config_option,
@@ -22,7 +22,7 @@ from multipaxos.cli.parameters import (
     read_config,
     timeout_option,
 )
-from multipaxos.cli.reaching import Reach, Server, find_servers
+from multipaxos.cli.targets import Server, Targets, find_servers
 from multipaxos.client import Client, ClientError, Identity, OtherServerError
 from multipaxos.configuration.address import parse_address
 from multipaxos.machines.register import Register
@@ -63,8 +63,8 @@ def status(
     if uids:
         config = as_addresses_say(config, read_via(",".join(uids)))
     servers = find_servers(config, ",".join(uids) or None)
-    reach = Reach(config=config, servers=servers, timeout_seconds=timeout_seconds)
-    found = ask_all(reach) if uids else ask_everybody(reach)[1]
+    targets = Targets(config=config, servers=servers, timeout_seconds=timeout_seconds)
+    found = ask_all(targets) if uids else ask_everybody(targets)[1]
     if as_json:
         click.echo(json.dumps(json_of(found)))
     else:
@@ -75,40 +75,40 @@ def status(
         context.exit(EXIT_FAILED)
 
 
-def ask_everybody(reach: Reach) -> tuple[Reach, dict[str, dict[str, Any] | ClientError]]:
+def ask_everybody(targets: Targets) -> tuple[Targets, dict[str, dict[str, Any] | ClientError]]:
     """Return the statuses of all servers, also of members that the configuration lacks."""
-    found = ask_all(reach)
+    found = ask_all(targets)
     statuses = [each for each in found.values() if not isinstance(each, ClientError)]
     told = {}
     for status in sorted(statuses, key=lambda status: status["link"]):
         for member in status.get("members") or ():
             if member["client"] is not None:
                 where = parse_address(member["client"], member["uid"])
-                identity = Identity(reach.config.cluster, member["uid"])
+                identity = Identity(targets.config.cluster, member["uid"])
                 told[member["uid"]] = Server((where.host, where.port), identity)
-    others = {uid: server for uid, server in told.items() if server != reach.servers.get(uid)}
-    answers = ask_all(replace(reach, servers=others)) if others else {}
+    others = {uid: server for uid, server in told.items() if server != targets.servers.get(uid)}
+    answers = ask_all(replace(targets, servers=others)) if others else {}
     for uid, answer in answers.items():
         # The chain's address counts, unless only the configured one can be reached from here.
         if not (isinstance(answer, ClientError) and isinstance(found.get(uid), dict)):
             found[uid] = answer
-            reach = replace(reach, servers={**reach.servers, uid: others[uid]})
-    return reach, found
+            targets = replace(targets, servers={**targets.servers, uid: others[uid]})
+    return targets, found
 
 
-def ask_all(reach: Reach) -> dict[str, dict[str, Any] | ClientError]:
+def ask_all(targets: Targets) -> dict[str, dict[str, Any] | ClientError]:
     """Return each server's status or error by name; all are asked at once."""
 
     def ask(client: Client) -> dict[str, Any] | ClientError:
         try:
             with client:
-                return client.status(timeout_seconds=reach.timeout_seconds)
+                return client.status(timeout_seconds=targets.timeout_seconds)
         except ClientError as error:
             return error
 
-    clients = [reach.client(server) for server in reach.servers.values()]
+    clients = [targets.client(server) for server in targets.servers.values()]
     with ThreadPoolExecutor(max_workers=len(clients)) as threads:
-        return dict(zip(reach.servers, threads.map(ask, clients), strict=True))
+        return dict(zip(targets.servers, threads.map(ask, clients), strict=True))
 
 
 def json_of(found: Mapping[str, dict[str, Any] | ClientError]) -> dict[str, dict[str, Any]]:

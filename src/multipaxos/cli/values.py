@@ -10,7 +10,6 @@ import click
 
 from multipaxos.cli.entry import EXIT_USAGE, BadInputError
 from multipaxos.cli.failures import NoResultError
-from multipaxos.cli.reaching import ClientCommand, Reach, client_options
 from multipaxos.cli.requests import (
     ask,
     ask_about,
@@ -23,6 +22,7 @@ from multipaxos.cli.requests import (
     tell_done,
 )
 from multipaxos.cli.results import plain_lines, result_lines
+from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.cli.usages import usage_hint
 from multipaxos.client import calls
 from multipaxos.client.calls import StaleValue
@@ -34,7 +34,7 @@ from multipaxos.machines.values import result_to_plain
 @click.option("--nx", is_flag=True, help="Set the key only if it does not exist.")
 @click.option("--xx", is_flag=True, help="Set the key only if it exists.")
 @client_options
-def set(reach: Reach, arguments: tuple[str, ...], nx: bool, xx: bool) -> None:  # noqa: A001
+def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> None:  # noqa: A001
     """
     Set the value of KEY, or the one without a key.
 
@@ -53,15 +53,15 @@ def set(reach: Reach, arguments: tuple[str, ...], nx: bool, xx: bool) -> None:  
             key = arguments[0] if len(arguments) > 1 else None
         case _:
             raise refuse_count("set", "VALUE, or KEY and VALUE", arguments)
-    chosen = ask_about(reach, key, *calls.set_value(*arguments, nx=nx, xx=xx).command)
-    tell_done(reach, chosen, key, why_not="the key exists" if nx else "the key does not exist")
+    chosen = ask_about(targets, key, *calls.set_value(*arguments, nx=nx, xx=xx).command)
+    tell_done(targets, chosen, key, why_not="the key exists" if nx else "the key does not exist")
 
 
 @click.command(cls=ClientCommand, short_help="Read the value, or the value of a key.")
 @click.argument("key", required=False)
 @click.option("--stale", is_flag=True, help="Read what one server has, even if it is out of date.")
 @client_options
-def get(reach: Reach, key: str | None, stale: bool) -> None:
+def get(targets: Targets, key: str | None, stale: bool) -> None:
     """
     Read the value of KEY, or the one without a key.
 
@@ -76,21 +76,21 @@ def get(reach: Reach, key: str | None, stale: bool) -> None:
     code 1: no server answered in time.
     """
     if stale:
-        found = _read_stale(reach, key)
+        found = _read_stale(targets, key)
         fields = {"link": found.link, "key": key, "value": found.value}
-        server = reach.name_of(found.server)
-        _print(reach, found.value, {**fields, "stale": True, "server": server})
-        if not reach.as_json:
+        server = targets.name_of(found.server)
+        _print(targets, found.value, {**fields, "stale": True, "server": server})
+        if not targets.as_json:
             what = f"read from server {server}, as of link {found.link}"
             click.echo(f"stale: {what}; a newer value may exist", err=True)
         return
-    chosen = ask_about(reach, key, "GET", *_key_if_any(key), is_read=True)
-    _print(reach, chosen.result, {"link": chosen.link, "key": key, "value": chosen.result})
+    chosen = ask_about(targets, key, "GET", *_key_if_any(key), is_read=True)
+    _print(targets, chosen.result, {"link": chosen.link, "key": key, "value": chosen.result})
 
 
-def _read_stale(reach: Reach, key: str | None) -> StaleValue:
-    check_texts(reach, *_key_if_any(key))
-    with reach.value(is_read=True) as value, keys_explained(value, key):
+def _read_stale(targets: Targets, key: str | None) -> StaleValue:
+    check_texts(targets, *_key_if_any(key))
+    with targets.value(is_read=True) as value, keys_explained(value, key):
         return value.stale_get(*_key_if_any(key))
 
 
@@ -98,19 +98,19 @@ def _key_if_any(key: str | None) -> tuple[str, ...]:
     return () if key is None else (key,)
 
 
-def _print(reach: Reach, value: Any, fields: dict[str, Any]) -> None:
-    if value is None and not reach.as_json:
+def _print(targets: Targets, value: Any, fields: dict[str, Any]) -> None:
+    if value is None and not targets.as_json:
         absent = "no value has been set yet" if fields["key"] is None else None
         click.echo(absent or f"there is no key {quoted_key(fields['key'])}", err=True)
         return
-    tell(reach, "\n".join(plain_lines(value)), done="The value was read", **fields)
+    tell(targets, "\n".join(plain_lines(value)), done="The value was read", **fields)
 
 
 @click.command(cls=ClientCommand, short_help="Set the value if the current one is as expected.")
 @click.argument("arguments", metavar="[KEY] [EXPECTED] NEW", nargs=-1, required=True)
 @click.option("--absent", is_flag=True, help="Set NEW only if there is no value yet.")
 @client_options
-def cas(reach: Reach, arguments: tuple[str, ...], absent: bool) -> None:
+def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
     """
     Set the value, or the value of KEY, to NEW if it is EXPECTED: an atomic compare-and-set.
 
@@ -129,27 +129,30 @@ def cas(reach: Reach, arguments: tuple[str, ...], absent: bool) -> None:
         raise refuse_count(what, takes, arguments)
     key = arguments[0] if len(arguments) > count else None
     texts = (*arguments[:-1], None, arguments[-1]) if absent else arguments
-    chosen = ask_about(reach, key, *calls.compare_and_set(*texts).command)
+    chosen = ask_about(targets, key, *calls.compare_and_set(*texts).command)
     tell_done(
-        reach, chosen, key, why_not="there is a value" if absent else "the value is not as expected"
+        targets,
+        chosen,
+        key,
+        why_not="there is a value" if absent else "the value is not as expected",
     )
 
 
 @click.command(cls=ClientCommand, short_help="Delete keys.")
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
 @client_options
-def delete(reach: Reach, keys: tuple[str, ...]) -> None:
+def delete(targets: Targets, keys: tuple[str, ...]) -> None:
     """
     Delete KEYs, all in one step.
 
     Exit code 0: none of the keys exists any more; the output says how many existed. Exit code 1: no
     server answered, the servers refused, or the outcome is unknown; the message says which.
     """
-    chosen = ask_about(reach, keys[0], *calls.delete(*keys).command)
+    chosen = ask_about(targets, keys[0], *calls.delete(*keys).command)
     count = len(dict.fromkeys(keys))
     said = f"deleted {chosen.result} of {count} {'key' if count == 1 else 'keys'}"
     tell(
-        reach,
+        targets,
         f"{said}: link {chosen.link}",
         done=f"The keys were deleted, in link {chosen.link}",
         link=chosen.link,
@@ -162,7 +165,7 @@ def delete(reach: Reach, keys: tuple[str, ...]) -> None:
 @click.argument("command")
 @click.argument("arguments", metavar="[ARGUMENT]...", nargs=-1)
 @client_options
-def execute(reach: Reach, command: str, arguments: tuple[str, ...]) -> None:
+def execute(targets: Targets, command: str, arguments: tuple[str, ...]) -> None:
     """
     Execute any COMMAND of the servers' state machine, such as INCR, MGET, KEYS, or your own.
 
@@ -177,19 +180,19 @@ def execute(reach: Reach, command: str, arguments: tuple[str, ...]) -> None:
     """
     name = command.upper()
     try:
-        chosen = ask(reach, name, *arguments)
+        chosen = ask(targets, name, *arguments)
     except NoResultError as error:
         if error.kind != "command":
             raise
-        sentence = f"{error.message}{usage_hint(name, error.message, reach.usages())}"
+        sentence = f"{error.message}{usage_hint(name, error.message, targets.usages())}"
         raise NoResultError("command", sentence, EXIT_USAGE) from error
-    if chosen.result is not False or reach.as_json:
+    if chosen.result is not False or targets.as_json:
         tell(
-            reach,
+            targets,
             "\n".join(result_lines(chosen.result)),
             done=f"It was done, in link {chosen.link}",
             link=chosen.link,
             result=result_to_plain(chosen.result),
         )
     if chosen.result is False:
-        refuse_as_not_done(reach, f"its condition did not hold, as of link {chosen.link}")
+        refuse_as_not_done(targets, f"its condition did not hold, as of link {chosen.link}")

@@ -6,7 +6,7 @@ from threading import Event, Thread
 
 import click
 
-from multipaxos.cli.reaching import EXPLANATION_SECONDS_MAX, Reach
+from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
 from multipaxos.client import ClientError
 from multipaxos.trace import printable
 
@@ -16,14 +16,14 @@ NO_CHAIN = "no memory: waiting for "
 
 
 @contextmanager
-def wait_explained(reach: Reach) -> Iterator[None]:
+def wait_explained(targets: Targets) -> Iterator[None]:
     """If the block takes long, ask a server why, and tell the user on standard error."""
     is_done = Event()
 
     def explain() -> None:
-        if reach.as_json or is_done.wait(PATIENCE_SECONDS):
+        if targets.as_json or is_done.wait(PATIENCE_SECONDS):
             return
-        with suppress(ClientError, OSError), reach.client() as client:
+        with suppress(ClientError, OSError), targets.client() as client:
             status = client.status(timeout_seconds=EXPLANATION_SECONDS_MAX)
             sentence = _why_waiting(str(status.get("uid")), str(status.get("phase")))
             if sentence is not None and not is_done.is_set():

@@ -6,9 +6,9 @@ from itertools import count
 import click
 
 from multipaxos.cli.parameters import WholeNumber
-from multipaxos.cli.reaching import ClientCommand, Reach, client_options
 from multipaxos.cli.requests import check_texts, keys_explained, tell
 from multipaxos.cli.results import in_quotes
+from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client import Change, Value
 
 COUNT_MAX = 999_999_999
@@ -24,7 +24,7 @@ COUNT_MAX = 999_999_999
     help="Stop after N changes. Default: run until Ctrl+C.",
 )
 @client_options
-def watch(reach: Reach, key: str | None, count_max: int | None) -> None:
+def watch(targets: Targets, key: str | None, count_max: int | None) -> None:
     """
     Print each new value of KEY, or all new values.
 
@@ -36,28 +36,28 @@ def watch(reach: Reach, key: str | None, count_max: int | None) -> None:
     Exit code 0: N changes were printed. Exit code 130: Ctrl+C. Exit code 1: the watch could not
     start.
     """
-    check_texts(reach, *(() if key is None else (key,)))
-    with reach.value(is_read=True) as value, keys_explained(value, key):
-        print_changes(value, key, reach=reach, count_max=count_max)
+    check_texts(targets, *(() if key is None else (key,)))
+    with targets.value(is_read=True) as value, keys_explained(value, key):
+        print_changes(value, key, targets=targets, count_max=count_max)
 
 
 def print_changes(
-    value: Value, key: str | None, *, reach: Reach, count_max: int | None = None
+    value: Value, key: str | None, *, targets: Targets, count_max: int | None = None
 ) -> None:
     """Print the changes of *value* from now on, at most *count_max* if given."""
     with value.watch(key) as changes:
-        if not reach.as_json:
+        if not targets.as_json:
             what = "all changes" if key is None else f"changes of {in_quotes(key)}"
             end = "until Ctrl+C" if count_max is None else f"at most {count_max}"
             click.echo(f"watching {what}, {end}", err=True)
         for number, change in zip(count(1), changes, strict=False):
-            _print(change, reach)
+            _print(change, targets)
             if number == count_max:
                 return
 
 
-def _print(change: Change, reach: Reach) -> None:
-    if change.missed and not reach.as_json:
+def _print(change: Change, targets: Targets) -> None:
+    if change.missed and not targets.as_json:
         goes_on = (
             "the current value follows" if _has_value(change) else ("read again what you rely on")
         )
@@ -69,7 +69,7 @@ def _print(change: Change, reach: Reach) -> None:
         if not _has_value(change):
             return
     tell(
-        reach,
+        targets,
         _line_of(change),
         done=f"Link {change.link} has a change",
         link=change.link,

@@ -11,14 +11,15 @@ Every request has one of three outcomes: :class:`Chosen`, :class:`Refused` (it i
 never will be) or :class:`Unknown` (it may be in the chain, now or later). A network allows no
 stronger promise: a missing answer does not mean that nothing happened.
 
-Reading order: ``steps`` (the operations that the core asks a shell to perform), ``wire``,
-``addresses`` and ``servers``, ``fate`` (what is known about a request), ``talk`` and ``watching``
-(the core), ``calls`` (each method as a command and how to read its result); ``roster`` and
-``amending`` (the members, and how to change them); ``blocking`` and ``asynchronous`` (the shells),
-``opening`` and ``tls`` (their connections, where they are not plain), ``lanes``; ``sharing`` (how
-calls share requests), with ``thread_sharing`` and ``async_sharing``; ``async_methods``,
-``blocking_methods``, ``value``, ``async_value`` and ``mapping`` (the API); ``client`` makes a
-single attempt, for the command line.
+Reading order:
+
+1. The API: ``value`` and ``async_value``, with their methods in ``async_methods`` and ``calls``.
+2. The core, which decides but never waits: ``steps``, ``session``, ``request_state``, ``servers``,
+   ``watching`` and ``reconfiguration``.
+3. The shells, which perform its steps over sockets: ``blocking`` and ``asynchronous``.
+4. Many callers at once: ``pool`` and ``coalescing``.
+
+``client`` makes a single attempt, for the command line.
 
 The asyncio part is loaded on first use, so that other programs start quickly.
 """
@@ -43,7 +44,7 @@ from multipaxos.client.errors import (
     UnknownOutcomeError,
 )
 from multipaxos.client.mapping import ReplicatedDict
-from multipaxos.client.roster import Member
+from multipaxos.client.member_list import Member
 from multipaxos.client.servers import Identity
 from multipaxos.client.steps import Endpoint
 from multipaxos.client.value import Value, Watch, connect

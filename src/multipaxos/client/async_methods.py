@@ -9,10 +9,10 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, AnyStr, TypeVar
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client import amending, calls
-from multipaxos.client.amending import Amendment
+from multipaxos.client import calls, reconfiguration
 from multipaxos.client.calls import Argument, Call, Snapshot, Text
-from multipaxos.client.roster import Member, Roster, members_of, rules_of
+from multipaxos.client.member_list import Member, MemberList, members_of, rules_of
+from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.machines.patterns import literal
 
 A = TypeVar("A")
@@ -34,12 +34,12 @@ class AsyncMethods(ABC):
         """Return the outcome of any *command* as a value, even if it failed."""
 
     @abstractmethod
-    async def _roster(self) -> Roster:
+    async def _member_list(self) -> MemberList:
         """Return what one server knows about the members."""
 
     @abstractmethod
-    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
-        """Make the change *amendment*; return the link that holds it."""
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
+        """Make *change*; return the link that holds it."""
 
     async def _execute(self, command: Sequence[Argument]) -> Outcome:
         return await self.execute(*command)
@@ -254,7 +254,7 @@ class AsyncMethods(ABC):
 
         Raises CommandError if an older version founded the chain and some servers still run it.
         """
-        return members_of(await self._roster())
+        return members_of(await self._member_list())
 
     async def add_member(self, uid: str, *, peer: str, client: str, force: bool = False) -> int:
         """
@@ -265,8 +265,8 @@ class AsyncMethods(ABC):
         members answer to continue afterwards. *force* skips that check, and may leave the cluster
         unable to decide anything.
         """
-        amendment = amending.add(uid, peer=peer, client=client)
-        return await self._amend(amendment, force=force)
+        change = reconfiguration.add(uid, peer=peer, client=client)
+        return await self._reconfigure(change, force=force)
 
     async def remove_member(self, uid: str, *, force: bool = False) -> int:
         """
@@ -274,19 +274,19 @@ class AsyncMethods(ABC):
 
         Keep the server running until the next link is decided: until then it may be needed.
         """
-        return await self._amend(amending.remove(uid), force=force)
+        return await self._reconfigure(reconfiguration.remove(uid), force=force)
 
     async def replace_member(
         self, old: str, uid: str, *, peer: str, client: str, force: bool = False
     ) -> int:
         """Give the vote of *old* to *uid*, once that is ready; return the link of the change."""
-        amendment = amending.replace(old, uid, peer=peer, client=client)
-        return await self._amend(amendment, force=force)
+        change = reconfiguration.replace(old, uid, peer=peer, client=client)
+        return await self._reconfigure(change, force=force)
 
     async def rules(self) -> dict[str, int]:
         """Return the rules that all servers share, by name."""
-        return rules_of(await self._roster())
+        return rules_of(await self._member_list())
 
     async def set_rule(self, name: str, value: int, *, force: bool = False) -> int:
         """Change the rule *name* from the next link on; return the link that holds the change."""
-        return await self._amend(amending.set_rule(name, value), force=force)
+        return await self._reconfigure(reconfiguration.set_rule(name, value), force=force)

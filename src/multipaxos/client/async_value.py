@@ -9,19 +9,18 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import calls
-from multipaxos.client.amending import Amendment
+from multipaxos.client.async_coalescing import AsyncCoalescer, run
 from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.async_sharing import AsyncSharing, run
 from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_streams
 from multipaxos.client.calls import Argument, StaleValue, Text
-from multipaxos.client.connected import amend_through, roster
+from multipaxos.client.cluster import File, Where, find_cluster
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.lanes import Lane, Lanes
-from multipaxos.client.opening import File, Where, find_cluster
-from multipaxos.client.roster import Roster
+from multipaxos.client.member_list import MemberList
+from multipaxos.client.pool import Pool, Slot
+from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
 from multipaxos.client.servers import Identity, check_timeout
+from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps
-from multipaxos.client.talk import Talk
 from multipaxos.client.value import TIMEOUT_SECONDS
 from multipaxos.client.watching import Change, Watching, link_before
 from multipaxos.client.wire import pack
@@ -62,8 +61,8 @@ def connect_async(  # noqa: PLR0913 - as many as connect has
         from multipaxos.client.tls import opens_streams  # noqa: PLC0415 - most need no TLS
 
         open_streams = opens_streams(cluster.tls)
-    lanes = cluster.lanes(name, lambda: AsyncShell(open_streams, seconds=time.monotonic))
-    return Connecting(AsyncValue(lanes, timeout_seconds=check_timeout(timeout_seconds)))
+    pool = cluster.pool(name, lambda: AsyncShell(open_streams, seconds=time.monotonic))
+    return Connecting(AsyncValue(pool, timeout_seconds=check_timeout(timeout_seconds)))
 
 
 class Connecting:
@@ -99,11 +98,11 @@ class AsyncValue(AsyncMethods):
     If a task is cancelled during a call, the outcome is unknown.
     """
 
-    def __init__(self, lanes: Lanes[AsyncShell], *, timeout_seconds: float) -> None:
+    def __init__(self, pool: Pool[AsyncShell], *, timeout_seconds: float) -> None:
         """Start without a connection. Use :func:`connect_async`."""
         self.timeout_seconds = timeout_seconds
-        self._lanes = lanes
-        self._sharing = AsyncSharing(lanes)
+        self._pool = pool
+        self._coalescer = AsyncCoalescer(pool)
 
     # -- anything ----------------------------------------------------------------------------------
 
@@ -112,22 +111,25 @@ class AsyncValue(AsyncMethods):
         """Return the outcome of any *command* as a value, even if it failed."""
         texts = calls.as_texts(command)
         if timeout_seconds is None:
-            return calls.told(await self._sharing.execute(texts, self.timeout_seconds), command)
-        deadline = self._lanes.seconds() + check_timeout(timeout_seconds)
-        outcome = await run(self._lanes, lambda talk: talk.execute(texts, deadline=deadline))
+            return calls.told(await self._coalescer.execute(texts, self.timeout_seconds), command)
+        deadline = self._pool.seconds() + check_timeout(timeout_seconds)
+        outcome = await run(self._pool, lambda session: session.execute(texts, deadline=deadline))
         return calls.told(outcome, command)
 
     async def stale_get(self, *key: Text) -> StaleValue:
         """Return the value that one server has, without asking others: it may be out of date."""
         packed = pack("MULTIPAXOS", "STALE", *calls.as_texts(calls.stale_command(*key)))
         return calls.stale_value(
-            *await self._run(lambda talk, deadline: talk.question(packed, deadline=deadline)), key
+            *await self._run(lambda session, deadline: session.question(packed, deadline=deadline)),
+            key,
         )
 
     async def status(self) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
         packed = pack("MULTIPAXOS", "STATUS")
-        _, reply = await self._run(lambda talk, deadline: talk.question(packed, deadline=deadline))
+        _, reply = await self._run(
+            lambda session, deadline: session.question(packed, deadline=deadline)
+        )
         found: dict[str, Any] = json.loads(calls.text_of(reply))
         return found
 
@@ -149,7 +151,7 @@ class AsyncValue(AsyncMethods):
         'hello'
         """
         return AsyncWatch(
-            self._lanes,
+            self._pool,
             key=key,
             prefix=prefix,
             from_link=from_link,
@@ -158,7 +160,7 @@ class AsyncValue(AsyncMethods):
 
     async def meet(self) -> None:
         """Greet a server; raises NotReachableError if none answers, or another ClientError."""
-        await self._run(lambda talk, deadline: talk.meet(deadline=deadline))
+        await self._run(lambda session, deadline: session.meet(deadline=deadline))
 
     async def close(self) -> None:
         """
@@ -166,7 +168,7 @@ class AsyncValue(AsyncMethods):
 
         Requests already sent may still be done.
         """
-        self._lanes.close()
+        self._pool.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -177,18 +179,18 @@ class AsyncValue(AsyncMethods):
     # -- own affairs -------------------------------------------------------------------------------
 
     @override
-    async def _roster(self) -> Roster:
-        return await self._run(roster)
+    async def _member_list(self) -> MemberList:
+        return await self._run(member_list)
 
     @override
-    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         return await self._run(
-            lambda talk, deadline: amend_through(talk, deadline, amendment, force=force)
+            lambda session, deadline: reconfigure_through(session, deadline, change, force=force)
         )
 
-    async def _run(self, steps_of: Callable[[Talk, float], Steps[A]]) -> A:
-        deadline = self._lanes.seconds() + self.timeout_seconds
-        return await run(self._lanes, lambda talk: steps_of(talk, deadline))
+    async def _run(self, steps_of: Callable[[ClientSession, float], Steps[A]]) -> A:
+        deadline = self._pool.seconds() + self.timeout_seconds
+        return await run(self._pool, lambda session: steps_of(session, deadline))
 
 
 class AsyncWatch(AsyncIterator[Change]):
@@ -197,12 +199,12 @@ class AsyncWatch(AsyncIterator[Change]):
 
     One task iterates; any task may close it.
 
-    State: the watch's own lane, and its position, once it has started.
+    State: the watch's own slot, and its position, once it has started.
     """
 
     def __init__(
         self,
-        lanes: Lanes[AsyncShell],
+        pool: Pool[AsyncShell],
         *,
         key: Text | None,
         prefix: Text | None = None,
@@ -210,8 +212,8 @@ class AsyncWatch(AsyncIterator[Change]):
         timeout_seconds: float,
     ) -> None:
         """Start without a connection. Use :meth:`AsyncValue.watch`."""
-        self._lanes = lanes
-        self._lane: Lane[AsyncShell] = lanes.make()
+        self._pool = pool
+        self._slot: Slot[AsyncShell] = pool.make()
         self._key = key
         self._prefix = prefix
         self._from_link = from_link
@@ -223,13 +225,13 @@ class AsyncWatch(AsyncIterator[Change]):
         """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
         try:
             watching = await self._begin()
-            return await self._lane.shell.run(watching.next_change())
+            return await self._slot.shell.run(watching.next_change())
         except ClosedError:
             raise StopAsyncIteration from None
 
     async def close(self) -> None:
         """End the watch."""
-        self._lanes.drop(self._lane)
+        self._pool.drop(self._slot)
 
     async def __aenter__(self) -> Self:
         await self._begin()
@@ -240,12 +242,12 @@ class AsyncWatch(AsyncIterator[Change]):
 
     async def _begin(self) -> Watching:
         if self._watching is None:
-            talk = self._lane.talk
-            deadline = talk.seconds() + self._timeout_seconds
-            link = await self._lane.shell.run(
-                link_before(talk, self._key, self._from_link, deadline=deadline)
+            session = self._slot.session
+            deadline = session.seconds() + self._timeout_seconds
+            link = await self._slot.shell.run(
+                link_before(session, self._key, self._from_link, deadline=deadline)
             )
             self._watching = Watching(
-                talk, self._lanes.make_talk(), link=link, key=self._key, prefix=self._prefix
+                session, self._pool.make_session(), link=link, key=self._key, prefix=self._prefix
             )
         return self._watching

@@ -6,10 +6,10 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client.amending import Amendment
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.calls import Argument, Call, Text
-from multipaxos.client.roster import Roster
+from multipaxos.client.member_list import MemberList
+from multipaxos.client.reconfiguration import Reconfiguration
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -45,12 +45,12 @@ class BlockingMethods(ABC):
         """Return the outcome of any *command* as a value, even if it failed."""
 
     @abstractmethod
-    async def _roster(self) -> Roster:
+    async def _member_list(self) -> MemberList:
         """Return what one server knows about the members. It blocks."""
 
     @abstractmethod
-    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
-        """Make the change *amendment*; return the link that holds it. It blocks."""
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
+        """Make *change*; return the link that holds it. It blocks."""
 
     async def _execute(self, command: Sequence[Argument]) -> Outcome:
         return self.execute(*command)

@@ -19,8 +19,8 @@ from multipaxos.client.errors import (
     RefusedError,
 )
 from multipaxos.client.servers import Identity, Progress, Servers, check_client_id
+from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.steps import Endpoint, Pause, Send, Steps
-from multipaxos.client.talk import Talk, new_name
 from multipaxos.client.wire import Request, pack, refusal_of
 
 TIMEOUT_SECONDS = 5.0
@@ -65,7 +65,7 @@ class Client:
         gets no request: OtherServerError.
         """
         self._connect = connect
-        self._talk = Talk(
+        self._session = ClientSession(
             new_name("client") if client_id is None else check_client_id(client_id),
             Servers(servers),
             Progress(),
@@ -80,12 +80,12 @@ class Client:
     @property
     def client_id(self) -> str:
         """The name of this client in its requests."""
-        return self._talk.name
+        return self._session.name
 
     @property
     def sequence(self) -> int:
         """The number of its newest request."""
-        return self._talk.sequence
+        return self._session.sequence
 
     def propose(self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
         """Propose *value* and wait for its outcome. NotReachableError if nothing was sent."""
@@ -173,22 +173,22 @@ class Client:
         self, command_or_request: tuple[str, ...] | Request, timeout_seconds: float
     ) -> Steps[Outcome]:
         deadline = time.monotonic() + timeout_seconds
-        yield from self._talk.meet_first(deadline=deadline)
+        yield from self._session.meet_first(deadline=deadline)
         if isinstance(command_or_request, Request):
-            return (yield from self._talk.propose(command_or_request, deadline=deadline))
-        request = self._talk.make_request(command_or_request)
-        outcome = yield from self._talk.propose(request, deadline=deadline)
+            return (yield from self._session.propose(command_or_request, deadline=deadline))
+        request = self._session.make_request(command_or_request)
+        outcome = yield from self._session.propose(request, deadline=deadline)
         if outcome != NOT_PROPOSED:
             return outcome
-        request = yield from self._talk.make_request_anew(command_or_request, deadline=deadline)
-        return (yield from self._talk.propose(request, deadline=deadline))
+        request = yield from self._session.make_request_anew(command_or_request, deadline=deadline)
+        return (yield from self._session.propose(request, deadline=deadline))
 
     def _send(self, command: tuple[str, ...], timeout_seconds: float) -> Steps[Request]:
         deadline = time.monotonic() + timeout_seconds
-        yield from self._talk.meet_first(deadline=deadline)
-        request = self._talk.make_request(command)
+        yield from self._session.meet_first(deadline=deadline)
+        request = self._session.make_request(command)
         # Do not reuse this connection: its late reply would be taken for the next request's.
-        self._talk.server = None
+        self._session.server = None
         yield Send(request=request.packed(), deadline=deadline)
         return request
 
@@ -211,8 +211,8 @@ class Client:
         deadline = time.monotonic() + timeout_seconds
 
         def question() -> Steps[Any]:
-            yield from self._talk.meet_first(deadline=deadline)
-            return (yield from self._talk.ask(packed, deadline=deadline))
+            yield from self._session.meet_first(deadline=deadline)
+            return (yield from self._session.ask(packed, deadline=deadline))
 
         try:
             return self._shell.run(question())

@@ -42,7 +42,7 @@ class Servers:
     State: the *preferred* one, which is the first until it fails; the *learned* ones, which are
     members of the chain at other endpoints than the *given* ones; the name of that *chain*, one
     of its links, and the origins of the chains before it; the time to ask for the members again.
-    All lanes of a client share it, so each benefits from what the others found out.
+    All slots of a client share it, so each benefits from what the others found out.
     """
 
     def __init__(self, endpoints: Sequence[Endpoint]) -> None:

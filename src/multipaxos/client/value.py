@@ -10,19 +10,18 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client import calls
-from multipaxos.client.amending import Amendment
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, StaleValue, Text
-from multipaxos.client.connected import amend_through, roster
+from multipaxos.client.cluster import File, Where, find_cluster
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.lanes import Lane, Lanes
-from multipaxos.client.opening import File, Where, find_cluster
-from multipaxos.client.roster import Roster
+from multipaxos.client.member_list import MemberList
+from multipaxos.client.pool import Pool, Slot
+from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
 from multipaxos.client.servers import Identity, check_timeout
+from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps, cut_short
-from multipaxos.client.talk import Talk
-from multipaxos.client.thread_sharing import ThreadSharing, run
+from multipaxos.client.thread_coalescing import ThreadCoalescer, run
 from multipaxos.client.watching import Change, Watching, link_before
 from multipaxos.client.wire import pack
 
@@ -78,8 +77,8 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
         from multipaxos.client.tls import opens_sockets  # noqa: PLC0415 - most need no TLS
 
         open_socket = opens_sockets(cluster.tls)
-    lanes = cluster.lanes(name, lambda: BlockingShell(open_socket, seconds=time.monotonic))
-    value = Value(lanes, timeout_seconds=check_timeout(timeout_seconds))
+    pool = cluster.pool(name, lambda: BlockingShell(open_socket, seconds=time.monotonic))
+    value = Value(pool, timeout_seconds=check_timeout(timeout_seconds))
     try:
         value.meet()
     except BaseException:
@@ -105,14 +104,14 @@ class Value(BlockingMethods):
     If a program makes one request at a time, a later successful write settles an earlier unknown
     one: it either happened before, or never will.
 
-    State: the lanes for its requests.
+    State: the slots for its requests.
     """
 
-    def __init__(self, lanes: Lanes[BlockingShell], *, timeout_seconds: float) -> None:
+    def __init__(self, pool: Pool[BlockingShell], *, timeout_seconds: float) -> None:
         """Start without a connection. Use :func:`connect`."""
         self.timeout_seconds = timeout_seconds
-        self._lanes = lanes
-        self._sharing = ThreadSharing(lanes)
+        self._pool = pool
+        self._coalescer = ThreadCoalescer(pool)
 
     @override
     def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
@@ -135,9 +134,9 @@ class Value(BlockingMethods):
         """
         texts = calls.as_texts(command)
         if timeout_seconds is None:
-            return calls.told(self._sharing.execute(texts, self.timeout_seconds), command)
-        deadline = self._lanes.seconds() + check_timeout(timeout_seconds)
-        outcome = run(self._lanes, lambda talk: talk.execute(texts, deadline=deadline))
+            return calls.told(self._coalescer.execute(texts, self.timeout_seconds), command)
+        deadline = self._pool.seconds() + check_timeout(timeout_seconds)
+        outcome = run(self._pool, lambda session: session.execute(texts, deadline=deadline))
         return calls.told(outcome, command)
 
     def stale_get(self, *key: Text) -> StaleValue:
@@ -153,13 +152,13 @@ class Value(BlockingMethods):
         """
         packed = pack("MULTIPAXOS", "STALE", *calls.as_texts(calls.stale_command(*key)))
         return calls.stale_value(
-            *self._run(lambda talk, deadline: talk.question(packed, deadline=deadline)), key
+            *self._run(lambda session, deadline: session.question(packed, deadline=deadline)), key
         )
 
     def status(self) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
         packed = pack("MULTIPAXOS", "STATUS")
-        _, reply = self._run(lambda talk, deadline: talk.question(packed, deadline=deadline))
+        _, reply = self._run(lambda session, deadline: session.question(packed, deadline=deadline))
         found: dict[str, Any] = json.loads(calls.text_of(reply))
         return found
 
@@ -187,13 +186,13 @@ class Value(BlockingMethods):
         2 hello
         """
         link = self._run(
-            lambda talk, deadline: link_before(talk, key, from_link, deadline=deadline)
+            lambda session, deadline: link_before(session, key, from_link, deadline=deadline)
         )
-        return Watch(self._lanes, link=link, key=key, prefix=prefix)
+        return Watch(self._pool, link=link, key=key, prefix=prefix)
 
     def meet(self) -> None:
         """Greet a server; raises NotReachableError if none answers, or another ClientError."""
-        self._run(lambda talk, deadline: talk.meet(deadline=deadline))
+        self._run(lambda session, deadline: session.meet(deadline=deadline))
 
     def close(self) -> None:
         """
@@ -201,7 +200,7 @@ class Value(BlockingMethods):
 
         Requests already sent may still be done.
         """
-        self._lanes.close()
+        self._pool.close()
 
     def __enter__(self) -> Self:
         return self
@@ -212,18 +211,18 @@ class Value(BlockingMethods):
     # -- own affairs -------------------------------------------------------------------------------
 
     @override
-    async def _roster(self) -> Roster:
-        return self._run(roster)
+    async def _member_list(self) -> MemberList:
+        return self._run(member_list)
 
     @override
-    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         return self._run(
-            lambda talk, deadline: amend_through(talk, deadline, amendment, force=force)
+            lambda session, deadline: reconfigure_through(session, deadline, change, force=force)
         )
 
-    def _run(self, steps_of: Callable[[Talk, float], Steps[A]]) -> A:
-        deadline = self._lanes.seconds() + self.timeout_seconds
-        return run(self._lanes, lambda talk: steps_of(talk, deadline))
+    def _run(self, steps_of: Callable[[ClientSession, float], Steps[A]]) -> A:
+        deadline = self._pool.seconds() + self.timeout_seconds
+        return run(self._pool, lambda session: steps_of(session, deadline))
 
 
 class Watch(Iterator[Change]):
@@ -232,43 +231,43 @@ class Watch(Iterator[Change]):
 
     One thread iterates; any thread may close it.
 
-    State: the watch's own lane, and the position up to which changes were reported.
+    State: the watch's own slot, and the position up to which changes were reported.
     """
 
     def __init__(
         self,
-        lanes: Lanes[BlockingShell],
+        pool: Pool[BlockingShell],
         *,
         link: int,
         key: Text | None,
         prefix: Text | None = None,
     ) -> None:
         """Start after *link*. Use :meth:`Value.watch`."""
-        self._lanes = lanes
-        self._lane: Lane[BlockingShell] = lanes.make()
+        self._pool = pool
+        self._slot: Slot[BlockingShell] = pool.make()
         self._watching = Watching(
-            self._lane.talk, lanes.make_talk(), link=link, key=key, prefix=prefix
+            self._slot.session, pool.make_session(), link=link, key=key, prefix=prefix
         )
 
     @override
     def __next__(self) -> Change:
         """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
         try:
-            return self._lane.shell.run(self._watching.next_change())
+            return self._slot.shell.run(self._watching.next_change())
         except ClosedError:
             raise StopIteration from None
 
     def next(self, timeout_seconds: float | None = None) -> Change | None:
         """Return the next change, or None after *timeout_seconds*. ClosedError once closed."""
-        steps, seconds = self._watching.next_change(), self._lanes.seconds
+        steps, seconds = self._watching.next_change(), self._pool.seconds
         if timeout_seconds is None:
-            return self._lane.shell.run(steps)
+            return self._slot.shell.run(steps)
         deadline = seconds() + check_timeout(timeout_seconds)
-        return self._lane.shell.run(cut_short(steps, deadline=deadline, seconds=seconds))
+        return self._slot.shell.run(cut_short(steps, deadline=deadline, seconds=seconds))
 
     def close(self) -> None:
         """End the watch."""
-        self._lanes.drop(self._lane)
+        self._pool.drop(self._slot)
 
     def __enter__(self) -> Self:
         return self

@@ -20,8 +20,8 @@ from multipaxos.client.errors import (
     ProtocolError,
 )
 from multipaxos.client.servers import REST_SECONDS_MAX
+from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Close, Elsewhere, Endpoint, Pause, Receive, Steps
-from multipaxos.client.talk import Talk
 from multipaxos.client.wire import outcome_of, pack, text_or_none
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import as_given
@@ -59,7 +59,7 @@ class Change:
     missed: bool = False
 
 
-def newest_link(talk: Talk, key: Text | None, *, deadline: float) -> Steps[int]:
+def newest_link(session: ClientSession, key: Text | None, *, deadline: float) -> Steps[int]:
     """
     Return a link such that every change requested from now on comes after it.
 
@@ -69,7 +69,7 @@ def newest_link(talk: Talk, key: Text | None, *, deadline: float) -> Steps[int]:
     """
     # A dictionary has no value without a key.
     for command in (("GET",), ("DBSIZE",)) if key is None else (("GET", key),):
-        outcome = yield from talk.execute(as_texts(command), deadline=deadline)
+        outcome = yield from session.execute(as_texts(command), deadline=deadline)
         try:
             result_of(outcome)
         except CommandError:
@@ -80,15 +80,15 @@ def newest_link(talk: Talk, key: Text | None, *, deadline: float) -> Steps[int]:
             return outcome.link
     # A user's state machine may have neither command. Changes requested from now on are in no link
     # below the one in progress, but the first reported changes may be older.
-    return max(0, talk.progress.link - 1)
+    return max(0, session.progress.link - 1)
 
 
 def link_before(
-    talk: Talk, key: Text | None, from_link: int | None, *, deadline: float
+    session: ClientSession, key: Text | None, from_link: int | None, *, deadline: float
 ) -> Steps[int]:
     """Return the link after which a watch begins: before *from_link*, or else the newest."""
     if from_link is None:
-        return (yield from newest_link(talk, key, deadline=deadline))
+        return (yield from newest_link(session, key, deadline=deadline))
     return max(0, check_link(from_link) - 1)
 
 
@@ -109,26 +109,32 @@ class Watching:
     """
 
     def __init__(
-        self, talk: Talk, scout: Talk, *, link: int, key: Text | None, prefix: Text | None = None
+        self,
+        session: ClientSession,
+        scout: ClientSession,
+        *,
+        link: int,
+        key: Text | None,
+        prefix: Text | None = None,
     ) -> None:
         """
         Start after *link*, without a connection.
 
-        *talk* is for the watch alone; *scout* asks the other servers over separate connections.
+        *session* is for the watch alone; *scout* asks the other servers over separate connections.
         """
         self.link = link
         self.index = END_OF_LINK
         self.source: Endpoint | None = None
-        self._talk = talk
+        self._session = session
         self._scout = scout
         self._key = None if key is None else as_texts([key])[0]
         self._is_in_bytes = isinstance(prefix if key is None else key, bytes)
         self._what: tuple[str, ...] = () if self._key is None else (self._key,)
         if prefix is not None:
             self._what = ("PREFIX", as_texts([prefix])[0])
-        self._candidate = talk.servers.from_preferred()[0]
+        self._candidate = session.servers.from_preferred()[0]
         self._scouted = self._candidate
-        self._setbacks = talk.progress.setbacks
+        self._setbacks = session.progress.setbacks
         self._goal = 0
         self._goal_since = 0.0
         self._scout_at = 0.0
@@ -147,7 +153,7 @@ class Watching:
     def _listen(self) -> Steps[Change | None]:
         change = None
         try:
-            push = yield Receive(deadline=self._talk.seconds() + SILENCE_SECONDS_MAX)
+            push = yield Receive(deadline=self._session.seconds() + SILENCE_SECONDS_MAX)
             match push:
                 case [b"change", int(link), int(index), key, bytes(value)]:
                     told = as_given(json.loads(value))
@@ -172,9 +178,9 @@ class Watching:
         return Change(link=link, index=index, key=key, value=value)
 
     def _leave(self, successor: Endpoint | None = None) -> Steps[None]:
-        self._candidate = successor or self._talk.servers.after(self.source)
+        self._candidate = successor or self._session.servers.after(self.source)
         self.source = None
-        self._talk.server = None
+        self._session.server = None
         yield Close()
 
     # -- whether it keeps up -----------------------------------------------------------------------
@@ -182,8 +188,8 @@ class Watching:
     def _check_progress(self, link: int) -> Steps[None]:
         """Leave the source, which is at *link*, if another server has been ahead for too long."""
         assert self.source is not None, "the watch has a source"
-        now = self._talk.seconds()
-        newest = self._talk.progress
+        now = self._session.seconds()
+        newest = self._session.progress
         newest.hear(link, self.source)
         if link >= self._goal:
             self._goal, self._goal_since = newest.link, now
@@ -191,8 +197,8 @@ class Watching:
             yield from self._leave(newest.server)
 
     def _look_around(self) -> Steps[None]:
-        now = self._talk.seconds()
-        servers = self._talk.servers
+        now = self._session.seconds()
+        servers = self._session.servers
         if self.source is None or now < self._scout_at:
             return
         # Even a single known server may by now know others.
@@ -207,7 +213,7 @@ class Watching:
     def _ask_for_progress(self, server: Endpoint) -> Steps[None]:
         self._scout.server = None
         try:
-            # All talks of this client share the progress that it reports.
+            # All sessions of this client share the progress that it reports.
             yield from self._scout.attend(
                 server, deadline=self._scout.seconds() + SCOUT_SECONDS_MAX
             )
@@ -218,7 +224,7 @@ class Watching:
 
     def _subscribe(self) -> Steps[Change | None]:
         """Find a source; or return the current value, if no server has all changes any more."""
-        servers = self._talk.servers
+        servers = self._session.servers
         lacking: dict[Endpoint, float] = {}
         for number in count(1):
             server = self._candidate
@@ -227,7 +233,7 @@ class Watching:
                 self._begin(server)
                 return None
             if has_all is False:
-                lacking.setdefault(server, self._talk.seconds())
+                lacking.setdefault(server, self._session.seconds())
                 change = (yield from self._skip()) if self._is_hopeless(lacking) else None
                 if change is not None:
                     return change
@@ -237,28 +243,28 @@ class Watching:
         raise AssertionError("count() never ends")
 
     def _begin(self, source: Endpoint) -> None:
-        now = self._talk.seconds()
+        now = self._session.seconds()
         self.source = source
         self._goal, self._goal_since = 0, now
         self._scout_at = now + SCOUT_SECONDS
 
     def _is_hopeless(self, lacking: Mapping[Endpoint, float]) -> bool:
         """Tell whether all servers lack changes, or the others were unreachable for too long."""
-        if len(lacking) == len(self._talk.servers.endpoints):
+        if len(lacking) == len(self._session.servers.endpoints):
             return True
-        return self._talk.seconds() - min(lacking.values()) > GAP_SECONDS_MAX
+        return self._session.seconds() - min(lacking.values()) > GAP_SECONDS_MAX
 
     def _ask_to_watch(self, server: Endpoint) -> Steps[bool | None]:
         """Return whether *server* has all changes from here on; None if it gave no answer."""
-        talk = self._talk
-        deadline = talk.seconds() + SUBSCRIBE_SECONDS_MAX
+        session = self._session
+        deadline = session.seconds() + SUBSCRIBE_SECONDS_MAX
         try:
-            yield from talk.attend(server, deadline=deadline)
-            if self._setbacks != talk.progress.setbacks:
+            yield from session.attend(server, deadline=deadline)
+            if self._setbacks != session.progress.setbacks:
                 # The position means nothing in the new chain. Servers report a gap after link 0.
-                self._setbacks, self.link, self.index = talk.progress.setbacks, 0, END_OF_LINK
+                self._setbacks, self.link, self.index = session.progress.setbacks, 0, END_OF_LINK
             packed = pack("MULTIPAXOS", "WATCH", self.link, self.index, *self._what)
-            reply = yield from talk.ask(packed, deadline=deadline)
+            reply = yield from session.ask(packed, deadline=deadline)
         except (NoReplyError, NotReachableError, ProtocolError, OtherServerError):
             # The wrong server at an address counts as no answer.
             return None
@@ -285,10 +291,10 @@ class Watching:
 
     def _newest_link(self) -> Steps[int | None]:
         """Return the newest link of the connected server, if there is no single value to read."""
-        talk = self._talk
+        session = self._session
         try:
-            reply = yield from talk.ask(
-                pack("MULTIPAXOS", "STATUS"), deadline=talk.seconds() + SUBSCRIBE_SECONDS_MAX
+            reply = yield from session.ask(
+                pack("MULTIPAXOS", "STATUS"), deadline=session.seconds() + SUBSCRIBE_SECONDS_MAX
             )
         except (NoReplyError, NotReachableError, ProtocolError):
             return None
@@ -296,11 +302,11 @@ class Watching:
         return link if isinstance(link, int) else None
 
     def _read(self, command: tuple[str, ...]) -> Steps[Chosen | None]:
-        talk = self._talk
+        session = self._session
         try:
-            reply = yield from talk.ask(
+            reply = yield from session.ask(
                 pack("MULTIPAXOS", "STALE", *command),
-                deadline=talk.seconds() + SUBSCRIBE_SECONDS_MAX,
+                deadline=session.seconds() + SUBSCRIBE_SECONDS_MAX,
             )
             outcome = outcome_of(reply)
         except (NoReplyError, NotReachableError, ProtocolError):

@@ -1,7 +1,7 @@
 """
 A server embedded in your program; see :class:`ReplicatedValue` and its blocking form.
 
-Read it in this order: replicated_value, surroundings, local_watch, own, blocking.
+Read it in this order: replicated_value, event_loop, local_watch, local_members, blocking.
 """
 
 from multipaxos.system.platforms import why_no_servers
@@ -10,7 +10,7 @@ if _why := why_no_servers():
     raise ImportError(f"ReplicatedValue does not work on this system: {_why}")
 
 from multipaxos.embedding.blocking import BlockingReplicatedValue
+from multipaxos.embedding.event_loop import NotRunningError
 from multipaxos.embedding.replicated_value import ReplicatedValue
-from multipaxos.embedding.surroundings import NotRunningError
 
 __all__ = ["BlockingReplicatedValue", "NotRunningError", "ReplicatedValue"]

@@ -10,13 +10,13 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.client import Change, ClosedError, StaleValue, UnknownOutcomeError
-from multipaxos.client.amending import Amendment
 from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, Text
-from multipaxos.client.roster import Roster
+from multipaxos.client.member_list import MemberList
+from multipaxos.client.reconfiguration import Reconfiguration
+from multipaxos.embedding.event_loop import NotRunningError, close_reactors
 from multipaxos.embedding.local_watch import LocalWatch
 from multipaxos.embedding.replicated_value import ReplicatedValue
-from multipaxos.embedding.surroundings import NotRunningError, close_reactors
 from multipaxos.runtime.options import NotStartedError
 from multipaxos.system.forking import tell_after_fork
 
@@ -113,12 +113,12 @@ class BlockingReplicatedValue(BlockingMethods):
         return BlockingWatch(self._run(begin), self._running())
 
     @override
-    async def _roster(self) -> Roster:
-        return self._run(self._value._roster)  # noqa: SLF001 - the same method, on its thread
+    async def _member_list(self) -> MemberList:
+        return self._run(self._value._member_list)  # noqa: SLF001 - the same method, on its thread
 
     @override
-    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
-        return self._run(lambda: self._value._amend(amendment, force=force))  # noqa: SLF001
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
+        return self._run(lambda: self._value._reconfigure(change, force=force))  # noqa: SLF001
 
     @property
     def _uid(self) -> str:

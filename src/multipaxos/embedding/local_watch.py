@@ -11,7 +11,7 @@ from multipaxos.chain.effects import Changes
 from multipaxos.client import Change
 from multipaxos.client.calls import Text, as_texts, in_bytes
 from multipaxos.client.watching import check_link
-from multipaxos.embedding.surroundings import Promise, Surroundings
+from multipaxos.embedding.event_loop import EventLoop, Promise
 from multipaxos.machines.texts import as_given, text_from
 from multipaxos.runtime.node.change_log import (
     END_OF_LINK,
@@ -33,14 +33,14 @@ class LocalWatch(AsyncIterator[Change]):
     def __init__(
         self,
         server: Server,
-        surroundings: Surroundings,
+        event_loop: EventLoop,
         key: Text | None,
         prefix: Text | None = None,
         from_link: int | None = None,
     ) -> None:
         """Begin with the next change, or with those of *from_link*."""
         self._server = server
-        self._surroundings = surroundings
+        self._event_loop = event_loop
         self._key = None if key is None else text_from(*as_texts([key]))
         self._prefix = "" if prefix is None else text_from(*as_texts([prefix]))
         self._is_in_bytes = isinstance(prefix if key is None else key, bytes)
@@ -99,7 +99,7 @@ class LocalWatch(AsyncIterator[Change]):
             ]
 
     async def _woken(self) -> None:
-        promise = self._promise = self._surroundings.promise()
+        promise = self._promise = self._event_loop.promise()
         self._log.wake(self, lambda _: promise.keep(None))
         try:
             await promise

@@ -13,18 +13,18 @@ from typing_extensions import override
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
-from multipaxos.client.amending import Amendment, amend
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.calls import Argument, Text, as_texts, in_bytes, result_of, stale_command
-from multipaxos.client.fate import BUSY
 from multipaxos.client.following import follow_async
-from multipaxos.client.roster import Roster, read_roster
+from multipaxos.client.member_list import MemberList, read_member_list
+from multipaxos.client.reconfiguration import Reconfiguration, reconfigure
+from multipaxos.client.request_state import BUSY
 from multipaxos.client.servers import check_timeout
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX
+from multipaxos.embedding.event_loop import EventLoop, NotRunningError
+from multipaxos.embedding.local_members import LocalMembers
 from multipaxos.embedding.local_watch import LocalWatch, told
-from multipaxos.embedding.own import Own
-from multipaxos.embedding.surroundings import NotRunningError, Surroundings
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import as_given, text_from
@@ -121,7 +121,7 @@ class ReplicatedValue(AsyncMethods):
         self._on_change = on_change
         self._on_halt = on_halt
         self._given_reactor = reactor
-        self._surroundings: Surroundings | None = None
+        self._event_loop: EventLoop | None = None
         self._stop_reason = "it was not started"
         self._free_names: list[RequestID] = []
         self._open: dict[RequestID, Callable[[Outcome], None]] = {}
@@ -140,10 +140,10 @@ class ReplicatedValue(AsyncMethods):
         """
         if self.server is not None:
             raise NotStartedError(f"server {self.options.uid} is already running in this program")
-        surroundings = self._surroundings = Surroundings(self._given_reactor)
+        event_loop = self._event_loop = EventLoop(self._given_reactor)
         server = build_server(
             self.options,
-            reactor=surroundings.reactor,
+            reactor=event_loop.reactor,
             sinks=self._open_sinks(),
             on_halt=self._halted,
             tell=lambda notice: _log.warning("server %s: %s", self.options.uid, notice),
@@ -163,7 +163,7 @@ class ReplicatedValue(AsyncMethods):
             self.server = None
             server.stop()
             raise
-        opened = surroundings.promise()
+        opened = event_loop.promise()
         server.when_open(lambda: opened.keep(None))
         await opened
 
@@ -175,29 +175,29 @@ class ReplicatedValue(AsyncMethods):
         NotRunningError if this server stops.
         """
         while True:
-            server, surroundings = self._running()
+            server, event_loop = self._running()
             seconds = self.timeout_seconds
             deadline = server.clock.seconds() + seconds
             if isinstance(await self._ask(self._take_name(), LOOK, deadline, seconds), Chosen):
                 return
-            await surroundings.sleep(PAUSE_SECONDS_MAX)
+            await event_loop.sleep(PAUSE_SECONDS_MAX)
 
     async def stop(self) -> None:
         """Stop the server. Its saved state stays; open requests have an unknown outcome."""
-        if self._surroundings is not None:
-            self._surroundings.check_thread()
+        if self._event_loop is not None:
+            self._event_loop.check_thread()
             if self.server is not None:
                 self.server.driver.run(self.server.replica.prepare_to_stop)
             self._end("it was stopped")
             # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
-            await self._surroundings.sleep(0)
+            await self._event_loop.sleep(0)
 
     def after_fork(self) -> None:
         """Leave the server to the parent: two under one uid would break each other's promises."""
-        if self.server is not None and self._surroundings is not None:
-            self._surroundings.let_go()
+        if self.server is not None and self._event_loop is not None:
+            self._event_loop.let_go()
             # Keep a reference: a forked process must not close a database that it did not open.
-            self._parent_server, self.server, self._surroundings = self.server, None, None
+            self._parent_server, self.server, self._event_loop = self.server, None, None
             self._stop_reason = "it runs in the process that this one was forked from"
         self._free_names.clear()
         self._open.clear()
@@ -226,7 +226,7 @@ class ReplicatedValue(AsyncMethods):
         """
         if not all(isinstance(text, str) for text in as_texts(command)):
             raise TypeError("a command is made of texts or bytes, or numbers")
-        server, surroundings = self._running()
+        server, event_loop = self._running()
         try:
             texts = _texts_from(command)
         except UnicodeEncodeError:
@@ -248,7 +248,7 @@ class ReplicatedValue(AsyncMethods):
                 break
             if server.clock.seconds() >= deadline or not self.is_running:
                 break
-            await surroundings.sleep(SystemRandom().uniform(0, PAUSE_SECONDS_MAX))
+            await event_loop.sleep(SystemRandom().uniform(0, PAUSE_SECONDS_MAX))
         if not isinstance(outcome, Unknown):
             # Reuse a name only after its request is settled: a later one would supersede it.
             self._free_names.append(request_id)
@@ -284,21 +284,21 @@ class ReplicatedValue(AsyncMethods):
 
         If this server skips links in a catch-up, one Change reports that some were *missed*.
         """
-        server, surroundings = self._running()
-        return LocalWatch(server, surroundings, key, prefix, from_link)
+        server, event_loop = self._running()
+        return LocalWatch(server, event_loop, key, prefix, from_link)
 
     # -- internals ---------------------------------------------------------------------------------
 
     @override
-    async def _roster(self) -> Roster:
+    async def _member_list(self) -> MemberList:
         server, _ = self._running()
-        return read_roster(server.members(asks_around=False))
+        return read_member_list(server.members(asks_around=False))
 
     @override
-    async def _amend(self, amendment: Amendment, *, force: bool) -> int:
-        own = Own(*self._running(), self.execute)
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
+        own = LocalMembers(*self._running(), self.execute)
         patience_seconds = self.timeout_seconds / 2
-        steps = amend(own, amendment, force=force, patience_seconds=patience_seconds)
+        steps = reconfigure(own, change, force=force, patience_seconds=patience_seconds)
         return await follow_async(steps, lambda step: step)
 
     def _open_sinks(self) -> list[Sink]:
@@ -308,11 +308,11 @@ class ReplicatedValue(AsyncMethods):
         except OSError as error:
             raise NotStartedError(f"cannot write the trace to {path}: {error.strerror}") from error
 
-    def _running(self) -> tuple[Server, Surroundings]:
-        if self.server is None or self._surroundings is None or self.server.driver.halted:
+    def _running(self) -> tuple[Server, EventLoop]:
+        if self.server is None or self._event_loop is None or self.server.driver.halted:
             raise NotRunningError(f"server {self.options.uid} is not running: {self._stop_reason}")
-        self._surroundings.check_thread()
-        return self.server, self._surroundings
+        self._event_loop.check_thread()
+        return self.server, self._event_loop
 
     def _take_name(self) -> RequestID:
         if not self._free_names:
@@ -323,13 +323,13 @@ class ReplicatedValue(AsyncMethods):
     async def _ask(
         self, request_id: RequestID, command: Command, deadline: float, seconds: float
     ) -> Outcome:
-        server, surroundings = self._running()
-        promise = surroundings.promise()
+        server, event_loop = self._running()
+        promise = event_loop.promise()
         server.submit(request_id, command, promise.keep)
         self._open[request_id] = promise.keep
         late = Unknown(reason=f"no answer within {seconds:g} seconds")
         seconds_left = max(0.0, deadline - server.clock.seconds())
-        timer = surroundings.later(seconds_left, lambda: promise.keep(late))
+        timer = event_loop.later(seconds_left, lambda: promise.keep(late))
         try:
             outcome: Outcome = await promise
         finally:
@@ -342,10 +342,10 @@ class ReplicatedValue(AsyncMethods):
 
     def _changed(self, changes: Changes) -> None:
         # Defer the callback: an exception in it must not break the driver's current event.
-        if self._on_change is None or self.server is None or self._surroundings is None:
+        if self._on_change is None or self.server is None or self._event_loop is None:
             return
         if not self._undelivered:
-            self._surroundings.later(0, self._deliver_changes)
+            self._event_loop.later(0, self._deliver_changes)
         self._undelivered.extend(told(changes, self.server))
 
     def _deliver_changes(self) -> None:
@@ -356,17 +356,17 @@ class ReplicatedValue(AsyncMethods):
                 self._on_change(change)
             except BaseException:
                 # The loop reports the exception; deliver the rest in its next turn.
-                if len(self._undelivered) > 1 and self._surroundings is not None:
-                    self._surroundings.later(0, self._deliver_changes)
+                if len(self._undelivered) > 1 and self._event_loop is not None:
+                    self._event_loop.later(0, self._deliver_changes)
                 raise
             finally:
                 self._undelivered.popleft()
 
     def _halted(self, reason: str) -> None:
         # Defer it: the driver is in the middle of the event that stops it.
-        assert self._surroundings is not None, "it was started before it stops"
+        assert self._event_loop is not None, "it was started before it stops"
         self._stop_reason = reason
-        self._surroundings.later(0, lambda: self._end_halted(reason))
+        self._event_loop.later(0, lambda: self._end_halted(reason))
 
     def _end_halted(self, reason: str) -> None:
         self._end(reason)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 from multipaxos.chain.links import Chosen
 from multipaxos.client.calls import result_of
 from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
-from multipaxos.client.fate import BUSY, SENT_AWAY
+from multipaxos.client.request_state import BUSY, SENT_AWAY
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.pipelines import pack_transaction
 from multipaxos.machines.state_machine import Command

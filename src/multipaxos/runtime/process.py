@@ -22,7 +22,6 @@ from multipaxos.runtime.loop.garbage_collection import Collector
 from multipaxos.runtime.loop.lean_reactor import import_reactor
 from multipaxos.runtime.loop.timers import make_count
 from multipaxos.runtime.node import status
-from multipaxos.runtime.node.memory import OUT_OF_MEMORY
 from multipaxos.runtime.operations.configuration_drift import differences
 from multipaxos.runtime.operations.json_log import (
     MESSAGE,
@@ -40,6 +39,7 @@ from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX
 from multipaxos.runtime.server import Server
+from multipaxos.system.memory import OUT_OF_MEMORY
 from multipaxos.trace import ConsoleSink, FileSink, Sink
 from multipaxos.trace.colours import WAITS_STYLE
 from multipaxos.trace.console import more_with_verbose, stack_lines

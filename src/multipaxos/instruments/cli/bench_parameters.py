@@ -9,8 +9,8 @@ from typing import Any
 import click
 from typing_extensions import override
 
+from multipaxos.cli.connections import read_via
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.opening import read_via
 from multipaxos.cli.parameters import WholeNumber, bad_config_refused
 from multipaxos.client.addresses import Addresses
 from multipaxos.configuration.address import parse_address

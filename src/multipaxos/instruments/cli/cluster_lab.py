@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from multipaxos.cli.output import open_console
-from multipaxos.cli.reaching import Reach, find_servers
+from multipaxos.cli.targets import Targets, find_servers
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.lab_page import open_lab
@@ -140,7 +140,7 @@ class _Children:
     # -- own affairs -------------------------------------------------------------------------------
 
     def _set(self, uid: str, value: str) -> str:
-        reach = Reach(
+        targets = Targets(
             config=self._config,
             servers=find_servers(self._config, uid),
             timeout_seconds=ASK_SECONDS_MAX,
@@ -148,7 +148,7 @@ class _Children:
         words = value.split(maxsplit=1) if self._has_keys else [value]
         began = time.monotonic()
         try:
-            with reach.value() as replicated:
+            with targets.value() as replicated:
                 replicated.set(*words)
         except (ClientError, TypeError, click.ClickException) as error:
             return str(error)

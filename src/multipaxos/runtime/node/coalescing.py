@@ -1,5 +1,5 @@
 """
-Joint requests: commands of several clients go through the chain as one request.
+Coalesced requests: commands of several clients go through the chain as one request.
 
 They share its overhead: an id, a session, a place in the queue, a part of a message. A client that
 gives its request an id may retry under that id, so such requests go alone.
@@ -25,14 +25,14 @@ class Coalescer(Generic[K]):
     """
     Joins commands, each of which has a key that says who asked.
 
-    State: the commands that *wait*; the joint requests *under way*, each with its commands and the
-    keys of those who gave up; and the ids that are free for the next ones.
+    State: the commands that *wait*; the coalesced requests *under way*, each with its commands and
+    the keys of those who gave up; and the ids that are free for the next ones.
     """
 
     def __init__(
         self, machine: StateMachine, tell: Callable[[dict[K, Command], Outcome], None]
     ) -> None:
-        """Join commands of *machine*; *tell* gets those of a joint request with its outcome."""
+        """Join commands of *machine*; *tell* gets those of a coalesced request with its outcome."""
         self.waits: dict[K, Command] = {}
         self._machine = machine
         self._tell = tell
@@ -58,7 +58,7 @@ class Coalescer(Generic[K]):
             yield joint, each[0] if len(each) == 1 else pipelines.pack(each, reads=are_reads), None
 
     def answer(self, request_id: RequestID, outcome: Outcome) -> bool:
-        """Tell the *outcome* of a joint request; return False if *request_id* is not one."""
+        """Tell the *outcome* of a coalesced request; return False if *request_id* is not one."""
         joined = self._under_way.pop(request_id, None)
         if joined is None:
             return False
@@ -70,7 +70,7 @@ class Coalescer(Generic[K]):
         """
         Return the command of a client that gives up; None if it has none here.
 
-        A joint request that nobody waits for any more is given to *withdraw*.
+        A coalesced request that nobody waits for any more is given to *withdraw*.
         """
         for joint, (commands, gone) in self._under_way.items():
             if key in commands:

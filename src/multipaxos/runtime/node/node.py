@@ -26,7 +26,6 @@ from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.clock_rates import ASK_SECONDS
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.majority import CannotGoOnError, Majority
-from multipaxos.runtime.node.memory import OUT_OF_MEMORY
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.role import Role, role_of
 from multipaxos.runtime.node.status import Addresses
@@ -40,6 +39,7 @@ from multipaxos.runtime.peers.readiness import Position, why_not_ready
 from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.speed.express import Express
 from multipaxos.system.clock import clock_name, wall_milliseconds
+from multipaxos.system.memory import OUT_OF_MEMORY
 from multipaxos.trace import TraceObserver
 from multipaxos.trace.quorums import told_quorums
 

@@ -19,7 +19,7 @@ from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
 from multipaxos.runtime.node.long_reads import LongReads
-from multipaxos.runtime.node.memory import Headroom, memory_bytes
+from multipaxos.system.memory import Headroom, memory_bytes
 from multipaxos.trace import TraceObserver
 
 K = TypeVar("K")
@@ -45,8 +45,8 @@ class Requests:
     Hands what arrives in one turn of the reactor to the protocol, as one event.
 
     State: who is *waiting* for the outcome of which request; the requests *gathered* for the next
-    event, and those *held* back; the *sources* of joint requests; whether a hand-over *is planned*;
-    and the *traced* requests that have not returned.
+    event, and those *held* back; the *sources* of coalesced requests; whether a hand-over *is
+    planned*; and the *traced* requests that have not returned.
     """
 
     driver: Driver
@@ -68,7 +68,7 @@ class Requests:
         Serve *replica*.
 
         A server that *is plain* proposes each request by itself. The *trace* gets requests as
-        the protocol does, so a joint request is one call.
+        the protocol does, so a coalesced request is one call.
         """
         self.headroom = Headroom(memory_bytes())
         self._replica = replica
@@ -80,8 +80,8 @@ class Requests:
         self._gathered: list[_Request] = []
         self._held: list[_Request] = []
         self._is_plain = is_plain
-        self._joint = Coalescer(inner(replica.newest_machine), self._tell_each)
-        self._sources: list[Coalescer[Any]] = [] if is_plain else [self._joint]
+        self._coalescer = Coalescer(inner(replica.newest_machine), self._tell_each)
+        self._sources: list[Coalescer[Any]] = [] if is_plain else [self._coalescer]
         self._is_planned = False
         self.long_reads = LongReads(replica, self, slices, clock, change_log)
 
@@ -116,13 +116,13 @@ class Requests:
             self._tell(request_id, outcome)
             return
         if may_join and not self._is_plain:
-            self._joint.waits[request_id] = command
+            self._coalescer.waits[request_id] = command
         else:
             self._trace_call(request_id, command)
             self._gathered.append((request_id, command, since))
         # The next turn begins at once: a lone request does not wait for company.
         self._plan(0)
-        if len(self._gathered) + len(self._joint.waits) >= GATHERED_MAX:
+        if len(self._gathered) + len(self._coalescer.waits) >= GATHERED_MAX:
             self.hand_over()
 
     def release(self) -> None:
@@ -209,7 +209,7 @@ class Requests:
         """Drop a request, unless the protocol has proposed it already."""
         self._gathered = [each for each in self._gathered if each[0] != request_id]
         self._held = [each for each in self._held if each[0] != request_id]
-        if self._joint.leave(request_id, self.withdraw) is None:
+        if self._coalescer.leave(request_id, self.withdraw) is None:
             self._trace_return(request_id, ABANDONED)
             self.driver.run(self._replica.withdraw_update, request_id)
 

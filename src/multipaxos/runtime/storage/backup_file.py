@@ -23,7 +23,7 @@ from multipaxos.machines import MACHINES
 from multipaxos.machines.state_machine import State
 from multipaxos.machines.values import thaw
 from multipaxos.runtime.codec import wire
-from multipaxos.runtime.node.memory import memory_bytes
+from multipaxos.system.memory import memory_bytes
 from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1

@@ -19,7 +19,7 @@ DRAWN = frozenset({"RANDOMKEY"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Session:
+class ConnectionState:
     """
     The per-connection state that commands can read or change.
 
@@ -56,7 +56,7 @@ class Session:
         """Whether the client could not tell a command's reply from a message, as in RESP2."""
         return bool(self.channels or self.patterns) and self.encoding.version < resp.NEWER_VERSION
 
-    def begun_anew(self, *, is_trusted: bool) -> "Session":
+    def begun_anew(self, *, is_trusted: bool) -> "ConnectionState":
         """Return the session as it was when the connection was made."""
         return replace(
             self,
@@ -69,7 +69,7 @@ class Session:
             library_version="",
         ).without_transaction()
 
-    def without_transaction(self) -> "Session":
+    def without_transaction(self) -> "ConnectionState":
         """Return the session after EXEC or DISCARD: nothing is queued, and nothing watched."""
         return replace(self, queued=None, is_spoilt=False, watched={}, transaction_bytes=0)
 
@@ -108,7 +108,7 @@ class Say:
 class Become:
     """Switch to *session*, and send *reply*, which is in that session's encoding."""
 
-    session: Session
+    session: ConnectionState
     reply: resp.Reply
 
 
@@ -116,7 +116,7 @@ class Become:
 class Welcome:
     """Switch to *session*, and send the reply to HELLO."""
 
-    session: Session
+    session: ConnectionState
 
 
 class Propose(NamedTuple):

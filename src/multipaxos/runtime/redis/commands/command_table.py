@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeAlias
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, is_client_id, value_bytes
-from multipaxos.runtime.redis.commands.actions import Action, RefusedError, Rules, Session
+from multipaxos.runtime.redis.commands.actions import Action, ConnectionState, RefusedError, Rules
 
 SHOWN_CHARACTERS_MAX = 128
 NOT_THERE = "(there are no lists, hashes, sets or streams here)"
@@ -83,7 +83,7 @@ class Request(NamedTuple):
     """A command's arguments, with the context needed to interpret them."""
 
     arguments: Sequence[bytes]
-    session: Session
+    session: ConnectionState
     rules: Rules
 
 

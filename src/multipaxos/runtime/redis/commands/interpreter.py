@@ -17,13 +17,13 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     TELLING_STATUS,
     Action,
+    ConnectionState,
     Evaluate,
     Propose,
     Quit,
     RefusedError,
     Rules,
     Say,
-    Session,
 )
 from multipaxos.runtime.redis.commands.command_table import (
     Container,
@@ -65,7 +65,7 @@ class Intake(RequestReader):
     *bytes_max* is the size limit of a request.
     """
 
-    def __init__(self, rules: Rules, session: Session) -> None:
+    def __init__(self, rules: Rules, session: ConnectionState) -> None:
         """Start with an empty buffer, for a client with this *session*."""
         self.rules = rules
         self.ahead: deque[Action] = deque()
@@ -74,7 +74,7 @@ class Intake(RequestReader):
         super().__init__()
         self.become(session)
 
-    def become(self, session: Session) -> None:
+    def become(self, session: ConnectionState) -> None:
         """Switch to *session*. Nothing may have been read ahead."""
         self.session = session
         self.limits = self._limits_of_trusted if session.is_trusted else LIMITS_OF_STRANGERS
@@ -140,7 +140,7 @@ def _characters(propose: Propose) -> int:
     return sum(map(len, propose.command))
 
 
-def interpret(request: Sequence[bytes], *, session: Session, rules: Rules) -> Action:
+def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rules) -> Action:
     """
     Return the action for *request*; an invalid request gets an error reply.
 
@@ -173,7 +173,9 @@ def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
     return command if rules.machine.refusal(command) is None else None
 
 
-def _interpret(name: bytes, arguments: Sequence[bytes], session: Session, rules: Rules) -> Action:
+def _interpret(
+    name: bytes, arguments: Sequence[bytes], session: ConnectionState, rules: Rules
+) -> Action:
     known = shown(name).upper()
     if known in _OF_BROWSERS:
         # A cross-protocol attack: a web page can make a browser send commands in an HTTP body.

@@ -10,11 +10,11 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Become,
+    ConnectionState,
     Quit,
     RefusedError,
     Rules,
     Say,
-    Session,
     TellClients,
     TellInfo,
     TellRole,
@@ -104,7 +104,9 @@ def _auth(request: Request) -> Action:
     return Become(session=trusted, reply=resp.OK)
 
 
-def _trusted(session: Session, rules: Rules, user: bytes, password: bytes) -> Session:
+def _trusted(
+    session: ConnectionState, rules: Rules, user: bytes, password: bytes
+) -> ConnectionState:
     # As in Redis, any password is accepted if none is configured.
     wanted = password if rules.password is None else rules.password.encode()
     is_user = compare_digest(user, USER.encode())
@@ -163,7 +165,7 @@ def _client_list(request: Request) -> Action:
             raise RefusedError("ERR syntax error")
 
 
-def client_line(own: Session) -> str:
+def client_line(own: ConnectionState) -> str:
     """Return a session's line for CLIENT LIST and CLIENT INFO."""
     fields = {
         "id": own.number,

@@ -12,7 +12,7 @@ from multipaxos.configuration.address import Address
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Action, Session, TellSentinel
+from multipaxos.runtime.redis.commands.actions import Action, ConnectionState, TellSentinel
 from multipaxos.runtime.redis.commands.command_table import Container, Entry, Request, Table, shown
 
 
@@ -62,7 +62,7 @@ SENTINEL_COMMANDS: Table = {
 """The commands and their syntax."""
 
 
-def sentinel_reply(asked: TellSentinel, source: Source, session: Session) -> resp.Reply:
+def sentinel_reply(asked: TellSentinel, source: Source, session: ConnectionState) -> resp.Reply:
     """Return the reply to a SENTINEL subcommand."""
     own = own_address(session)
     master = master_of(source, own)
@@ -108,7 +108,7 @@ def _state(
     return encoding.mapping({name: resp.bulk(str(value)) for name, value in told.items()})
 
 
-def own_address(session: Session) -> Address:
+def own_address(session: ConnectionState) -> Address:
     """Return the address that the client of *session* connected to."""
     host, _, port = session.own.rpartition(":")
     return Address(host=host.strip("[]"), port=int(port))

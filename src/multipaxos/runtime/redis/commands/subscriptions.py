@@ -10,7 +10,7 @@ from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Action, Become, RefusedError, Session
+from multipaxos.runtime.redis.commands.actions import Action, Become, ConnectionState, RefusedError
 from multipaxos.runtime.redis.commands.command_table import Entry, Request, Table
 from multipaxos.runtime.redis.commands.sentinel import Source, master_of, own_address
 
@@ -77,7 +77,7 @@ def check_for_listener(name: str) -> None:
         )
 
 
-def _push(session: Session, words: Sequence[resp.Reply]) -> resp.Reply:
+def _push(session: ConnectionState, words: Sequence[resp.Reply]) -> resp.Reply:
     push = resp.array(words)
     return b">" + push[1:] if session.encoding.version >= resp.NEWER_VERSION else push
 
@@ -95,7 +95,7 @@ class SwitchFeed:
     def __init__(
         self,
         source: Source,
-        session: Callable[[], Session],
+        session: Callable[[], ConnectionState],
         *,
         clock: Scheduler,
         may_write: Callable[[], bool],
@@ -134,7 +134,7 @@ def _events(cluster: str, *, old: Address, new: Address) -> dict[str, str]:
     }
 
 
-def _messages(session: Session, channel: str, text: str) -> Iterator[resp.Reply]:
+def _messages(session: ConnectionState, channel: str, text: str) -> Iterator[resp.Reply]:
     kinds = [("message",)] if channel in session.channels else []
     matching = [("pmessage", pattern) for pattern in session.patterns if matcher(pattern)(channel)]
     for kind in (*kinds, *matching):

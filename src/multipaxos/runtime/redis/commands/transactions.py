@@ -16,6 +16,7 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Become,
+    ConnectionState,
     Evaluate,
     Execute,
     GoOnAlone,
@@ -26,7 +27,6 @@ from multipaxos.runtime.redis.commands.actions import (
     ReadStale,
     RefusedError,
     Say,
-    Session,
     TellBackup,
     TellMembers,
     Watch,
@@ -65,7 +65,7 @@ _ALONE = (
 """Actions not allowed in a transaction: they change the connection or use the protocol directly."""
 
 
-def queue(action: Action, session: Session) -> Action:
+def queue(action: Action, session: ConnectionState) -> Action:
     """Return the action that queues *action* in the transaction of *session*, or rejects it."""
     fault = None
     if isinstance(action, Say) and action.reply.startswith(b"-"):

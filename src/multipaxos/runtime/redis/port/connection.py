@@ -15,8 +15,8 @@ from multipaxos.runtime.loop.reactor import DelayedCall, TcpTransport, is_draine
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
+    ConnectionState,
     Propose,
-    Session,
 )
 from multipaxos.runtime.redis.commands.interpreter import Intake
 from multipaxos.runtime.redis.port.backups import (
@@ -68,7 +68,7 @@ class ClientConnection(Protocol):
         self.port = port
         self.tcp: TcpTransport
         self.output: Output
-        self.intake = Intake(port.rules, Session(is_trusted=port.rules.password is None))
+        self.intake = Intake(port.rules, ConnectionState(is_trusted=port.rules.password is None))
         self.proposals = Proposals(port, self._reply)
         self.client: Client
         self._dispatcher: Dispatcher

@@ -12,11 +12,11 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
-from multipaxos.runtime.node.memory import CLIENTS_SHARE, memory_bytes
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.redis.commands.actions import Rules, Session
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Rules
 from multipaxos.runtime.redis.port.budget import Budget
 from multipaxos.runtime.redis.scripting.scripts import Scripts
+from multipaxos.system.memory import CLIENTS_SHARE, memory_bytes
 
 Info: TypeAlias = Mapping[str, Mapping[str, object]]
 """The content of an INFO reply: sections by title, each with its fields."""
@@ -111,7 +111,7 @@ class PortContext(ABC):
         """The number of backups in progress."""
 
     @abstractmethod
-    def sessions(self) -> Iterable[Session]:
+    def sessions(self) -> Iterable[ConnectionState]:
         """Return the session of each connection."""
 
     @abstractmethod

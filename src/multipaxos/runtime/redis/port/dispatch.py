@@ -10,13 +10,13 @@ from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
     Become,
+    ConnectionState,
     Evaluate,
     Execute,
     Greet,
     Propose,
     Quit,
     ReadStale,
-    Session,
     TellBackup,
     Watch,
     WatchKeys,
@@ -169,7 +169,7 @@ class Dispatcher:
         self._output.send(resp.OK)
         feed.start()
 
-    def _become(self, session: Session) -> None:
+    def _become(self, session: ConnectionState) -> None:
         self._intake.become(session)
         if not session.subscriptions:
             self._end_subscription()

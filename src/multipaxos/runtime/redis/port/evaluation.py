@@ -8,7 +8,7 @@ from multipaxos.machines.register import with_key
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Evaluate, Propose, Session
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Evaluate, Propose
 from multipaxos.runtime.redis.commands.script_messages import Apply, Call, Compile, Task
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
 from multipaxos.runtime.redis.port.client import Client
@@ -17,7 +17,7 @@ from multipaxos.runtime.redis.scripting.lane import Job
 from multipaxos.runtime.redis.scripting.scripts import announcement
 
 
-def job_of(actions: Sequence[Evaluate | Propose], session: Session) -> Job:
+def job_of(actions: Sequence[Evaluate | Propose], session: ConnectionState) -> Job:
     """Return the job that performs *actions* atomically, unless a watched key has changed."""
     task = Task([], list((session.watched or {}).values()), session.encoding.version)
     job = Job(task, size=sum(map(size_in_transaction, task.conditions)))

@@ -8,7 +8,13 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.machines import pipelines
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Action, Evaluate, Execute, Propose, Session
+from multipaxos.runtime.redis.commands.actions import (
+    Action,
+    ConnectionState,
+    Evaluate,
+    Execute,
+    Propose,
+)
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
 from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.context import PortContext
@@ -57,7 +63,7 @@ def _look_at(client: Client, keys: Sequence[str]) -> Command:
     return (name, *dict.fromkeys((*(client.intake.session.watched or {}), *keys)))
 
 
-def _noted(session: Session, look: Command, seen: Result) -> Session:
+def _noted(session: ConnectionState, look: Command, seen: Result) -> ConnectionState:
     """Return *session* updated with what a *look* has *seen*; an error spoils the watch."""
     if session.watched is not None and isinstance(seen, tuple):
         found = zip(look[1:], seen, strict=True)
@@ -108,7 +114,7 @@ def execute(client: Client, transaction: Execute) -> None:
     client.proposals.submit(command, reply_to)
 
 
-def _execute_scripts(client: Client, actions: Sequence[Action], session: Session) -> None:
+def _execute_scripts(client: Client, actions: Sequence[Action], session: ConnectionState) -> None:
     """Have a transaction that holds scripts run by their worker, with its other commands."""
     job = job_of([each for each in actions if isinstance(each, Propose | Evaluate)], session)
 
@@ -129,12 +135,15 @@ def _execute_scripts(client: Client, actions: Sequence[Action], session: Session
     client.proposals.run(job, reply_to)
 
 
-def _aborted(session: Session) -> resp.Reply:
+def _aborted(session: ConnectionState) -> resp.Reply:
     return resp.NO_ARRAY if session.encoding.version < resp.NEWER_VERSION else resp.NOTHING
 
 
 def _replies(
-    actions: Sequence[Action], results: Iterator[Result], port: PortContext, session: Session
+    actions: Sequence[Action],
+    results: Iterator[Result],
+    port: PortContext,
+    session: ConnectionState,
 ) -> resp.Pieces:
     yield resp.array_header(len(actions))
     for action in actions:

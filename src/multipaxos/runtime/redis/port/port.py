@@ -10,7 +10,7 @@ from typing_extensions import override
 from multipaxos.runtime.loop.reactor import TcpTransport, discard_unsent
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import Session
+from multipaxos.runtime.redis.commands.actions import ConnectionState
 from multipaxos.runtime.redis.port.connection import ClientConnection
 from multipaxos.runtime.redis.port.context import Info, PortContext
 from multipaxos.runtime.redis.port.replies import info_of
@@ -68,7 +68,7 @@ class ClientPort(PortContext, Factory):
         _release(connection)
 
     @override
-    def sessions(self) -> Iterable[Session]:
+    def sessions(self) -> Iterable[ConnectionState]:
         return (connection.intake.session for connection in self.connections)
 
     def majority_lost(self) -> None:

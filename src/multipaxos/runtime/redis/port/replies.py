@@ -26,11 +26,11 @@ from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     NO_MAJORITY,
+    ConnectionState,
     FlushScripts,
     GoOnAlone,
     ReadStale,
     Say,
-    Session,
     TellClients,
     TellHistory,
     TellInfo,
@@ -61,7 +61,7 @@ Question: TypeAlias = (
 
 
 def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
-    question: Question, port: PortContext, session: Session
+    question: Question, port: PortContext, session: ConnectionState
 ) -> resp.Reply:
     """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
     match question:
@@ -178,7 +178,7 @@ def info_text(info: Info, sections: frozenset[str]) -> str:
     return "\r\n".join(parts)
 
 
-def welcome(session: Session, role: Role) -> resp.Reply:
+def welcome(session: ConnectionState, role: Role) -> resp.Reply:
     """Return the reply to HELLO: this is Redis, as far as clients need to know."""
     return session.encoding.mapping(
         {

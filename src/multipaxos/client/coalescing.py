@@ -17,8 +17,8 @@ import msgspec
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.client.errors import ClientError
+from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Steps
-from multipaxos.client.talk import Talk
 from multipaxos.client.wire import refusal_of
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import (
@@ -119,17 +119,17 @@ def can_share(command: Command) -> bool:
     return sum(map(len, command)) < PIPELINE_CHARACTERS_MAX
 
 
-def carry(talk: Talk, callers: Sequence[Caller]) -> Steps[None]:
+def carry(session: ClientSession, callers: Sequence[Caller]) -> Steps[None]:
     """Send the commands of all *callers* in one request, and give each its outcome."""
     # The oldest caller has the earliest deadline, and the others are close to it.
     deadline = callers[0].deadline
     answers: Sequence[Answer]
     try:
-        outcome = yield from talk.execute(_together(callers), deadline=deadline)
+        outcome = yield from session.execute(_together(callers), deadline=deadline)
     except ClientError as error:
         answers = [error] * len(callers)
     else:
-        answers = _answers(outcome, len(callers), is_late=talk.seconds() >= deadline)
+        answers = _answers(outcome, len(callers), is_late=session.seconds() >= deadline)
     for caller, answer in zip(callers, answers, strict=True):
         caller.tell(answer)
 

@@ -30,7 +30,7 @@ class Promise(Protocol[A]):
         """Set the *result*; do nothing if it is already set or was cancelled."""
 
 
-class Surroundings:
+class EventLoop:
     """
     The *reactor* that a server runs on, and the awaitables that suit its callers.
 

@@ -36,7 +36,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Roster:
+class MemberList:
     """
     What server *uid* of *cluster* knows about the members and rules, last changed by link *since*.
 
@@ -64,26 +64,26 @@ class Roster:
         return found
 
 
-def members_of(roster: Roster) -> tuple[Member, ...]:
+def members_of(member_list: MemberList) -> tuple[Member, ...]:
     """Return the members; CommandError if the chain does not know them yet."""
-    if roster.members is None:
+    if member_list.members is None:
         raise CommandError(NO_MEMBERS)
-    return roster.members
+    return member_list.members
 
 
-def rules_of(roster: Roster) -> dict[str, int]:
+def rules_of(member_list: MemberList) -> dict[str, int]:
     """Return the rules; CommandError if the chain does not know them yet."""
-    if roster.rules is None:
+    if member_list.rules is None:
         raise CommandError(NO_MEMBERS)
-    return dict(roster.rules)
+    return dict(member_list.rules)
 
 
-def read_roster(reply: Any) -> Roster:
-    """Return the roster in the *reply* to ``MULTIPAXOS MEMBERS``; ProtocolError if it has none."""
+def read_member_list(reply: Any) -> MemberList:
+    """Return the member list in the *reply* to ``MULTIPAXOS MEMBERS``, or raise ProtocolError."""
     try:
         told = json.loads(reply)
         members = told["members"]
-        return Roster(
+        return MemberList(
             uid=told["uid"],
             cluster=told["cluster"],
             chain=told["chain"],

@@ -12,7 +12,6 @@ from multipaxos.chain.succession import first_link_after
 from multipaxos.machines.quota import ENTRY_BYTES, MIB
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import freeze
-from multipaxos.runtime.node.memory import RESTORED_SHARE, memory_bytes
 from multipaxos.runtime.options import NotStartedError
 from multipaxos.runtime.storage.backup_file import (
     BackupError,
@@ -22,6 +21,7 @@ from multipaxos.runtime.storage.backup_file import (
     open_backup,
 )
 from multipaxos.system.clock import wall_milliseconds
+from multipaxos.system.memory import RESTORED_SHARE, memory_bytes
 
 
 def beginning_path(directory: Path, uid: str) -> Path:

@@ -20,7 +20,7 @@ BUSY = "busy"
 """The beginning of the reason of an overloaded server."""
 
 
-class Fate:
+class RequestState:
     """
     What is known about one request.
 

@@ -1,4 +1,4 @@
-"""Lanes let one client make many requests at a time, each under a separate name."""
+"""A pool lets one client make many requests at a time, each under a separate name."""
 
 import threading
 from collections.abc import Callable, Mapping
@@ -8,8 +8,8 @@ from typing import Generic, Protocol, TypeVar
 from weakref import WeakSet
 
 from multipaxos.client.servers import Identity, Progress, Servers
+from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.steps import Endpoint
-from multipaxos.client.talk import Talk, new_name
 from multipaxos.system.forking import tell_after_fork
 
 
@@ -24,20 +24,20 @@ S = TypeVar("S", bound=Shell)
 
 
 @dataclass(frozen=True, slots=True)
-class Lane(Generic[S]):
-    """A *talk* under one name, and the *shell* that performs it: one request at a time."""
+class Slot(Generic[S]):
+    """A *session* under one name, and the *shell* that performs it: one request at a time."""
 
-    talk: Talk
+    session: ClientSession
     shell: S
 
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
-class Lanes(Generic[S]):
+class Pool(Generic[S]):
     """
-    The lanes of one client, which threads may share.
+    The slots of one client, which threads may share.
 
     Each name has at most one request in flight, because the chain remembers only the newest request
-    of each name. State: the *idle* lanes, the last used one at the end; the *shells* in use, held
+    of each name. State: the *idle* slots, the last used one at the end; the *shells* in use, held
     weakly so that an abandoned watch disappears; whether the client is closed.
     """
 
@@ -48,7 +48,7 @@ class Lanes(Generic[S]):
     make_shell: Callable[[], S]
     identities: Mapping[Endpoint, Identity] | None = None
     progress: Progress = field(default_factory=Progress)
-    idle: list[Lane[S]] = field(default_factory=list)
+    idle: list[Slot[S]] = field(default_factory=list)
     shells: WeakSet[S] = field(default_factory=WeakSet)
     is_closed: bool = False
     lock: threading.Lock = field(default_factory=threading.Lock)
@@ -65,9 +65,9 @@ class Lanes(Generic[S]):
         """
         self.lock = threading.Lock()
 
-    def take(self) -> Lane[S]:
+    def take(self) -> Slot[S]:
         """
-        Return a lane for one request: the last used one, if it is idle.
+        Return a slot for one request: the last used one, if it is idle.
 
         A program that makes one request at a time thus keeps one name, whose newer requests cancel
         its older ones.
@@ -77,24 +77,24 @@ class Lanes(Generic[S]):
                 return self.idle.pop()
         return self.make()
 
-    def put_back(self, lane: Lane[S]) -> None:
-        """Make *lane* available for the next request."""
+    def put_back(self, slot: Slot[S]) -> None:
+        """Make *slot* available for the next request."""
         with self.lock:
-            self.idle.append(lane)
+            self.idle.append(slot)
 
-    def make(self) -> Lane[S]:
-        """Return a new lane, for something that runs independently."""
+    def make(self) -> Slot[S]:
+        """Return a new slot, for something that runs independently."""
         shell = self.make_shell()
         with self.lock:
             self.shells.add(shell)
             is_closed = self.is_closed
         if is_closed:
             shell.close()
-        return Lane(self.make_talk(), shell)
+        return Slot(self.make_session(), shell)
 
-    def make_talk(self) -> Talk:
-        """Return a talk under a new name."""
-        return Talk(
+    def make_session(self) -> ClientSession:
+        """Return a session under a new name."""
+        return ClientSession(
             new_name(self.name),
             self.servers,
             self.progress,
@@ -104,14 +104,14 @@ class Lanes(Generic[S]):
             identities=self.identities,
         )
 
-    def drop(self, lane: Lane[S]) -> None:
-        """Close a lane that :meth:`make` made."""
-        lane.shell.close()
+    def drop(self, slot: Slot[S]) -> None:
+        """Close a slot that :meth:`make` made."""
+        slot.shell.close()
         with self.lock:
-            self.shells.discard(lane.shell)
+            self.shells.discard(slot.shell)
 
     def close(self) -> None:
-        """Close all lanes, including those with a request."""
+        """Close all slots, including those with a request."""
         with self.lock:
             self.is_closed = True
             shells = tuple(self.shells)

@@ -14,7 +14,7 @@ from tests.client.cluster import (
     FakeClock,
     FakeCluster,
     VirtualShell,
-    make_talk,
+    make_session,
 )
 
 from multipaxos.chain.links import NOT_PROPOSED, Chosen, Outcome, Refused, Unknown
@@ -25,8 +25,8 @@ from multipaxos.client.errors import (
     NotReachableError,
 )
 from multipaxos.client.servers import Progress, Servers
+from multipaxos.client.session import IDLE_SECONDS_MAX, ClientSession
 from multipaxos.client.steps import Endpoint, IsOpen, Open, Receive, Send
-from multipaxos.client.talk import IDLE_SECONDS_MAX, Talk
 from multipaxos.client.wire import pack
 from multipaxos.machines.dictionary import Dictionary
 
@@ -34,18 +34,18 @@ TIMEOUT_SECONDS = 6.0
 
 
 class Scene:
-    """A cluster, a clock, and one lane that talks."""
+    """A cluster, a clock, and one slot that sessions."""
 
     def __init__(self, *endpoints: Endpoint, password: str | None = None) -> None:
         self.cluster = FakeCluster(*endpoints)
         self.clock = FakeClock()
         self.shell = VirtualShell(self.cluster, self.clock)
-        self.talk = make_talk(self.clock, *endpoints, password=password)
+        self.session = make_session(self.clock, *endpoints, password=password)
 
     def execute(self, *command: str) -> Outcome:
         """Return what becomes of *command*, in the usual time."""
         deadline = self.clock.time + TIMEOUT_SECONDS
-        return self.shell.run(self.talk.execute(command, deadline=deadline))
+        return self.shell.run(self.session.execute(command, deadline=deadline))
 
     def proposals(self) -> list[list[str]]:
         """Return the proposals that any server was asked."""
@@ -54,7 +54,7 @@ class Scene:
 
 @pytest.fixture
 def scene() -> Scene:
-    """Return a cluster of three servers, and a lane."""
+    """Return a cluster of three servers, and a slot."""
     return Scene()
 
 
@@ -80,10 +80,10 @@ def test_since_is_the_newest_link_in_progress_that_any_server_told() -> None:
 
 
 def test_lanes_share_what_they_heard() -> None:
-    """What one lane was told, the requests of all others can rely on."""
+    """What one slot was told, the requests of all others can rely on."""
     scene = Scene()
     progress = Progress()
-    first, second = (make_talk(scene.clock, progress=progress) for _ in range(2))
+    first, second = (make_session(scene.clock, progress=progress) for _ in range(2))
     scene.shell.run(first.execute(("SET", "x"), deadline=200))
     scene.cluster.servers[A].cut_off_at = 1
 
@@ -139,7 +139,7 @@ def test_server_that_hangs_at_the_greeting_got_no_request(scene: Scene) -> None:
 
 def test_request_that_could_not_be_sent_is_not_on_its_way(scene: Scene) -> None:
     """When the greeting took all the time, or the connection ended then, nothing was sent."""
-    steps = scene.talk.execute(("SET", "x"), deadline=scene.clock.time + 1)
+    steps = scene.session.execute(("SET", "x"), deadline=scene.clock.time + 1)
     assert next(steps) == Open(server=A, deadline=scene.clock.time + 1 / 3)
     assert isinstance(steps.send(None), Send)
     assert isinstance(steps.send(None), Receive)
@@ -154,11 +154,11 @@ def test_request_that_could_not_be_sent_is_not_on_its_way(scene: Scene) -> None:
 
 
 def test_failed_server_is_not_preferred_any_more() -> None:
-    """What one lane has found out, the next one does not pay for again."""
+    """What one slot has found out, the next one does not pay for again."""
     scene = Scene()
     servers = Servers(THREE)
     scene.cluster.servers[A].is_hung = True
-    first, second = (make_talk(scene.clock, servers=servers) for _ in range(2))
+    first, second = (make_session(scene.clock, servers=servers) for _ in range(2))
     scene.shell.run(first.execute(("SET", "x"), deadline=scene.clock.time + 3))
     before = scene.clock.time
 
@@ -176,7 +176,7 @@ def test_nobody_there_is_no_outcome(scene: Scene) -> None:
         scene.execute("SET", "x")
 
     assert scene.clock.time <= 100 + TIMEOUT_SECONDS
-    assert scene.talk.sequence == 0
+    assert scene.session.sequence == 0
 
 
 def test_server_that_comes_back_in_time_is_found(scene: Scene) -> None:
@@ -251,7 +251,7 @@ def test_busy_server_is_left_for_another_after_a_rest(scene: Scene) -> None:
 
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
     assert len(scene.shell.pauses()) == 1
-    assert scene.talk.server == B
+    assert scene.session.server == B
 
 
 def test_busy_servers_refuse_in_the_end(scene: Scene) -> None:
@@ -295,7 +295,7 @@ def test_a_server_that_hangs_holds_nobody_up_for_long(scene: Scene) -> None:
     scene.cluster.servers[A].plans.append(HANG)
     began = scene.clock.time
 
-    outcome = scene.shell.run(scene.talk.execute(("SET", "x"), deadline=began + 600))
+    outcome = scene.shell.run(scene.session.execute(("SET", "x"), deadline=began + 600))
 
     assert outcome == Chosen(link=1, result=True)
     assert scene.clock.time - began == pytest.approx(2.0, abs=0.1)
@@ -318,7 +318,7 @@ def test_a_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
         server.plans.extend([HANG] * 2)
     began = scene.clock.time
 
-    outcome = scene.shell.run(scene.talk.execute(("SET", "x"), deadline=began + 600))
+    outcome = scene.shell.run(scene.session.execute(("SET", "x"), deadline=began + 600))
 
     assert outcome == Chosen(link=1, result=True)
     assert scene.clock.time - began == pytest.approx(3 * 2 + 3 * 4, abs=0.1)
@@ -403,7 +403,7 @@ def test_name_goes_on_after_an_unknown_outcome(scene: Scene) -> None:
     old = scene.cluster.servers[A].proposals()[0]
 
     scene.execute("SET", "new")
-    late = Talk.execute(scene.talk, ("GET",), deadline=scene.clock.time + 1)
+    late = ClientSession.execute(scene.session, ("GET",), deadline=scene.clock.time + 1)
     scene.shell.run(late)
     scene.shell.connection.feed(pack("MULTIPAXOS", "PROPOSE", *old))  # type: ignore[union-attr]
 
@@ -413,7 +413,7 @@ def test_name_goes_on_after_an_unknown_outcome(scene: Scene) -> None:
 def test_interrupted_request_leaves_a_connection_that_is_not_used_again(scene: Scene) -> None:
     """Whatever ends a request early, the reply that comes late is nobody's."""
     scene.execute("SET", "x")
-    steps = scene.talk.execute(("SET", "y"), deadline=scene.clock.time + 1)
+    steps = scene.session.execute(("SET", "y"), deadline=scene.clock.time + 1)
     assert next(steps) == IsOpen()
     assert isinstance(steps.send(True), Send)
     steps.close()
@@ -487,7 +487,7 @@ def test_question_goes_to_whoever_answers(scene: Scene) -> None:
     scene.cluster.servers[A].is_hung = True
     packed = pack("MULTIPAXOS", "STATUS")
 
-    server, reply = scene.shell.run(scene.talk.question(packed, deadline=scene.clock.time + 3))
+    server, reply = scene.shell.run(scene.session.question(packed, deadline=scene.clock.time + 3))
 
     assert (server, json.loads(reply)["uid"]) == (B, "b")
 
@@ -495,7 +495,7 @@ def test_question_goes_to_whoever_answers(scene: Scene) -> None:
 def test_question_without_meaning_is_an_error(scene: Scene) -> None:
     """What one server does not understand, no other will."""
     with pytest.raises(CommandError, match="unknown command"):
-        scene.shell.run(scene.talk.question(pack("FOO"), deadline=scene.clock.time + 3))
+        scene.shell.run(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
 
 
 def test_question_that_nobody_answers_is_as_if_nobody_was_there(scene: Scene) -> None:
@@ -504,17 +504,17 @@ def test_question_that_nobody_answers_is_as_if_nobody_was_there(scene: Scene) ->
         server.is_hung = True
 
     with pytest.raises(NotReachableError):
-        scene.shell.run(scene.talk.question(pack("FOO"), deadline=scene.clock.time + 3))
+        scene.shell.run(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
 
 
 def test_any_command_can_be_proposed() -> None:
     """The results of a dictionary come with their exact types."""
     cluster = FakeCluster(machine=Dictionary())
     clock = FakeClock()
-    shell, talk = VirtualShell(cluster, clock), make_talk(clock)
+    shell, session = VirtualShell(cluster, clock), make_session(clock)
 
     def execute(*command: str) -> Outcome:
-        return shell.run(talk.execute(command, deadline=clock.time + 3))
+        return shell.run(session.execute(command, deadline=clock.time + 3))
 
     assert execute("SET", "k", "OK") == Chosen(link=1, result=True)
     assert execute("GET", "k") == Chosen(link=2, result="OK")

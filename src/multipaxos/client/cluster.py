@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from multipaxos.client.addresses import read_addresses
 from multipaxos.client.errors import BadArgumentError
-from multipaxos.client.lanes import Lanes, S
+from multipaxos.client.pool import Pool, S
 from multipaxos.client.servers import Identity, Servers, check_name
 from multipaxos.client.steps import Endpoint
 from multipaxos.configuration.address import ConfigError
@@ -33,9 +33,9 @@ class Cluster:
     password: str | None = field(repr=False)
     tls: "RenewedContext | None"
 
-    def lanes(self, name: str, make_shell: Callable[[], S]) -> Lanes[S]:
+    def pool(self, name: str, make_shell: Callable[[], S]) -> Pool[S]:
         """Return a pool of connections for the client *name*; none is open yet."""
-        return Lanes(
+        return Pool(
             name=check_name(name),
             servers=Servers(self.endpoints),
             password=self.password,

@@ -1,4 +1,4 @@
-"""Joint requests: what clients ask in one turn goes through the chain as one."""
+"""Coalesced requests: what clients ask in one turn goes through the chain as one."""
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.machines.dictionary import Dictionary
@@ -11,7 +11,7 @@ TWO: dict[int, Command] = {1: ("SET", "a", "1"), 2: ("INCR", "b")}
 
 
 def silent() -> Coalescer[int]:
-    """Return joint requests whose outcomes go nowhere."""
+    """Return coalesced requests whose outcomes go nowhere."""
     return Coalescer(Dictionary(), lambda *_: None)
 
 
@@ -48,7 +48,7 @@ def test_reads_and_writes_go_apart() -> None:
     assert commands == [("SET", "a", "1"), ("READS", "2", "GET", "a", "2", "GET", "b")]
 
 
-def test_joint_requests_stay_short() -> None:
+def test_coalescer_requests_stay_short() -> None:
     """A long value goes alone, and the values that are read together fit one message."""
     writes = joined(
         ("SET", "a", "x" * PIPELINE_CHARACTERS_MAX), ("SET", "b", "1"), ("SET", "c", "2")
@@ -59,7 +59,7 @@ def test_joint_requests_stay_short() -> None:
     assert list(map(len, reads)) == [1 + 3 * READS_MAX, 2]
 
 
-def test_a_joint_request_is_withdrawn_when_all_have_given_up() -> None:
+def test_a_coalescer_request_is_withdrawn_when_all_have_given_up() -> None:
     """While one of them still waits, it goes on."""
     joint = silent()
     withdrawn: list[RequestID] = []

@@ -15,7 +15,17 @@ from composable_paxos import Quorums
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client.calls import result_of
 from multipaxos.client.errors import CommandError, RefusedError
-from multipaxos.client.roster import NO_MEMBERS, Member, Roster, members_of, rules_of
+from multipaxos.client.member_list import (
+    NO_MEMBERS,
+    Member,
+    MemberList,
+    members_of,
+    read_member_list,
+    rules_of,
+)
+from multipaxos.client.session import ClientSession
+from multipaxos.client.steps import Pause, Steps
+from multipaxos.client.wire import pack
 from multipaxos.machines import charter
 from multipaxos.machines.charter import CHANGED_MEANWHILE, MULTIPAXOS, Charter, Rules
 from multipaxos.machines.state_machine import Command, Failure
@@ -41,7 +51,7 @@ CONFLICT = CHANGED_MEANWHILE.partition("{")[0]
 class Server(Protocol):
     """The server through which the change is made."""
 
-    def look(self, *, asks_around: bool) -> Asking[Roster]:
+    def look(self, *, asks_around: bool) -> Asking[MemberList]:
         """Return its view of the members; with *asks_around*, it also probes them for next time."""
 
     def execute(self, command: Command) -> Asking[Outcome]:
@@ -52,7 +62,7 @@ class Server(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Amendment:
+class Reconfiguration:
     """
     A change of the members or rules: the *words* of its command, without the link it is based on.
 
@@ -70,41 +80,41 @@ class Amendment:
         return (MULTIPAXOS, *self.words[:2], str(since), *self.words[2:], *told)
 
 
-def add(uid: str, *, peer: str, client: str) -> Amendment:
+def add(uid: str, *, peer: str, client: str) -> Reconfiguration:
     """Return the change that adds *uid*; it votes once it runs and has caught up."""
-    return Amendment(("MEMBERS", "ADD", uid, peer, client), brings_server=True)
+    return Reconfiguration(("MEMBERS", "ADD", uid, peer, client), brings_server=True)
 
 
-def replace(old: str, uid: str, *, peer: str, client: str) -> Amendment:
+def replace(old: str, uid: str, *, peer: str, client: str) -> Reconfiguration:
     """Return the change that gives the vote of *old* to *uid*, once that runs and has caught up."""
-    return Amendment(("MEMBERS", "REPLACE", old, uid, peer, client), brings_server=True)
+    return Reconfiguration(("MEMBERS", "REPLACE", old, uid, peer, client), brings_server=True)
 
 
-def remove(uid: str) -> Amendment:
+def remove(uid: str) -> Reconfiguration:
     """Return the change that removes *uid*, whether it votes or is only expected."""
-    return Amendment(("MEMBERS", "REMOVE", uid))
+    return Reconfiguration(("MEMBERS", "REMOVE", uid))
 
 
-def set_rule(name: str, value: int) -> Amendment:
+def set_rule(name: str, value: int) -> Reconfiguration:
     """Return the change of the rule *name*."""
-    return Amendment(("RULES", "SET", name, str(value)))
+    return Reconfiguration(("RULES", "SET", name, str(value)))
 
 
-def amend(
-    server: Server, amendment: Amendment, *, force: bool, patience_seconds: float
+def reconfigure(
+    server: Server, change: Reconfiguration, *, force: bool, patience_seconds: float
 ) -> Asking[int]:
     """
-    Make the change *amendment* once; return the link that holds it.
+    Make *change* once; return the link that holds it.
 
     Raises CommandError if the change is invalid, or conflicts with another one. Raises RefusedError
     if too few members answer to continue after it; *force* skips that check.
     """
     seen = yield from server.look(asks_around=not force)
     if not force:
-        yield from _check(server, amendment, patience_seconds)
+        yield from _check(server, change, patience_seconds)
     basis = charter_of(seen)
     known = members_of(seen)
-    outcome = yield from server.execute(amendment.command(basis.since, known))
+    outcome = yield from server.execute(change.command(basis.since, known))
     while _is_conflict(outcome):
         now = charter_of((yield from server.look(asks_around=False)))
         if _plan_of(now) != _plan_of(basis):
@@ -112,15 +122,15 @@ def amend(
         # The only difference is an expected server that arrived, or a member that came back.
         basis = now
         yield from server.pause(FIRST_PAUSE_SECONDS)
-        outcome = yield from server.execute(amendment.command(basis.since, known))
+        outcome = yield from server.execute(change.command(basis.since, known))
     result_of(outcome)
     assert isinstance(outcome, Chosen), "only a chosen update has a result"
     return outcome.link
 
 
-def charter_of(roster: Roster) -> Charter:
-    """Return the charter in *roster*; CommandError if the chain has none yet."""
-    if roster.since is None:
+def charter_of(member_list: MemberList) -> Charter:
+    """Return the charter in *member_list*; CommandError if the chain has none yet."""
+    if member_list.since is None:
         raise CommandError(NO_MEMBERS)
     members = tuple(
         charter.Member(
@@ -130,25 +140,27 @@ def charter_of(roster: Roster) -> Charter:
             client=member.client or "",
             replaces=member.replaces or "",
         )
-        for member in members_of(roster)
+        for member in members_of(member_list)
     )
-    return Charter(members=members, rules=Rules(**rules_of(roster)), since=roster.since)
+    return Charter(members=members, rules=Rules(**rules_of(member_list)), since=member_list.since)
 
 
-def trouble_with(amendment: Amendment, roster: Roster, *, heard_seconds: float) -> str | None:
+def trouble_with(
+    change: Reconfiguration, member_list: MemberList, *, heard_seconds: float
+) -> str | None:
     """
-    Return why the cluster could decide nothing after *amendment*; None if it could.
+    Return why the cluster could decide nothing after *change*; None if it could.
 
     A member that was silent for *heard_seconds* counts as not answering. A new server counts as
     answering, since it votes only once it is there. Raises CommandError if the chain would refuse
     the change anyway.
     """
-    before = charter_of(roster)
-    after, result = charter.amend(before, before.since + 1, amendment.command(before.since))
+    before = charter_of(member_list)
+    after, result = charter.amend(before, before.since + 1, change.command(before.since))
     if isinstance(result, Failure):
         raise CommandError(result.text.removeprefix("ERR "))
     assert after is not None, "amend never removes a charter"
-    reasons = dict(_reasons(roster, heard_seconds))
+    reasons = dict(_reasons(member_list, heard_seconds))
     for quorums, when in (
         (before.quorums, JUST_NOW),
         (after.quorums, AFTERWARDS),
@@ -165,14 +177,14 @@ def trouble_with(amendment: Amendment, roster: Roster, *, heard_seconds: float) 
     return None
 
 
-def _check(server: Server, amendment: Amendment, patience_seconds: float) -> Asking[None]:
+def _check(server: Server, change: Reconfiguration, patience_seconds: float) -> Asking[None]:
     waited, pause = 0.0, FIRST_PAUSE_SECONDS
     while True:
         # Running members answer at once; only what they said since the question counts.
         yield from server.pause(pause)
         waited += pause
-        roster = yield from server.look(asks_around=True)
-        trouble = trouble_with(amendment, roster, heard_seconds=waited)
+        member_list = yield from server.look(asks_around=True)
+        trouble = trouble_with(change, member_list, heard_seconds=waited)
         if trouble is None:
             return
         if waited >= min(patience_seconds, PATIENCE_SECONDS_MAX):
@@ -180,10 +192,10 @@ def _check(server: Server, amendment: Amendment, patience_seconds: float) -> Ask
         pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
 
 
-def _reasons(roster: Roster, heard_seconds: float) -> Generator[tuple[str, str]]:
+def _reasons(member_list: MemberList, heard_seconds: float) -> Generator[tuple[str, str]]:
     """Yield the members that cannot vote at the moment, and why."""
-    newest = max(member.link or 0 for member in roster.members or ())
-    for member in roster.members or ():
+    newest = max(member.link or 0 for member in member_list.members or ())
+    for member in member_list.members or ():
         if not member.votes:
             continue
         if member.silent_seconds is None or member.silent_seconds > heard_seconds:
@@ -208,3 +220,43 @@ def _is_conflict(outcome: Outcome) -> bool:
 
 def _plan_of(known: Charter) -> tuple[Collection[str], Rules]:
     return sorted(known.expected_voters), known.rules
+
+
+SHARE_FOR_CHECKS = 0.5
+"""The share of a call's time in which the members must have answered."""
+
+
+@dataclass(frozen=True, slots=True)
+class Connected:
+    """The server that *session* is connected to; every call ends at the *deadline*."""
+
+    session: ClientSession
+    deadline: float
+
+    def look(self, *, asks_around: bool) -> Steps[MemberList]:
+        """Return what the server knows about the members."""
+        packed = pack("MULTIPAXOS", "MEMBERS", *(["CHECK"] * asks_around))
+        _, reply = yield from self.session.question(packed, deadline=self.deadline)
+        return read_member_list(reply)
+
+    def execute(self, command: Command) -> Steps[Outcome]:
+        """Return the outcome of *command*."""
+        return (yield from self.session.execute(command, deadline=self.deadline))
+
+    def pause(self, seconds: float) -> Steps[None]:
+        """Wait *seconds*."""
+        yield Pause(seconds=seconds)
+
+
+def member_list(session: ClientSession, deadline: float) -> Steps[MemberList]:
+    """Return what the server that answers knows about the members."""
+    return (yield from Connected(session, deadline).look(asks_around=False))
+
+
+def reconfigure_through(
+    session: ClientSession, deadline: float, change: Reconfiguration, *, force: bool
+) -> Steps[int]:
+    """Make *change* with :func:`reconfigure`; return the link that holds it."""
+    patience_seconds = SHARE_FOR_CHECKS * (deadline - session.seconds())
+    server = Connected(session, deadline)
+    return (yield from reconfigure(server, change, force=force, patience_seconds=patience_seconds))

@@ -5,24 +5,24 @@ from dataclasses import dataclass
 from typing import Any
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client.roster import Roster, read_roster
-from multipaxos.embedding.surroundings import Surroundings
+from multipaxos.client.member_list import MemberList, read_member_list
+from multipaxos.embedding.event_loop import EventLoop
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.server import Server
 
 
 @dataclass(frozen=True, slots=True)
-class Own:
+class LocalMembers:
     """The local *server*, and a function that runs commands on it. Methods yield awaitables."""
 
     server: Server
-    surroundings: Surroundings
+    event_loop: EventLoop
     ask: Callable[..., Awaitable[Outcome]]
 
-    def look(self, *, asks_around: bool) -> Generator[Awaitable[Any], Any, Roster]:
+    def look(self, *, asks_around: bool) -> Generator[Awaitable[Any], Any, MemberList]:
         """Return the server's view of the members."""
         yield from ()
-        return read_roster(self.server.members(asks_around=asks_around))
+        return read_member_list(self.server.members(asks_around=asks_around))
 
     def execute(self, command: Command) -> Generator[Awaitable[Any], Any, Outcome]:
         """Run *command* and return its outcome."""
@@ -31,4 +31,4 @@ class Own:
 
     def pause(self, seconds: float) -> Generator[Awaitable[Any], Any, None]:
         """Sleep for *seconds*."""
-        yield self.surroundings.sleep(seconds)
+        yield self.event_loop.sleep(seconds)

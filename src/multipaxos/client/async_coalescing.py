@@ -1,4 +1,4 @@
-"""How the tasks of one event loop share requests; see :mod:`multipaxos.client.sharing`."""
+"""How the tasks of one event loop share requests; see :mod:`multipaxos.client.coalescing`."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -10,25 +10,25 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.client.asynchronous import AsyncShell
+from multipaxos.client.coalescing import Answer, Caller, Group, can_share, carry
 from multipaxos.client.errors import ClientError
-from multipaxos.client.lanes import Lanes
-from multipaxos.client.sharing import Answer, Caller, Group, can_share, carry
+from multipaxos.client.pool import Pool
+from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Steps
-from multipaxos.client.talk import Talk
 from multipaxos.machines.state_machine import Command
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
 
 
-async def run(lanes: Lanes[AsyncShell], steps_of: Callable[[Talk], Steps[A]]) -> A:
-    """Perform steps over one of *lanes*, and return their result."""
-    lane = lanes.take()
+async def run(pool: Pool[AsyncShell], steps_of: Callable[[ClientSession], Steps[A]]) -> A:
+    """Perform steps over a slot of *pool*, and return their result."""
+    slot = pool.take()
     try:
-        return await lane.shell.run(steps_of(lane.talk))
+        return await slot.shell.run(steps_of(slot.session))
     finally:
         # Even after a cancellation: see the blocking value.
-        lanes.put_back(lane)
+        pool.put_back(slot)
 
 
 class AsyncCaller(Caller):
@@ -48,16 +48,16 @@ class AsyncCaller(Caller):
             self.answer.set_result(answer)
 
 
-class AsyncSharing:
+class AsyncCoalescer:
     """
-    Batches the commands of many tasks into few requests over *lanes*.
+    Batches the commands of many tasks into few requests over *pool*.
 
     State: the *groups* of callers, and the tasks that send their shared requests.
     """
 
-    def __init__(self, lanes: Lanes[AsyncShell]) -> None:
+    def __init__(self, pool: Pool[AsyncShell]) -> None:
         """Begin without callers."""
-        self._lanes = lanes
+        self._pool = pool
         self._groups: dict[tuple[str, float], Group[AsyncCaller]] = {}
         self._carriers: set[asyncio.Task[None]] = set()
         tell_after_fork(self)
@@ -68,7 +68,7 @@ class AsyncSharing:
 
     async def execute(self, command: Command, timeout_seconds: float) -> Outcome:
         """Return the outcome of *command*."""
-        deadline = self._lanes.seconds() + timeout_seconds
+        deadline = self._pool.seconds() + timeout_seconds
         if not can_share(command):
             return await self._execute_alone(command, deadline)
         key = command[0].upper(), timeout_seconds
@@ -89,7 +89,7 @@ class AsyncSharing:
         return answer
 
     async def _execute_alone(self, command: Command, deadline: float) -> Outcome:
-        return await run(self._lanes, lambda talk: talk.execute(command, deadline=deadline))
+        return await run(self._pool, lambda session: session.execute(command, deadline=deadline))
 
     async def _wait(self, group: Group[AsyncCaller], command: Command, deadline: float) -> Answer:
         caller = AsyncCaller(command, deadline)
@@ -127,7 +127,7 @@ class AsyncSharing:
         carrier.add_done_callback(partial(self._carried, group, callers))
 
     async def _carrying(self, group: Group[AsyncCaller], callers: Sequence[AsyncCaller]) -> None:
-        await run(self._lanes, lambda talk: carry(talk, callers))
+        await run(self._pool, lambda session: carry(session, callers))
         # Answered callers may call again before this task is done, and so share the next request.
         group.is_gathering = True
 

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, TypeVar
 import click
 from typing_extensions import override
 
+from multipaxos.cli.connections import as_addresses_say, opener, read_via
 from multipaxos.cli.failures import errors_told, failure_of
-from multipaxos.cli.opening import as_addresses_say, opener, read_via
 from multipaxos.cli.parameters import (
     bad_config_refused,
     config_option,
@@ -42,7 +42,7 @@ class Server(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reach:
+class Targets:
     """
     The *servers* that a command asks, by uid, or by address if the user gave an address.
 
@@ -137,10 +137,10 @@ class ClientCommand(click.Command):
 
 
 def client_options(command: F) -> F:
-    """Add the options that all client commands share; *command* gets them as one :class:`Reach`."""
+    """Add the options of all client commands; *command* gets them as one :class:`Targets`."""
 
     @wraps(command)
-    def reaching(
+    def with_targets(
         *,
         via: str | None,
         timeout_seconds: float,
@@ -154,10 +154,10 @@ def client_options(command: F) -> F:
             if via is not None:
                 config = as_addresses_say(config, read_via(via), keeps_password=bool(password_path))
             servers = find_servers(config, via)
-            reach = Reach(
+            targets = Targets(
                 config=config, servers=servers, timeout_seconds=timeout_seconds, as_json=as_json
             )
-            return command(reach, **own)
+            return command(targets, **own)
 
     via_option = click.option(
         "--via",
@@ -167,7 +167,7 @@ def client_options(command: F) -> F:
         "rediss://HOST:PORT for TLS.",
     )
     options = (via_option, timeout_option(TIMEOUT_SECONDS), json_option)
-    with_options: Any = reaching
+    with_options: Any = with_targets
     for option in reversed((*options, password_option, config_option)):
         with_options = option(with_options)
     found: F = with_options

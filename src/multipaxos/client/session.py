@@ -23,8 +23,8 @@ from multipaxos.client.errors import (
     OtherServerError,
     ProtocolError,
 )
-from multipaxos.client.fate import Fate
-from multipaxos.client.roster import Roster, read_roster
+from multipaxos.client.member_list import MemberList, read_member_list
+from multipaxos.client.request_state import RequestState
 from multipaxos.client.servers import (
     NAME_LENGTH_MAX,
     Attempts,
@@ -47,7 +47,7 @@ After a longer silence, the client greets the server before it sends a request.
 
 This avoids losing a request on a dead connection, and keeps its *since* recent. If *since* lies
 before everything that the chain remembers, the chain cannot tell a new request from a forgotten
-one. (With many clients, that can happen sooner: see :meth:`Talk.make_request_anew`.)
+one. (With many clients, that can happen sooner: see :meth:`ClientSession.make_request_anew`.)
 """
 
 LEARN_AFTER_SECONDS = 1.0
@@ -71,7 +71,7 @@ def new_name(name: str) -> str:
     return f"{name[:NAME_LENGTH_MAX]}-{secrets.token_hex(8)}"
 
 
-class Talk:
+class ClientSession:
     """
     One client's conversation with one server at a time.
 
@@ -141,7 +141,7 @@ class Talk:
         if refusal is not None:
             return refusal
         request: Request | None = None
-        fate = Fate()
+        state = RequestState()
         attempts = self._attempts(deadline)
         attempts.patience += sum(map(len, command)) / SLOWEST_BYTES_A_SECOND
         takes_long = command[0].upper() in WALKING
@@ -155,25 +155,25 @@ class Talk:
             request = request or self.make_request(command)
             try:
                 reply = yield from self.ask(request.packed(), deadline=share)
-                if was_not_proposed(reply) and not fate.may_be_taken:
+                if was_not_proposed(reply) and not state.may_be_taken:
                     request = yield from self.make_request_anew(command, deadline=share)
                     reply = yield from self.ask(request.packed(), deadline=share)
             except NotReachableError as error:
-                fate.not_sent(server, error)
+                state.not_sent(server, error)
                 return None
             except (NoReplyError, ProtocolError) as error:
-                fate.unanswered(server, str(error))
+                state.unanswered(server, str(error))
                 return None
-            outcome = fate.judge(server, reply)
-            if fate.is_busy:
+            outcome = state.judge(server, reply)
+            if state.is_busy:
                 yield from attempts.rest()
-            if fate.was_sent_away:
+            if state.was_sent_away:
                 yield from self._learn(server, deadline=share)
             self._note(server, outcome)
             return outcome
 
-        found: Outcome | None = yield from self._seek_with(fate, propose, attempts)
-        return found or fate.outcome()
+        found: Outcome | None = yield from self._seek_with(state, propose, attempts)
+        return found or state.outcome()
 
     def question(self, packed: bytes, *, deadline: float) -> Steps[tuple[Endpoint, Any]]:
         """
@@ -291,21 +291,23 @@ class Talk:
         """
         self.servers.learn_at = self.seconds() + LEARN_SECONDS
         reply = yield from self.ask(pack("MULTIPAXOS", "MEMBERS"), deadline=deadline)
-        roster = None if isinstance(reply, hiredis.ReplyError) else read_roster(reply)
-        if roster is None or not roster.chain:
+        member_list = None if isinstance(reply, hiredis.ReplyError) else read_member_list(reply)
+        if member_list is None or not member_list.chain:
             return  # It runs an older version, or has no memory yet.
-        self._follow_chain(server, roster)
-        self.servers.learn(roster.endpoints())
+        self._follow_chain(server, member_list)
+        self.servers.learn(member_list.endpoints())
 
-    def _follow_chain(self, server: Endpoint, roster: Roster) -> None:
+    def _follow_chain(self, server: Endpoint, member_list: MemberList) -> None:
         known = self.servers.chain
-        if not self.servers.follow(roster.chain, succeeds=roster.succeeds, link=roster.link):
+        if not self.servers.follow(
+            member_list.chain, succeeds=member_list.succeeds, link=member_list.link
+        ):
             raise OtherServerError(
-                f"{shown(server)} has chain {roster.chain}, but this client has used chain "
+                f"{shown(server)} has chain {member_list.chain}, but this client has used chain "
                 f"{known}: open a new connection to use the other chain"
             )
-        if known not in ("", roster.chain):
-            self.progress.change_chain(roster.link + 1, server)
+        if known not in ("", member_list.chain):
+            self.progress.change_chain(member_list.link + 1, server)
 
     # -- own affairs -------------------------------------------------------------------------------
 
@@ -317,24 +319,24 @@ class Talk:
     def _seek(
         self, serve: Callable[[Endpoint, float], Steps[A | None]], attempts: Attempts
     ) -> Steps[A]:
-        fate = Fate()
+        state = RequestState()
 
         def serve_or_fail(server: Endpoint, share: float) -> Steps[A | None]:
             try:
                 return (yield from serve(server, share))
             except (NoReplyError, NotReachableError, ProtocolError) as error:
-                fate.not_sent(server, error)
+                state.not_sent(server, error)
                 return None
 
-        found: A | None = yield from self._seek_with(fate, serve_or_fail, attempts)
+        found: A | None = yield from self._seek_with(state, serve_or_fail, attempts)
         if found is None:
-            fate.outcome()
+            state.outcome()
             raise AssertionError("a failed search raises its outcome")
         return found
 
     def _seek_with(
         self,
-        fate: Fate,
+        state: RequestState,
         serve: Callable[[Endpoint, float], Steps[Any]],
         attempts: Attempts,
     ) -> Steps[Any]:
@@ -344,15 +346,15 @@ class Talk:
             try:
                 yield from self.attend(server, deadline=share)
             except ClosedError:
-                if fate.may_be_taken:
+                if state.may_be_taken:
                     return None
                 raise
             except ClientError as error:
                 # The caller must fix the password, unless a request may already be on its way.
-                if isinstance(error, AuthenticationError) and not fate.may_be_taken:
+                if isinstance(error, AuthenticationError) and not state.may_be_taken:
                     raise
-                fate.not_sent(server, error)
-                if len(fate.strangers) == len(self.servers.endpoints):
+                state.not_sent(server, error)
+                if len(state.strangers) == len(self.servers.endpoints):
                     # Waiting would not help: every endpoint has the wrong server.
                     return None
             else:

@@ -1,4 +1,4 @@
-"""How threads share requests; see :mod:`multipaxos.client.sharing`."""
+"""How threads share requests; see :mod:`multipaxos.client.coalescing`."""
 
 import threading
 from collections.abc import Callable, Sequence
@@ -9,26 +9,26 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.client.blocking import BlockingShell
+from multipaxos.client.coalescing import Answer, Caller, Group, can_share, carry
 from multipaxos.client.errors import ClientError
-from multipaxos.client.lanes import Lanes
-from multipaxos.client.sharing import Answer, Caller, Group, can_share, carry
+from multipaxos.client.pool import Pool
+from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Steps
-from multipaxos.client.talk import Talk
 from multipaxos.machines.state_machine import Command
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
 
 
-def run(lanes: Lanes[BlockingShell], steps_of: Callable[[Talk], Steps[A]]) -> A:
-    """Perform steps over one of *lanes*, and return their result."""
-    lane = lanes.take()
+def run(pool: Pool[BlockingShell], steps_of: Callable[[ClientSession], Steps[A]]) -> A:
+    """Perform steps over a slot of *pool*, and return their result."""
+    slot = pool.take()
     try:
-        return lane.shell.run(steps_of(lane.talk))
+        return slot.shell.run(steps_of(slot.session))
     finally:
-        # Even after an exception: a name may continue after any outcome (see Talk), and a
-        # connection that still owes a reply is not used again (see Talk.ask).
-        lanes.put_back(lane)
+        # Even after an exception: a name may continue after any outcome (see ClientSession), and a
+        # connection that still owes a reply is not used again (see ClientSession.ask).
+        pool.put_back(slot)
 
 
 class ThreadCaller(Caller):
@@ -67,17 +67,17 @@ class ThreadCaller(Caller):
         return self._news.acquire(timeout=seconds)
 
 
-class ThreadSharing:
+class ThreadCoalescer:
     """
-    Batches the commands of many threads into few requests over *lanes*.
+    Batches the commands of many threads into few requests over *pool*.
 
     The main thread sends its calls alone, so that a signal that interrupts it affects no other
     caller. State: the *groups* of callers, and their lock.
     """
 
-    def __init__(self, lanes: Lanes[BlockingShell]) -> None:
+    def __init__(self, pool: Pool[BlockingShell]) -> None:
         """Begin without callers."""
-        self._lanes = lanes
+        self._pool = pool
         self._groups: dict[tuple[str, float], Group[ThreadCaller]] = {}
         self._lock = threading.Lock()
         tell_after_fork(self)
@@ -88,7 +88,7 @@ class ThreadSharing:
 
     def execute(self, command: Command, timeout_seconds: float) -> Outcome:
         """Return the outcome of *command*."""
-        deadline = self._lanes.seconds() + timeout_seconds
+        deadline = self._pool.seconds() + timeout_seconds
         if threading.current_thread() is threading.main_thread() or not can_share(command):
             return self._execute_alone(command, deadline)
         key = command[0].upper(), timeout_seconds
@@ -114,7 +114,7 @@ class ThreadSharing:
         return caller.answer
 
     def _execute_alone(self, command: Command, deadline: float) -> Outcome:
-        return run(self._lanes, lambda talk: talk.execute(command, deadline=deadline))
+        return run(self._pool, lambda session: session.execute(command, deadline=deadline))
 
     def _wait(self, group: Group[ThreadCaller], caller: ThreadCaller) -> None:
         while not caller.wait(group.patience_seconds):
@@ -131,7 +131,7 @@ class ThreadSharing:
 
     def _carry(self, group: Group[ThreadCaller], callers: Sequence[ThreadCaller]) -> None:
         try:
-            run(self._lanes, lambda talk: carry(talk, callers))
+            run(self._pool, lambda session: carry(session, callers))
         finally:
             for caller in callers:
                 caller.tell(Unknown(reason="the program ended the request"))
