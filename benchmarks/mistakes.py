@@ -84,16 +84,17 @@ def ignore_the_winner(right: Method, server: Express, envelope: Envelope, accept
     return right(server, replace(envelope, decided_by=server.paxos.state.accepted_id), accept)
 
 
-def recover_in_place(
-    right: Method, server: Recovering, instance: int, founding: Founding, snapshot: Snapshot
-) -> None:
+def recover_in_place(right: Method, server: Recovering) -> None:
     """Change the members without a jump, so that no replay of the links reproduces the change."""
-    if snapshot.charter is None or not server.chain_id or founding.succeeds != server.chain_id:
-        right(server, instance, founding, snapshot)
-        return
-    server.founding, server.votes_from = founding, server.instance
-    charter = replace(snapshot.charter, since=server.instance - 1)
-    server.advance_instance(server.instance, replace(snapshot, charter=charter), learned=None)
+
+    def stay(_instance: int, founding: Founding, snapshot: Snapshot) -> None:
+        assert snapshot.charter is not None
+        server.founding, server.votes_from = founding, server.instance
+        charter = replace(snapshot.charter, since=server.instance - 1)
+        server.advance_instance(server.instance, replace(snapshot, charter=charter), learned=None)
+
+    with patch.object(server, "install", stay):
+        right(server)
 
 
 def keep_first_address(right: Method, book: AddressBook, charter: Charter, own: str) -> None:
@@ -130,7 +131,7 @@ MISTAKES = {
     "express lane ignores the winner": Mistake(
         planted=instead(Express, "_follows_as_usual", ignore_the_winner), needs_master=True
     ),
-    "recovery is not saved": Mistake(planted=instead(Recovering, "install", recover_in_place)),
+    "recovery is not saved": Mistake(planted=instead(Recovering, "go_on_alone", recover_in_place)),
     "intact server gives up its vote": Mistake(
         planted=instead(Vouching, "_is_own_echo", lambda *_: False)
     ),

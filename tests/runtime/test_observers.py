@@ -19,11 +19,11 @@ class Writer:
 
 
 class Listener(Writer):
-    """Listens to clients, too."""
+    """Listens to timers that are set, too."""
 
-    def called(self, request_id: object, command: object) -> None:
+    def timer_set(self, timer: object, seconds: object) -> None:
         """Write it down."""
-        self.log.append(f"{self.name} called {request_id} {command}")
+        self.log.append(f"{self.name} set {timer} {seconds}")
 
 
 def test_every_observer_sees_everything_in_their_order() -> None:
@@ -32,9 +32,9 @@ def test_every_observer_sees_everything_in_their_order() -> None:
     told: Any = Observers(Writer("first", log), Listener("second", log))
 
     told.timer_fired("sync")
-    told.called("ann/1", "GET")
+    told.timer_set("sync", 1)
 
-    assert log == ["first fired sync", "second fired sync", "second called ann/1 GET"]
+    assert log == ["first fired sync", "second fired sync", "second set sync 1"]
 
 
 def test_what_nobody_listens_to_is_not_missed() -> None:
@@ -43,7 +43,7 @@ def test_what_nobody_listens_to_is_not_missed() -> None:
     told: Any = Observers(Writer("only", log))
 
     told.sent("an envelope")
-    told.returned("ann/1", "GET", "chosen")
+    told.timer_set("sync", 1)
     told.halted("a reason")
 
     assert log == []
@@ -54,4 +54,4 @@ def test_one_listener_is_called_directly() -> None:
     listener = Listener("one", [])
     told: Any = Observers(Writer("other", []), listener)
 
-    assert told.called == listener.called
+    assert told.timer_set == listener.timer_set

@@ -252,8 +252,11 @@ class Driver:
             self.stop()
             self.on_fault()
 
-    def _perform(self, outbox: Outbox, started_at: float) -> None:
-        self._tell_before_save(outbox)
+    def _perform(self, outbox: Outbox, started_at: float) -> None:  # noqa: C901 - a flat sequence
+        if outbox.charter is not None:
+            self.on_charter(outbox.charter)
+        for link in outbox.learned:
+            self.on_learned(link)
         if outbox.save is not None and not self._save(outbox, started_at):
             return
         if outbox.events:
@@ -270,13 +273,11 @@ class Driver:
             self.on_changes(changes)
         if outbox.reads:
             self._check_reads(outbox.reads)
-        self._tell_operator(outbox)
-
-    def _tell_before_save(self, outbox: Outbox) -> None:
-        if outbox.charter is not None:
-            self.on_charter(outbox.charter)
-        for link in outbox.learned:
-            self.on_learned(link)
+        if outbox.warning is not None:
+            self.on_warning(outbox.warning)
+        if outbox.halt is not None:
+            self.halted_for_good = True
+            self._halt(outbox.halt)
 
     def _report_events(self, outbox: Outbox) -> None:
         if self.observer is not None:
@@ -287,13 +288,6 @@ class Driver:
         if self.observer is not None:
             self.observer.answered(answer)
         self.on_answer(answer)
-
-    def _tell_operator(self, outbox: Outbox) -> None:
-        if outbox.warning is not None:
-            self.on_warning(outbox.warning)
-        if outbox.halt is not None:
-            self.halted_for_good = True
-            self._halt(outbox.halt)
 
     def _save(self, outbox: Outbox, started_at: float) -> bool:
         """Perform the early effects, then save; return whether both completed."""
@@ -306,7 +300,7 @@ class Driver:
         if is_slow and self.worker and self._express and not self._express.save_decides:
             self._save_in_background(outbox, self.worker)
             return False
-        return self._write(outbox, partial(self._timed_save, outbox))
+        return self._write(outbox, lambda: self._timed_save(outbox))
 
     def _write(self, outbox: Outbox, save: Callable[[], float]) -> bool:
         try:

@@ -45,6 +45,9 @@ class QuickValue(BaseReplicatedValue):
 
     @override
     def take_save(self) -> Save | None:
+        saved, state = self.saved, self.durable
+        if state is saved:
+            return None
         # Asked before the save, which changes the answers.
         outbox = self.outbox
         first: list[Envelope] = []
@@ -52,8 +55,7 @@ class QuickValue(BaseReplicatedValue):
         for envelope in outbox.send:
             (first if self.may_overtake_save(envelope.message) else rest).append(envelope)
         answers = outbox.answers if self.answers_may_overtake_save() else ()
-        saved, state = self.saved, self.durable
-        if saved is not None and state is not saved and self.save_may_wait(saved, state):
+        if saved is not None and self.save_may_wait(saved, state):
             return None
         save = super().take_save()
         if save is not None and (first or answers):

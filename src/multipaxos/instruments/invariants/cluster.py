@@ -169,12 +169,14 @@ class ServerCheck:
             return
         self._checked = (message, link, state)
         votes = self.cluster.votes
-        self.cluster.judge(partial(check_saved, envelope, state, votes, self.uid))
-        match message:
-            case Promise() | Accepted():
-                votes.voted(link, message.proposal_id, self.uid, life=self.disk.life)
-            case Accept():
-                votes.asked(link, message.proposal_id, message.value)
+        try:
+            check_saved(envelope, state, votes, self.uid)
+        except InvariantViolation as violation:
+            self.cluster.on_violation(violation)
+        if isinstance(message, (Promise, Accepted)):
+            votes.voted(link, message.proposal_id, self.uid, life=self.disk.life)
+        elif isinstance(message, Accept):
+            votes.asked(link, message.proposal_id, message.value)
 
     def delivered(self, envelope: Envelope) -> None:
         """Note whose promises reach this server: they are the quorum that it will count."""
@@ -223,7 +225,10 @@ class ServerCheck:
     def _check_position(self, state: DurableState) -> None:
         acceptor, votes, link = state.acceptor, self.cluster.votes, state.instance
         accepted_id, promised_id = acceptor.accepted_id, acceptor.promised_id
-        self.cluster.judge(partial(check_within_promise, link, accepted_id, promised_id, self.uid))
+        try:
+            check_within_promise(link, accepted_id, promised_id, self.uid)
+        except InvariantViolation as violation:
+            self.cluster.on_violation(violation)
         self._check_forward(state)
         if self._is_counted(state):
             return

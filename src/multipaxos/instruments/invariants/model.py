@@ -134,7 +134,7 @@ class ChainModel:
 
     def charter_before(self, link: int) -> Charter | None:
         """Return the charter that counts on *link*, as far as the links before are known."""
-        return self.prefix(min(link, self.length)).charter
+        return (self.prefixes[-1] if link >= self.length else self.prefix(link)).charter
 
     def sessions_after(self, length: int) -> dict[str, Done]:
         """Return all sessions after the first *length* links."""

@@ -5,7 +5,8 @@ This module does not count quorums itself. It asks each server about every set o
 caches the answers separately for each membership of the chain.
 """
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
+from functools import lru_cache
 from itertools import combinations
 from typing import TypeAlias
 
@@ -35,6 +36,7 @@ class QuorumsInUse:
         self._choices: dict[PeerID, Choice] = {}
         self._founding: dict[tuple[PeerID, ...], QuorumsInUse] = {}
         self._groups: dict[tuple[tuple[PeerID, ...], Rules], QuorumsInUse] = {}
+        self._last: tuple[Charter | None, QuorumsInUse] = (None, self)
         promising, accepting = (
             self._table(self._usual.have_promised),
             self._table(self._usual.have_accepted),
@@ -57,10 +59,13 @@ class QuorumsInUse:
         """Return the quorums in use on a link before which the chain has *charter*."""
         if charter is None:
             return self
+        if charter is self._last[0]:
+            return self._last[1]
         key = (charter.voters, charter.rules)
         group = self._groups.get(key)
         if group is None:
             group = self._groups[key] = self._group(*key)
+        self._last = (charter, group)
         return group
 
     def _group(self, voters: tuple[PeerID, ...], rules: Rules) -> "QuorumsInUse":
@@ -109,9 +114,9 @@ class QuorumsInUse:
         """Return *uids* as bits."""
         return sum(self.bits[uid] for uid in uids)
 
-    def quorums_within(self, uid: PeerID, able: int) -> Iterator[int]:
-        """Yield the smallest sets within *able* whose promises suffice for *uid*."""
-        yield from _smallest(self._promising[uid], able)
+    def quorums_within(self, uid: PeerID, able: int) -> Sequence[int]:
+        """Return the smallest sets within *able* whose promises suffice for *uid*."""
+        return _smallest(self._promising[uid], able)
 
     def names(self, members: int) -> tuple[PeerID, ...]:
         """Return the uids of *members*."""
@@ -124,7 +129,7 @@ class QuorumsInUse:
             for promised_by in _smallest(promising, everybody):
                 for counter, accepting in self._accepting.items():
                     if accepting[everybody & ~promised_by]:
-                        apart = next(_smallest(accepting, everybody & ~promised_by))
+                        apart = _smallest(accepting, everybody & ~promised_by)[0]
                         self._violate(asker, promised_by, counter, apart)
 
     def _violate(self, asker: PeerID, promised_by: int, counter: PeerID, apart: int) -> None:
@@ -154,8 +159,9 @@ def in_words(names: Sequence[PeerID]) -> str:
     return f"{', '.join(names[:-1])} and {names[-1]}"
 
 
-def _smallest(suffices: bytes, within: int) -> Iterator[int]:
-    """Yield the minimal quorums, smallest first."""
+@lru_cache(maxsize=4096)
+def _smallest(suffices: bytes, within: int) -> tuple[int, ...]:
+    """Return the minimal quorums, smallest first."""
     bits = [1 << place for place in range(within.bit_length()) if within >> place & 1]
     found: list[int] = []
     for size in range(len(bits) + 1):
@@ -163,4 +169,4 @@ def _smallest(suffices: bytes, within: int) -> Iterator[int]:
             whole = sum(members)
             if suffices[whole] and not any(part & whole == part for part in found):
                 found.append(whole)
-                yield whole
+    return tuple(found)

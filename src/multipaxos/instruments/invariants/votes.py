@@ -123,12 +123,13 @@ class Votes:
             return
         record = self.records[link]
         promised = record.promised.get(uid, LOWEST)
-        if record.voted.get(uid, life) == life:
+        if proposal_id < promised and record.voted.get(uid, life) == life:
             self._judge(partial(check_binding, link, promised, proposal_id, value, uid))
-        was_chosen = self._suffice(link, ballot, ballot.accepted_by)
+        suffices = self.quorums_on(link, ballot.value).chosen
+        was_chosen = suffices[ballot.accepted_by]
         ballot.accepted_by |= bit
         ballot.acceptors.append(uid)
-        if not was_chosen and self._suffice(link, ballot, ballot.accepted_by):
+        if not was_chosen and suffices[ballot.accepted_by]:
             self._choose(link, proposal_id, ballot)
 
     def travelled(self, link: int, proposal_id: ProposalID, value: Link) -> Ballot:
@@ -211,7 +212,7 @@ class Votes:
         before = record.promised.get(uid, LOWEST)
         if before == promised_id:
             return
-        if record.voted.get(uid) == life:
+        if promised_id < before and record.voted.get(uid) == life:
             self._judge(partial(check_kept, link, before, promised_id, uid))
         if promised_id > before:
             record.promised[uid] = promised_id

@@ -5,7 +5,6 @@ import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
 from typing import TypeAlias
 
 Action: TypeAlias = Callable[[], None]
@@ -44,7 +43,9 @@ class VirtualTime:
     def call_at(self, at: float, action: Action) -> Planned:
         """Plan *action* for the true time *at*; setting *cancelled* on the result cancels it."""
         planned = Planned(action)
-        heapq.heappush(self._planned, (max(at, self.now), self._next_number, planned))
+        if at < self.now:  # noqa: PLR1730 - max() is slow, and this runs for every message
+            at = self.now
+        heapq.heappush(self._planned, (at, self._next_number, planned))
         self._next_number += 1
         return planned
 
@@ -181,7 +182,7 @@ class SimulatedClock:
         call = self._next_call
         self._next_call += 1
         self._plan(call, self.peek() + delay_seconds, action)
-        return partial(self._cancel, call)
+        return lambda: self._cancel(call)
 
     @property
     def last_call(self) -> int:
@@ -201,7 +202,7 @@ class SimulatedClock:
 
     def _plan(self, call: int, deadline: float, action: Action) -> None:
         at = self._time.now + max(0.0, deadline - self.peek()) / self._rate
-        planned = self._time.call_at(at, partial(self._gate.run_timer, partial(self._due, call)))
+        planned = self._time.call_at(at, lambda: self._gate.run_timer(lambda: self._due(call)))
         self._calls[call] = (deadline, planned, action)
 
     def _due(self, call: int) -> None:

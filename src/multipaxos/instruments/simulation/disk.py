@@ -188,7 +188,7 @@ class SimulatedStorage:
         self._disk.release()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Record:
     """The record of one save, and how many of its :data:`SECTORS` sectors were written."""
 

@@ -11,7 +11,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.invariants.cluster import ServerCheck
 from multipaxos.instruments.simulation.disk import Disk
 from multipaxos.instruments.simulation.observation import calls_of
-from multipaxos.runtime.monitoring.observers import Call, together
+from multipaxos.runtime.monitoring.observers import Call, together, together_with_two
 from multipaxos.trace import TraceEvent, TraceObserver
 from multipaxos.trace.file import format_line
 
@@ -41,7 +41,7 @@ class ServerObserver:
         self.saved: Call = together(
             (*calls_of("saved", watching), check_saved, lambda _outbox: disk.die_if_due())
         )
-        self.timer_set: Call = together(
+        self.timer_set: Call = together_with_two(
             (*calls_of("timer_set", watching), lambda timer, _seconds: on_timer(timer))
         )
         self.delivered: Call = together((*calls_of("delivered", watching), check.delivered))

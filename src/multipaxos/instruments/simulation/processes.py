@@ -253,7 +253,7 @@ class Processes(Staging):
                 else:
                     self.crash(server.uid)
         server.clock.in_event = False
-        if server.trusts_lease:
+        if driver is not None and driver.replica.lease is not None and server.trusts_lease:
             invariants = self.chain_of(server).invariants
             invariants.judge(
                 lambda: invariants.leases.look(server.uid, lambda: server.trusts_lease)
@@ -333,7 +333,7 @@ class Processes(Staging):
             server.mail.append(envelope)
             self._perform(server, partial(self._read_mail, server))
         else:
-            self._perform(server, partial(driver.receive, envelope))
+            self._perform(server, lambda: driver.receive(envelope))
         return True
 
     def _read_mail(self, server: SimulatedServer) -> None:

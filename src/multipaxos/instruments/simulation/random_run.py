@@ -362,7 +362,8 @@ class RandomRun:
 
     def _rounds(self) -> dict[tuple[PeerID, int], int]:
         """Return the number of each server's round, by server and link."""
-        replicas = [server.replica for server in self.cluster.live()]
+        # Each round of link 0 skips thousands of numbers, so they do not count its rounds.
+        replicas = [server.replica for server in self.cluster.live() if server.replica.instance]
         return {(r.uid, r.instance): r.paxos.proposal_id.number for r in replicas}
 
     def _behind(self, newest: int) -> list[PeerID]:

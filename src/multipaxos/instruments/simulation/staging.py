@@ -35,7 +35,7 @@ from multipaxos.machines.charter import Charter
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.monitoring.observers import together
+from multipaxos.runtime.monitoring.observers import together, together_with_two
 from multipaxos.trace import Silence, TraceObserver
 from multipaxos.trace.quorums import told_quorums
 
@@ -102,7 +102,7 @@ class Staging(ABC):
         self.traced = traced
         self.disks = disks
         self.observers = tuple(observers)
-        self._on_dropped = together(calls_of("dropped", self.observers))
+        self._on_dropped = together_with_two(calls_of("dropped", self.observers))
         self._on_duplicated = together(calls_of("duplicated", self.observers))
         self.transmissions = Transmissions()
         choice = choice_in(self.replica_class, self.founders)

@@ -129,7 +129,6 @@ class Counting(ClusterObserver):
     def __init__(self) -> None:
         """Begin at zero."""
         self.sent_count = 0
-        self.delivered_count = 0
         self.dropped_count = 0
         self.duplicated_count = 0
         self.sometimes = dict.fromkeys(Sometimes, 0)
@@ -145,11 +144,6 @@ class Counting(ClusterObserver):
             # A broadcast is one message to several servers: it is looked at once.
             self._newest_request = message
             self.rounds.setdefault(envelope.instance, {})[message.proposal_id] = None
-
-    @override
-    def delivered(self, envelope: Envelope) -> None:
-        """Count an arrival."""
-        self.delivered_count += 1
 
     @override
     def dropped(self, envelope: Envelope, reason: str) -> None:
@@ -185,7 +179,7 @@ class Counting(ClusterObserver):
             links=sum(link.proposal_id != LOWEST for link in chosen.values()),
             requests=result.requests,
             sent=self.sent_count,
-            delivered=self.delivered_count,
+            delivered=result.delivered,
             dropped=self.dropped_count,
             duplicated=self.duplicated_count,
             crashes=sum(faults.get(kind, 0) for kind in CRASHES),

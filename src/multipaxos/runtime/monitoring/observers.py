@@ -19,7 +19,7 @@ class Observers:
         self.sent: Call = together(calls_of("sent", observers))
         self.saved: Call = together(calls_of("saved", observers))
         self.happened: Call = together(calls_of("happened", observers))
-        self.timer_set: Call = together(calls_of("timer_set", observers))
+        self.timer_set: Call = together_with_two(calls_of("timer_set", observers))
         self.timer_cancelled: Call = together(calls_of("timer_cancelled", observers))
         self.timer_fired: Call = together(calls_of("timer_fired", observers))
         self.answered: Call = together(calls_of("answered", observers))
@@ -43,16 +43,29 @@ def calls_of(
 
 
 def together(calls: Sequence[Call]) -> Call:
-    """Return a function that calls each of *calls*, in order."""
+    """Return a function that calls each of *calls* with its one argument, in order."""
     if len(calls) == 1:
         return calls[0]
 
-    def call_each(*arguments: object) -> None:
+    # Calls with *arguments take twice as long.
+    def call_each(argument: object) -> None:
         for call in calls:
-            call(*arguments)
+            call(argument)
 
     return call_each if calls else _do_nothing
 
 
-def _do_nothing(*_: object) -> None:
+def together_with_two(calls: Sequence[Call]) -> Call:
+    """Return a function that calls each of *calls* with its two arguments, in order."""
+    if len(calls) == 1:
+        return calls[0]
+
+    def call_each(first: object, second: object) -> None:
+        for call in calls:
+            call(first, second)
+
+    return call_each
+
+
+def _do_nothing(_: object) -> None:
     pass
