@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from itertools import chain, cycle, islice
 from pathlib import Path
-from typing import NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import hiredis
 from redis import Redis
@@ -49,14 +49,15 @@ class Round(NamedTuple):
     most: int
     wait_seconds: float
 
-    def __str__(self) -> str:
+    def in_words(self) -> str:
+        """Describe the round."""
         return (
             f"{self.per_second:,.0f} a second, {self.fewest} to {self.most} for each client, "
             f"longest wait {self.wait_seconds:.2f} s"
         )
 
 
-def count_on(ports: Sequence[int], words: tuple[str, ...], seconds: float) -> Round:
+def count_on(ports: Sequence[int], words: tuple[Any, ...], seconds: float) -> Round:
     """Repeat the command *words* on one connection for each of *ports*, and check the counts."""
     request = hiredis.pack_command(words)
     counts: dict[socket.socket, list[int]] = {}
@@ -98,7 +99,7 @@ def compare(ports: Sequence[int], options: argparse.Namespace) -> None:
         plain = count_on(places, ("INCR", f"plain-{number}"), options.seconds)
         script = count_on(places, ("EVALSHA", digest, "1", f"{number}", "3600"), options.seconds)
         ratios.append(script.per_second / plain.per_second)
-        CONSOLE.print(f"INCR:   {plain}\nscript: {script}")
+        CONSOLE.print(f"INCR:   {plain.in_words()}\nscript: {script.in_words()}")
     CONSOLE.print(f"The script runs at {statistics.median(ratios):.2f} of the rate of INCR.")
 
 

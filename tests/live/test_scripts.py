@@ -12,7 +12,7 @@ import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
-from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
+from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, running_cluster
 
 from multipaxos.instruments.cli.processes import wait_until
 
@@ -25,7 +25,7 @@ ADD = "local n = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LiveCluster]:
     """Three servers with master leases."""
-    with keeping(tmp_path_factory.mktemp("scripts"), "dictionary") as running:
+    with running_cluster(tmp_path_factory.mktemp("scripts"), master=True) as running:
         running.wait("C", lambda status: status["master"] is not None)
         yield running
 
@@ -89,10 +89,22 @@ def test_a_worker_that_was_killed_is_replaced(cluster: LiveCluster) -> None:
     assert client.eval("return 2", 0) == 2
 
 
+def test_a_server_stops_its_worker_without_a_warning(cluster: LiveCluster) -> None:
+    """That end is expected."""
+    client_of(cluster, "C").eval("return 1", 0)
+
+    assert cluster.processes["C"].terminate() == 0
+
+    assert not cluster.processes["C"].lines_with("worker")
+    cluster.start("C")
+    cluster.wait_until_all_vote(*UIDS)
+
+
 @needs_proc
 def test_no_count_is_given_twice_when_the_master_is_killed(cluster: LiveCluster) -> None:
     """The other servers have the script that was loaded there, and its worker ends with it."""
-    master = cluster.status("C")["master"]
+    client_of(cluster, "A").delete("hot")
+    master = cluster.status("A")["master"]
     digest = str(client_of(cluster, master).script_load(ADD))
     counts: dict[str, list[int]] = {uid: [] for uid in UIDS}
     wanted = dict.fromkeys(UIDS, sys.maxsize)

@@ -25,9 +25,10 @@ class Subscriber:
     def ask(self, *commands: str) -> list[Any]:
         """Send *commands*, and return all that has arrived; an error as its text."""
         self.connection.dataReceived(b"".join(request(*each.split()) for each in commands))
-        reader = hiredis.Reader(encoding="utf-8", replyError=str)
+        reader = hiredis.Reader(encoding="utf-8")
         reader.feed(self.transport.take())
-        return list(iter(reader.gets, False))
+        replies = iter(reader.gets, False)
+        return [str(each) if isinstance(each, hiredis.ReplyError) else each for each in replies]
 
     def hear_of_new_master(self) -> list[Any]:
         """Change the master, and return what arrives."""

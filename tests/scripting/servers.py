@@ -154,6 +154,12 @@ class Server:
         return self
 
 
+def _plain(reply: Any) -> Any:
+    if isinstance(reply, list):
+        return list(map(_plain, reply))
+    return f"-{reply}" if isinstance(reply, hiredis.ReplyError) else reply
+
+
 class Client:
     """One connection. It keeps the *replies* that it has read, and sends a command *again*."""
 
@@ -162,10 +168,11 @@ class Client:
         self.replies: list[Any] = []
         self.again: Sequence[object] | None = None
         self._cluster = cluster
-        self._reader = hiredis.Reader(encoding="utf-8", replyError=lambda text: f"-{text}")
+        self._reader = hiredis.Reader(encoding="utf-8")
         self._transport = Transport()
-        self.connection: Any = cluster.servers[uid].port.buildProtocol(None)
-        self.connection.makeConnection(self._transport)
+        connection: Any = cluster.servers[uid].port.buildProtocol(None)
+        connection.makeConnection(self._transport)
+        self.connection = connection
 
     def send(self, *commands: Sequence[object]) -> None:
         """Send *commands* as a pipeline."""
@@ -180,7 +187,7 @@ class Client:
         """Read the replies that have arrived."""
         self._reader.feed(self._transport.take())
         while (reply := self._reader.gets()) is not False:
-            self.replies.append(reply)
+            self.replies.append(_plain(reply))
             if self.again is not None:
                 self.send(self.again)
 
@@ -206,7 +213,8 @@ class Cluster:
     def __init__(self, *, has_master: bool = True) -> None:
         """Start three servers, and wait until they have a chain."""
         self.has_master = has_master
-        self.clock = Clock()
+        clock: Any = Clock()
+        self.clock = clock
         self.cut_off: set[str] = set()
         self.servers: dict[str, Server] = {}
         self._clients: list[Client] = []

@@ -57,6 +57,7 @@ class WorkerProcess(Protocol):
             factory: Any = Factory()
             factory.noisy, factory.protocol = False, lambda: self
             reactor.adoptStreamConnection(ours.fileno(), socket.AF_UNIX, factory)
+        reactor.addSystemEventTrigger("before", "shutdown", self.close)
 
     def send(self, message: object) -> None:
         """Send a batch, or the answer to a question."""

@@ -167,7 +167,7 @@ def _word_of(argument: object) -> bytes | None:
 def _pack_number(number: float) -> bytes:
     """Return *number* in MessagePack: as an integer, or in single precision, if that is exact."""
     with suppress(OverflowError):
-        if isinstance(number, float) and _SINGLE.unpack(_SINGLE.pack(number)) == (number,):
+        if type(number) is float and _SINGLE.unpack(_SINGLE.pack(number)) == (number,):
             return b"\xca" + _SINGLE.pack(number)
     return msgpack.encode(number)
 
