@@ -115,6 +115,8 @@ class JoiningHooks(RequestQueue):
 
     def _envelope_refusal(self, envelope: Envelope) -> Refusal | None:
         message, theirs = envelope.message, envelope.chain_id
+        if self.founding is not None and theirs == self.founding.chain_id:
+            return None
         if isinstance(message, WhereAreYou | IAmAt):
             return None
         if self.memoryless and not _is_for_newcomers(envelope):

@@ -111,17 +111,23 @@ class ChainPosition:
     @property
     def durable(self) -> DurableState:
         """What must survive a crash, as of now: the same object as long as nothing changes."""
-        state = DurableState(
-            birth=self.birth,
-            founders=self.founders,
-            founding=self.founding,
-            instance=self.instance,
-            votes_from=self.votes_from,
-            acceptor=self.paxos.state,
-            snapshot=self.snapshot,
-        )
-        if state != self._durable:
-            self._durable = state
+        last = self._durable
+        # Most events change nothing, and comparing is much cheaper than building the state.
+        if (
+            self.instance != last.instance
+            or (self.paxos.state, self.snapshot) != (last.acceptor, last.snapshot)
+            or (self.birth, self.votes_from) != (last.birth, last.votes_from)
+            or (self.founding, self.founders) != (last.founding, last.founders)
+        ):
+            self._durable = DurableState(
+                birth=self.birth,
+                founders=self.founders,
+                founding=self.founding,
+                instance=self.instance,
+                votes_from=self.votes_from,
+                acceptor=self.paxos.state,
+                snapshot=self.snapshot,
+            )
         return self._durable
 
     @property
