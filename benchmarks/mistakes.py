@@ -27,7 +27,7 @@ from multipaxos.machines.charter import Charter
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
-from multipaxos.speed.parts import Partitioning, SnapshotPart
+from multipaxos.speed.parts import ChunkedSnapshots, SnapshotPart
 from multipaxos.speed.replay import Replaying
 from multipaxos.speed.transfer import OutgoingSnapshot
 from multipaxos.strategies.forwarding import Forwarding
@@ -55,7 +55,7 @@ def instead(owner: type, name: str, wrong: Method) -> Callable[[], AbstractConte
 
 
 def take_any_part(
-    right: Method, server: Partitioning, envelope: Envelope, part: SnapshotPart
+    right: Method, server: ChunkedSnapshots, envelope: Envelope, part: SnapshotPart
 ) -> None:
     """Do not check which snapshot the helper's part belongs to."""
     incoming = server.incoming
@@ -114,7 +114,7 @@ MISTAKES = {
     "acceptance without a value": Mistake(bug="late-vote-misread", needs_master=True),
     "snapshots mixed by the sender": Mistake(bug="mixed-snapshots"),
     "snapshots mixed by the receiver": Mistake(
-        planted=instead(Partitioning, "receive_part", take_any_part)
+        planted=instead(ChunkedSnapshots, "receive_part", take_any_part)
     ),
     "one server without replay": Mistake(
         planted=instead(Synchronization, "receive_decided", ignore_links)
@@ -129,7 +129,7 @@ MISTAKES = {
         planted=instead(Vouching, "receive_i_am_at", compare_links_only)
     ),
     "express lane ignores the winner": Mistake(
-        planted=instead(Express, "_follows_as_usual", ignore_the_winner), needs_master=True
+        planted=instead(Express, "_is_routine_accept", ignore_the_winner), needs_master=True
     ),
     "recovery is not saved": Mistake(planted=instead(Recovering, "go_on_alone", recover_in_place)),
     "intact server gives up its vote": Mistake(

@@ -19,11 +19,11 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.named_class import ClassNotFoundError, import_class, is_class_name
 from multipaxos.speed.batching import Batching
-from multipaxos.speed.brevity import Brevity
-from multipaxos.speed.courtesy import Courtesy
+from multipaxos.speed.brevity import DistinguishedLearner
+from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
-from multipaxos.speed.parts import Partitioning
+from multipaxos.speed.parts import ChunkedSnapshots
 from multipaxos.speed.replay import Replaying
 from multipaxos.strategies.comparison import Comparison
 from multipaxos.strategies.detours import Detouring
@@ -59,13 +59,13 @@ ORDER: tuple[type[BaseReplicatedValue], ...] = (
     Forwarding,
     LeaseRespect,
     Replaying,
-    Partitioning,
+    ChunkedSnapshots,
     Comparison,
     Synchronization,
     Resolving,
     Batching,
-    Courtesy,
-    Brevity,
+    PlainFallback,
+    DistinguishedLearner,
     GroupCommit,
     Thrifty,
 )

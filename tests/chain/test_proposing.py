@@ -225,7 +225,7 @@ LOCAL_READ = LocalRead(
     update=read(),
     origin="A",
     outcome=Chosen(link=4, result="x"),
-    lease=Timer.HOURGLASS_LEFT,
+    lease=Timer.LEASE_LEFT,
 )
 
 
@@ -245,7 +245,7 @@ def test_a_read_of_another_servers_client_is_answered_there() -> None:
         update=read(),
         origin="C",
         outcome=Chosen(link=4, result="x"),
-        lease=Timer.HOURGLASS_LEFT,
+        lease=Timer.LEASE_LEFT,
     )
 
     outbox = Hand().release(local_read)
@@ -259,7 +259,7 @@ def test_only_a_result_travels_back() -> None:
         update=read(),
         origin="C",
         outcome=Refused(reason="no"),
-        lease=Timer.HOURGLASS_LEFT,
+        lease=Timer.LEASE_LEFT,
     )
 
     assert Hand().release(local_read) == Outbox()

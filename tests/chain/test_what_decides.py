@@ -59,8 +59,8 @@ def test_no_setting_of_a_server_decides() -> None:
     "module, name, value",
     [
         (ledger, "RESULT_CHARACTERS_MAX", 1024),
-        (ledger, "SHARED_CHARACTERS_MAX", 64),
-        (ledger, "SHARED_RESULTS_MAX", 128),
+        (ledger, "PIPELINED_CHARACTERS_MAX", 64),
+        (ledger, "PIPELINED_RESULTS_MAX", 128),
         (dictionary, "KEY_CHARACTERS_MAX", 4096),
         (strings, "PATTERN_CHARACTERS_MAX", 1024),
         (strings, "INTEGER_MAX", 2**63 - 1),

@@ -27,7 +27,7 @@ from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed.express import Express
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 _BEGIN = "<!-- generated: {} -->\n"
 _PART = re.compile(r"<!-- generated: (?P<name>\w+) -->\n(?P<text>.*?)<!-- end -->", re.DOTALL)
@@ -300,14 +300,14 @@ def hooks() -> str:
         for name, value in vars(mixin).items()
         if not name.startswith(("_", "timeout_")) and type(value) not in (int, Strategy)
     } | {"may_propose", "receive_from_ahead"}  # Only strategies of users' own extend these.
-    on_base = dict.fromkeys(name for layer in reversed(QuickValue.__mro__) for name in vars(layer))
+    on_base = dict.fromkeys(name for layer in reversed(SpeedHooks.__mro__) for name in vars(layer))
     assert extended <= on_base.keys(), "a hook exists on the base"
     names = [name for name in on_base if name in extended]
     assert set(_MAIN_HOOKS) <= set(names)
     receiving = [name for name in names if re.match(r"receive_(?!from_)", name)]
     others = [name for name in names if name not in (*_MAIN_HOOKS, *receiving)]
     return (
-        f"{_described({name: _first_line(getattr(QuickValue, name)) for name in _MAIN_HOOKS})}"
+        f"{_described({name: _first_line(getattr(SpeedHooks, name)) for name in _MAIN_HOOKS})}"
         f"The other hooks are {_names(others)}, and the `receive_` methods for "
         "[messages](wire-format.md#messages), such as `receive_prepare`.\n\n"
     )

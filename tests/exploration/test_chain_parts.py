@@ -11,7 +11,7 @@ from multipaxos.instruments.exploration.chain_clock import Clocks, Turn, Turned,
 from multipaxos.instruments.exploration.chain_past import Past, check_calls, history_of, not_called
 from multipaxos.trace.schema import check_trace
 
-LEFT = Timer.HOURGLASS_LEFT
+LEFT = Timer.LEASE_LEFT
 FOREIGN = Timer.FOREIGN_LEASE
 
 

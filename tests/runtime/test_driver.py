@@ -18,11 +18,11 @@ from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.ports import StorageError
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 ASKED = RequestID("client", 1)
-LEASE = Timer.HOURGLASS_LEFT
-OTHER_LEASE = Timer.HOURGLASS_RIGHT
+LEASE = Timer.LEASE_LEFT
+OTHER_LEASE = Timer.LEASE_RIGHT
 READ = LocalRead(
     update=Update(request_id=ASKED, command=("GET",), since=1),
     origin="A",
@@ -39,7 +39,7 @@ PREPARE = Envelope(
 )
 
 
-class Scripted(QuickValue):
+class Scripted(SpeedHooks):
     """
     A protocol object that does what a test tells it: *script* runs at the next event.
 

@@ -10,7 +10,7 @@ from multipaxos.chain.settings import Settings
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.server import Equipment
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 QUICK = compose(strategy_names(master=True))
 PLAIN = compose(strategy_names(master=False, without=(SHORTCUTS,)))
@@ -127,7 +127,7 @@ def test_brevity_always_comes_with_courtesy(strategies: tuple[str, ...]) -> None
 
 def test_nobody_speaks_plainly_by_default() -> None:
     """A strategy of your own may ask, also in a server without courtesy."""
-    hand = Hand(QuickValue)
+    hand = Hand(SpeedHooks)
 
-    assert isinstance(hand.value, QuickValue)
+    assert isinstance(hand.value, SpeedHooks)
     assert not hand.value.speaks_plainly("B")

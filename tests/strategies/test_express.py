@@ -28,7 +28,7 @@ from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
 Ts = TypeVarTuple("Ts")
 
-OWN = {"_stands_for_all", "_has_begun", "_complete", "_in_flight", "save_decides", "take_outbox"}
+OWN = {"_covers_server", "_has_begun", "_complete", "_in_flight", "save_decides", "take_outbox"}
 """What the twin lacks, the last of them because it is replaced here."""
 CACHED = {"_durable", "rng", "outbox"}
 """What may differ between events, and shows in what comes of them."""

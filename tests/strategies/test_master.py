@@ -48,7 +48,7 @@ MASTERFUL = compose(("master", "lease", "resolution"))
 A1 = ProposalID(1, "A")
 A2 = ProposalID(2, "A")
 B2 = ProposalID(2, "B")
-LEFT, RIGHT = Timer.HOURGLASS_LEFT, Timer.HOURGLASS_RIGHT
+LEFT, RIGHT = Timer.LEASE_LEFT, Timer.LEASE_RIGHT
 VALUE = link_of(write("x"))
 NAMES_A = NewMaster(uid="A", lease_seconds=2.0, bid="of an earlier life")
 HELD = Settings().held_lease_seconds

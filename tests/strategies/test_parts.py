@@ -28,7 +28,7 @@ LINK = link_of(Update(request_id=RequestID("other", 1), command=("SET", "new", "
 @pytest.fixture(autouse=True)
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let parts be short, so that a state of some characters is large."""
-    monkeypatch.setattr(parts.Partitioning, "part_characters", PART_CHARACTERS)
+    monkeypatch.setattr(parts.ChunkedSnapshots, "part_characters", PART_CHARACTERS)
 
 
 def helping(snapshot: Snapshot = SNAPSHOT, *, instance: int = 9) -> Hand:

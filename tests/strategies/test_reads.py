@@ -29,7 +29,7 @@ from multipaxos.instruments.invariants.linearizability import find_violation
 from multipaxos.instruments.simulation.clients import history_of
 from multipaxos.strategies.reads import LocalReads
 
-LEASE = Timer.HOURGLASS_LEFT
+LEASE = Timer.LEASE_LEFT
 READING = compose(("reads", "master", "lease", "resolution"))
 VALUE_X = Snapshot(value="x")
 
@@ -190,7 +190,7 @@ def test_waiting_reads_are_answered_under_a_renewed_lease() -> None:
     outbox = hand.decide(renewal)
 
     assert waiting.reads == ()
-    assert [r.lease for r in outbox.reads] == [Timer.HOURGLASS_RIGHT]
+    assert [r.lease for r in outbox.reads] == [Timer.LEASE_RIGHT]
 
 
 def test_timers_of_others_leave_waiting_reads_alone() -> None:

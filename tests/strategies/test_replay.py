@@ -373,14 +373,14 @@ def test_a_bid_that_is_told_to_have_won_counts_from_when_it_left() -> None:
 
     outbox = bidder.receive(decided(bid), instance=2)
 
-    assert bidder.value.lease is Timer.HOURGLASS_LEFT
-    assert Timer.HOURGLASS_LEFT not in timers(outbox), "it runs on, and is not set anew"
+    assert bidder.value.lease is Timer.LEASE_LEFT
+    assert Timer.LEASE_LEFT not in timers(outbox), "it runs on, and is not set anew"
 
 
 def test_a_bid_whose_hourglass_has_ended_wins_no_lease_by_being_told() -> None:
     """The lease would be over already."""
     bidder, bid = bidding()
-    bidder.timeout(Timer.HOURGLASS_LEFT)
+    bidder.timeout(Timer.LEASE_LEFT)
 
     bidder.receive(decided(bid), instance=2)
 

@@ -1,7 +1,7 @@
 """
 The effects of one event, which ``Driver._perform`` performs: it saves first.
 
-So the same classes run on sockets, in a simulator, under a person's hand and in the explorer.
+So the same classes run on sockets, in a simulator, from a script and in the explorer.
 """
 
 from dataclasses import dataclass, field
@@ -46,8 +46,10 @@ class Timer(StrEnum):
     FOREIGN_LEASE = "foreign lease"
     ELECTION = "election"
     RENEWAL = "renewal"
-    HOURGLASS_LEFT = "left hourglass"
-    HOURGLASS_RIGHT = "right hourglass"
+    LEASE_LEFT = "left hourglass"
+    LEASE_RIGHT = "right hourglass"
+    HOURGLASS_LEFT = LEASE_LEFT  # The names in release 0.2.0.
+    HOURGLASS_RIGHT = LEASE_RIGHT
 
     @classmethod
     @override
@@ -125,10 +127,11 @@ class Outbox:
     """
     The effects of one event, gathered while it lasts.
 
-    What is *early* need not wait for the save. *timers* maps each to its seconds from the start of
-    the event; None cancels it. *learned* has the links that were applied, even if they changed
-    nothing. *charter* is set when the members or rules change. *warning* is a message for the
-    operator; *halt* is the reason why the server must stop.
+    - *early*: the effects that need not wait for the save.
+    - *timers*: the seconds of each, from the start of the event; None cancels it.
+    - *learned*: the links that were applied, even if they changed nothing.
+    - *charter*: set when the members or the rules change.
+    - *warning*: a message for the operator. *halt*: the reason why the server must stop.
     """
 
     early: "Outbox | None" = None

@@ -31,9 +31,9 @@ from multipaxos.machines.state_machine import (
 
 RESULT_CHARACTERS_MAX = 1024
 """A longer text is not remembered as a result: sessions must stay small beside the state."""
-SHARED_CHARACTERS_MAX = 64
+PIPELINED_CHARACTERS_MAX = 64
 """The limit for each result of a pipeline whose results are too long together."""
-SHARED_RESULTS_MAX = 128
+PIPELINED_RESULTS_MAX = 128
 """A pipeline with more results than this is not remembered one by one."""
 
 
@@ -130,7 +130,7 @@ def _apply_updates(
             if not is_read:
                 done.append(command)
                 sessions.pop(request_id.client, None)
-                result = _remembered(result, is_shared=_is_shared(command, charter, quota_mib))
+                result = _remembered(result, is_pipeline=_is_pipeline(command, charter, quota_mib))
                 sessions[request_id.client] = Session(
                     sequence=request_id.sequence, link=number, result=result
                 )
@@ -161,7 +161,7 @@ def _amended(after: Snapshot, charter: Charter, version: int, newest: StateMachi
     return replace(after, value=value, master=None if is_master_left else after.master)
 
 
-def _is_shared(command: Command, charter: Charter | None, quota_mib: int) -> bool:
+def _is_pipeline(command: Command, charter: Charter | None, quota_mib: int) -> bool:
     """Tell whether the results of *command* are remembered one by one; older chains keep less."""
     return (
         charter is not None
@@ -170,12 +170,12 @@ def _is_shared(command: Command, charter: Charter | None, quota_mib: int) -> boo
     )
 
 
-def _remembered(result: Result, *, is_shared: bool) -> Result:
-    """Return what a session keeps of *result*, which many callers may share."""
+def _remembered(result: Result, *, is_pipeline: bool) -> Result:
+    """Return what a session keeps of *result*; of a pipeline's, at least the short ones."""
     if result is True or characters_of(result) <= RESULT_CHARACTERS_MAX:
         return result
-    if is_shared and isinstance(result, tuple) and len(result) <= SHARED_RESULTS_MAX:
+    if is_pipeline and isinstance(result, tuple) and len(result) <= PIPELINED_RESULTS_MAX:
         return tuple(
-            one if characters_of(one) <= SHARED_CHARACTERS_MAX else TOO_LARGE for one in result
+            one if characters_of(one) <= PIPELINED_CHARACTERS_MAX else TOO_LARGE for one in result
         )
     return TOO_LARGE

@@ -99,8 +99,8 @@ class Founding:
     """
     Link 0: names the chain, its first members and its rules.
 
-    The *founders* are all configured servers, each in its life at the time. *machine_kind* is the
-    kind of state machine. The *rules* are None if an older version founded the chain. *succeeds* is
+    *founders* are all configured servers, each with its birth at that time. *machine_kind* is the
+    kind of state machine. *rules* is None if an older version founded the chain. *succeeds* is
     the chain that this one continues after a disaster, alone or from a :class:`Backup`.
     """
 

@@ -1,4 +1,4 @@
-"""Brevity: do not resend what every server already knows."""
+"""Brevity: acceptances go only to a distinguished learner, the proposer."""
 
 from dataclasses import replace
 from typing import Any
@@ -10,10 +10,10 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Founding, Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.messages import Envelope, Sync
 from multipaxos.chain.strategy import Strategy
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 
-class Brevity(QuickValue):
+class DistinguishedLearner(SpeedHooks):
     """
     Sends acceptances, without their value, only to the proposer, which announces decisions.
 
@@ -24,8 +24,11 @@ class Brevity(QuickValue):
     of their clients waits. With n servers a link takes 2(n - 1) messages; telling all takes
     (n + 1)(n - 1), most of them with the value. (Paxos Made Simple, 2.3: a distinguished learner)
 
-    State: the proposal that resolved the current link; the waiting requests of other servers'
-    clients; the link that the others must be *told* about, or None.
+    State:
+
+    - *_resolved_by*: the proposal that resolved the current link.
+    - *_of_others*: the queued requests of other servers' clients.
+    - *_to_tell*: the link that the others have yet to hear this server is at; None if they know.
     """
 
     strategy = Strategy("brevity", is_plain=False, for_masters=True)

@@ -7,19 +7,19 @@ from typing_extensions import override
 from composable_paxos import Accepted, PeerID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.strategy import Strategy
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 
-class Courtesy(QuickValue):
+class PlainFallback(SpeedHooks):
     """
     Detects peers that need every acceptance in full, such as plain servers.
 
     With brevity, an acceptance goes to its proposer only, and without the value; the others learn
     from the next message what was decided. A server that was started plain, or without brevity,
     neither sends nor understands that. Its acceptances identify it: they carry the value, and say
-    nothing about the previous link. So quick servers adapt to plain ones, not the other way round.
+    nothing about the previous link. So fast servers adapt to plain ones, not the other way round.
 
-    State: the servers that speak *plainly*.
+    *_plain*: the peers whose last acceptance was in full.
     """
 
     strategy = Strategy("courtesy", for_masters=True, is_plain=False, is_explored=False)
@@ -40,5 +40,5 @@ class Courtesy(QuickValue):
 
     @override
     def speaks_plainly(self, uid: PeerID) -> bool:
-        """Return whether *uid* last spoke plainly, without super(), which returns False."""
+        """Return whether *uid* is a plain peer, without super(), which returns False."""
         return uid in self._plain

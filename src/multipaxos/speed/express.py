@@ -29,10 +29,10 @@ from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.speed.batching import Batching
-from multipaxos.speed.brevity import Brevity
-from multipaxos.speed.courtesy import Courtesy
+from multipaxos.speed.brevity import DistinguishedLearner
+from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.group_commit import GroupCommit
-from multipaxos.speed.parts import Partitioning
+from multipaxos.speed.parts import ChunkedSnapshots
 from multipaxos.speed.replay import Replaying
 from multipaxos.strategies.comparison import Comparison
 from multipaxos.strategies.detours import Detouring
@@ -68,13 +68,13 @@ class Express(
     Forwarding,
     LeaseRespect,
     Replaying,
-    Partitioning,
+    ChunkedSnapshots,
     Comparison,
     Synchronization,
     Resolving,
     Batching,
-    Courtesy,
-    Brevity,
+    PlainFallback,
+    DistinguishedLearner,
     GroupCommit,
 ):
     """
@@ -82,9 +82,13 @@ class Express(
 
     It replaces exactly its base classes. If one is left out or another is added, it is not used.
 
-    State: whether it *stands for all* strategies of its server; whether an event *has begun*; and
-    the rest of its step, which *completes* the outbox. If one event has several messages, it
-    handles the first and any late votes; after any other, the strategies complete the outbox.
+    State:
+
+    - *_covers_server*: true if the server has no strategies but these base classes.
+    - *_has_begun*: true once the current event has handled anything. Of several messages in one
+      event, the fast path takes only the first and any late votes.
+    - *_complete*: the rest of the fast path's step, which completes the outbox; None if the
+      strategies do that.
     """
 
     strategy = Strategy(
@@ -103,19 +107,19 @@ class Express(
         """Begin with nothing done."""
         super().__init__(**arguments)
         server: type = type(self)
-        self._stands_for_all = _is_all_there_is(server)
+        self._covers_server = _is_covered(server)
         self._has_begun = False
         self._in_flight: tuple[tuple[Update, ...], frozenset[str] | None] = (), frozenset()
         self.save_decides = True
         """Whether the newest save holds a vote that helped to decide a link."""
         self._complete: Callable[[], None] | None = None
 
-    # -- what is usual -----------------------------------------------------------------------------
+    # -- recognizing the common case ---------------------------------------------------------------
 
-    def _is_usual(self) -> bool:
+    def _is_steady(self) -> bool:
         """Return whether this server votes, is up to date, and is handling only updates."""
         return (
-            self._stands_for_all
+            self._covers_server
             # It votes, and one vote decides nothing.
             and self.is_member
             and not self.waits
@@ -128,13 +132,13 @@ class Express(
             and not self.asked
             and not self._relays
             # What was saved holds all its votes.
-            and not self.votes_are_at_stake
+            and not self.has_unsaved_vote
             and not self._wait_is_over
         )
 
-    def _leads_as_usual(self) -> bool:
+    def _is_steady_master(self) -> bool:
         """Return whether this server is master, and its lease runs."""
-        return self.in_office and self.lease is not None and self._is_usual()
+        return self.in_office and self.lease is not None and self._is_steady()
 
     def _has_updates_only(self) -> bool:
         """Return whether a link is due, and can hold only clients' updates."""
@@ -144,10 +148,10 @@ class Express(
             and self.is_untouched
             and not self.wanted
             and self.bid is None
-            and _are_plain(self.queue.values())
+            and _keep_charter(self.queue.values())
         )
 
-    def _follows_as_usual(self, envelope: Envelope, message: Accept) -> bool:
+    def _is_routine_accept(self, envelope: Envelope, message: Accept) -> bool:
         """Return whether the master asks for a vote on the next link for the first time."""
         master, last = self.snapshot.master, self.paxos.state
         return (
@@ -164,22 +168,22 @@ class Express(
                 # ... or it is the one that this server voted for, as the master's hint says.
                 else envelope.instance == self.instance + 1
                 and last.accepted_id == envelope.decided_by
-                and self._is_learned_as_usual(last.accepted_value)
+                and self._is_routine_link(last.accepted_value)
             )
-            and self._is_usual()
+            and self._is_steady()
         )
 
-    def _is_learned_as_usual(self, link: Link | None) -> bool:
+    def _is_routine_link(self, link: Link | None) -> bool:
         """Return whether *link*, for which it voted, holds updates, and the vote is saved."""
         return (
             isinstance(link, Updates)
-            and _are_plain(link.updates)
+            and _keep_charter(link.updates)
             and self.saved is not None
             and self.saved.instance == self.instance
             and self.saved.acceptor is self.paxos.state
         )
 
-    def _is_counted_as_usual(self, envelope: Envelope, message: Accepted) -> bool:
+    def _is_routine_vote(self, envelope: Envelope, message: Accepted) -> bool:
         """Return whether *message* is a vote for the link that this master proposed."""
         paxos = self.paxos
         return (
@@ -188,17 +192,17 @@ class Express(
             and message.value is None
             and message.proposal_id == paxos.proposal_id == (MASTERS_NUMBER, self.uid)
             and paxos.resolution is None
-            and self._is_learned_as_usual(paxos.wish)
-            and self._leads_as_usual()
+            and self._is_routine_link(paxos.wish)
+            and self._is_steady_master()
         )
 
-    def _is_late_as_usual(self, envelope: Envelope, message: Accepted) -> bool:
+    def _is_late_vote(self, envelope: Envelope, message: Accepted) -> bool:
         """Return whether *message* is a vote for a link that was decided without it."""
         return (
             envelope.instance < self.instance
             and envelope.chain_id == self.chain_id
             and message.value is None
-            and self._leads_as_usual()
+            and self._is_steady_master()
         )
 
     # -- the events --------------------------------------------------------------------------------
@@ -206,7 +210,7 @@ class Express(
     @override
     def propose_updates(self, requests: Iterable[tuple[RequestID, Command, int | None]]) -> None:
         """Propose a link with *requests*, or keep them for the next one."""
-        if not (self._is_first() and self._leads_as_usual()):
+        if not (self._is_first() and self._is_steady_master()):
             super().propose_updates(requests)
             return
         for request_id, command, since in requests:
@@ -226,17 +230,17 @@ class Express(
     def receive(self, envelope: Envelope) -> None:
         """Vote for the master's link, or count a vote for one's own."""
         message = envelope.message
-        if isinstance(message, Accepted) and self._is_late_as_usual(envelope, message):
+        if isinstance(message, Accepted) and self._is_late_vote(envelope, message):
             # It has no effects, so it may stand anywhere in an event.
-            self._hear_by_the_way(envelope)
+            self._infer_votes(envelope)
             self._hear(message.acceptor, envelope.instance, message.proposal_id)
             if not self._has_begun:
                 self._complete = _do_nothing
         elif not self._is_first():
             super().receive(envelope)
-        elif isinstance(message, Accept) and self._follows_as_usual(envelope, message):
+        elif isinstance(message, Accept) and self._is_routine_accept(envelope, message):
             self._vote(envelope, message)
-        elif isinstance(message, Accepted) and self._is_counted_as_usual(envelope, message):
+        elif isinstance(message, Accepted) and self._is_routine_vote(envelope, message):
             self._count(envelope, message)
         else:
             super().receive(envelope)
@@ -252,7 +256,7 @@ class Express(
 
     @override
     def take_save(self) -> Save | None:
-        self.save_decides = self.votes_are_at_stake
+        self.save_decides = self.has_unsaved_vote
         return super().take_save()
 
     # -- reading between events --------------------------------------------------------------------
@@ -267,7 +271,7 @@ class Express(
         """
         machine = self.machine
         reads = {key: command for key, command in commands.items() if machine.is_read(command)}
-        if not (reads and self._leads_as_usual()):
+        if not (reads and self._is_steady_master()):
             return {}
         now, first_end = self.snapshot.time + self._passed(), self._first_end()
         if first_end is not None and first_end <= now:
@@ -283,7 +287,7 @@ class Express(
         paxos = self.paxos
         updates = paxos.wish.updates if isinstance(paxos.wish, Updates) else ()
         is_own = paxos.state.promised_id == paxos.proposal_id == (MASTERS_NUMBER, self.uid)
-        if not (is_own and self.machine.is_keyed and _are_plain(updates)):
+        if not (is_own and self.machine.is_keyed and _keep_charter(updates)):
             return None
         if self._in_flight[0] is not updates:
             keys = self.machine.keys_of_all(update.command for update in updates)
@@ -316,7 +320,7 @@ class Express(
 
     def _vote(self, envelope: Envelope, message: Accept) -> None:
         """Accept the master's link, and tell the master."""
-        self._hear_by_the_way(envelope)
+        self._infer_votes(envelope)
         if envelope.instance > self.instance:
             last = self.paxos.state
             known = Resolution(
@@ -331,7 +335,7 @@ class Express(
 
     def _count(self, envelope: Envelope, message: Accepted) -> None:
         """Count a vote; if it decides the link, apply that, and propose the next one."""
-        self._hear_by_the_way(envelope)
+        self._infer_votes(envelope)
         number, link = message.proposal_id, self.paxos.wish
         self._hear(message.acceptor, self.instance, number)
         resolution = self.paxos.receive_accepted(
@@ -418,7 +422,7 @@ class Express(
         self.instance, self.snapshot = number + 1, after
         self.paxos = self._new_paxos(AcceptorState())
         self._follow_ends(link)
-        self._is_clients_turn = self._doubts = False
+        self._is_clients_turn = self._is_checking_chain = False
         self.rivals = {}
         self.digests.append(after.digest)
         self._of_others.intersection_update(self.queue)
@@ -457,13 +461,13 @@ def _do_nothing() -> None:
     """Complete an outbox that needs nothing more."""
 
 
-def _are_plain(updates: Iterable[Update]) -> bool:
+def _keep_charter(updates: Iterable[Update]) -> bool:
     """Return whether *updates* leave the chain's members and rules as they are."""
     return all(update.command[0] != MULTIPAXOS for update in updates)
 
 
 @lru_cache
-def _is_all_there_is(server: type) -> bool:
+def _is_covered(server: type) -> bool:
     """Return whether *server* has only the methods that :class:`Express` replaces."""
     return all(
         name in HARMLESS or name in vars(Express) or not isinstance(method, FunctionType)

@@ -24,20 +24,24 @@ from multipaxos.chain.links import DurableState, Link, Snapshot
 from multipaxos.chain.messages import ChainMessage
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 DECIDED_LINKS_MAX = 16
 """The maximum number of links decided between two saves."""
 
 
-class GroupCommit(QuickValue):
+class GroupCommit(SpeedHooks):
     """
     Saves decided links with the next vote, and lets an Accept overtake its proposer's save.
 
     When no vote follows, what was decided is saved after *settle_seconds*, or DECIDED_LINKS_MAX
-    links, so that a server that restarts has little to ask for. State: whether a vote was
-    cast, or announced, in a link that was left since the last save (*votes are at stake*), whether
-    the wait for the next vote runs, and is *over*.
+    links, so that a server that restarts has little to ask for.
+
+    State:
+
+    - *has_unsaved_vote*: true if this server has left a link without saving its vote on it.
+    - *_is_settling*: true while the timer waits for the next vote.
+    - *_wait_is_over*: true once it has fired, so that the next event saves.
 
     Invariant (SavedBeforeSent): a Promise or an Accepted leaves after the save of the vote.
     """
@@ -49,7 +53,7 @@ class GroupCommit(QuickValue):
     def __init__(self, **arguments: Any) -> None:
         """Begin with everything saved."""
         super().__init__(**arguments)
-        self.votes_are_at_stake = False
+        self.has_unsaved_vote = False
         self._is_settling = False
         self._wait_is_over = False
 
@@ -58,11 +62,11 @@ class GroupCommit(QuickValue):
         """Return whether only decided links are new, without super(), which never defers."""
         if (
             self._wait_is_over
-            or self.votes_are_at_stake
+            or self.has_unsaved_vote
             or state.instance - saved.instance > self.decided_links_max
             or not _votes_alike(saved, state)
         ):
-            self._wait_is_over = self.votes_are_at_stake = False
+            self._wait_is_over = self.has_unsaved_vote = False
             return False
         if not self._is_settling:
             self._is_settling = True
@@ -74,7 +78,7 @@ class GroupCommit(QuickValue):
         """Let an Accept leave early, without super(), which allows nothing."""
         return (
             isinstance(message, Accept)
-            and not self.votes_are_at_stake
+            and not self.has_unsaved_vote
             and self._is_promised(message.proposal_id)
         )
 
@@ -85,14 +89,14 @@ class GroupCommit(QuickValue):
 
         An answer concerns an earlier link, while the save holds votes on the current one.
         """
-        return not self.votes_are_at_stake
+        return not self.has_unsaved_vote
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # A vote that was cast in this very event leaves memory here, and has not been saved.
         saved, left = self.saved, self.instance
         if saved is None or self.paxos.state != _acceptor_at(saved, left):
-            self.votes_are_at_stake = True
+            self.has_unsaved_vote = True
         super().advance_instance(instance, snapshot, learned=learned)
 
     def timeout_settle(self) -> None:

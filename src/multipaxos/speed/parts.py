@@ -12,7 +12,7 @@ from multipaxos.chain.fields import Natural
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import CatchUp, Envelope, Sync
 from multipaxos.chain.strategy import Strategy
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 from multipaxos.speed.transfer import (
     PART_CHARACTERS,
     IncomingSnapshot,
@@ -61,7 +61,7 @@ class FetchPart:
     number: Natural
 
 
-class Partitioning(QuickValue):
+class ChunkedSnapshots(SpeedHooks):
     """
     Sends a large state in parts, each when it is asked for, and fetches one that way.
 
@@ -79,9 +79,13 @@ class Partitioning(QuickValue):
     A server without this strategy never asks for part 1. After OFFERS_MAX offers it is sent the
     whole state, if that fits a message.
 
-    State, beside the *outgoing* snapshot: the *incoming* one; the unanswered offers to each server
-    (its link, and their count); the requested parts that are not cut yet; the parts that this
-    server gave up on (peer, link, number), and the factor by which it waits longer.
+    State:
+
+    - *outgoing*, *incoming*: the snapshots being sent and fetched; None if there is none.
+    - *_offers*: the link and the number of the unanswered offers to each server.
+    - *_requested*: the part that each server has asked for, if it is not cut yet.
+    - *_given_up*: the parts that this server stopped waiting for, as peer, link and number.
+    - *_patience*: the factor by which it waits longer.
     """
 
     strategy = Strategy("parts", is_plain=False, is_explored=False)
@@ -237,7 +241,7 @@ class Partitioning(QuickValue):
     def _incoming(self) -> IncomingSnapshot | None:
         """Return the transfer that is under way, unless it has been overtaken."""
         if self.incoming is not None and self.incoming.at <= self.instance:
-            self._let_go()
+            self._end_transfer()
         return self.incoming
 
     def _fetch(self, incoming: IncomingSnapshot) -> None:
@@ -254,11 +258,11 @@ class Partitioning(QuickValue):
             self._fetch(incoming)
         else:
             self._given_up = {(incoming.helper, incoming.at, incoming.number)}
-            self._let_go()
+            self._end_transfer()
             self.ask_for_help(self.rng.choice(self.peers or (incoming.helper,)))
 
     def _finish(self, envelope: Envelope, incoming: IncomingSnapshot) -> None:
-        self._let_go()
+        self._end_transfer()
         self._patience = 1
         whole = CatchUp(founding=incoming.founding, snapshot=incoming.finish())
         self.receive_catch_up(replace(envelope, instance=incoming.at, message=whole), whole)
@@ -266,6 +270,6 @@ class Partitioning(QuickValue):
         if incoming.at <= self.instance < envelope.instance:
             self.ask_for_help(envelope.sender)
 
-    def _let_go(self) -> None:
+    def _end_transfer(self) -> None:
         self.incoming = None
         self.cancel_timer(Timer.PART)

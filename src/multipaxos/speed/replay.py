@@ -13,7 +13,7 @@ from multipaxos.chain.links import DecidedLink, Founding, Link, Snapshot, Update
 from multipaxos.chain.messages import Decided
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 KEPT_LINKS_MAX = 4096
 """How many links are kept: a few seconds' worth at full speed, under 2 MB if they are small."""
@@ -29,14 +29,14 @@ LONG_LINKS_AT_ONCE = 4
 """How many longer links share a message. With only one, a server would never gain on a master."""
 
 
-class Replaying(QuickValue):
+class Replaying(SpeedHooks):
     """
     Keeps the newest links, and sends them to servers that missed them.
 
     At full speed a single lost message puts a server behind, which it sees from the next message.
     One round trip later it has the missed links, however large the state is.
 
-    State: the links *kept*, oldest first and without gaps, and their size in characters.
+    *kept*: the newest links, oldest first and without gaps. *kept_characters*: their size.
     """
 
     strategy = Strategy("replay", is_plain=False, is_explored=False)

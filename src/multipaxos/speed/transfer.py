@@ -71,7 +71,8 @@ class OutgoingSnapshot:
 
     Sorting a million entries takes longer than a lease lasts, so the work is done in steps.
 
-    State: the parts cut so far, and their *characters*; the *furthest* part sent to each receiver.
+    *characters*: the size of the parts cut so far. *furthest*: the highest part sent to each
+    receiver.
     """
 
     def __init__(self, at: int, snapshot: Snapshot, part_characters: int = PART_CHARACTERS) -> None:
@@ -186,8 +187,10 @@ class IncomingSnapshot:
     They are applied as changes to the receiver's own, older state. The two states then share the
     entries that did not change, so these take no memory twice.
 
-    State: the *head*, which is part 0; the entries so far; the old entries that no part has named
-    yet; the *number* of the next part, and how often it was *asked* for in vain.
+    State:
+
+    - *number*: the next part. *asked*: how often it was requested in vain.
+    - *_entries*: the entries so far. *_unnamed*: the old ones that no part has named yet.
     """
 
     def __init__(

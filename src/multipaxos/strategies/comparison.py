@@ -26,8 +26,10 @@ class Comparison(BaseReplicatedValue):
     that receives a differing digest sends its own for that link to all peers, and they do the same.
     It halts if a quorum agrees on a digest other than its own.
 
-    State: the newest *digests*, by link; the peers' digests that *differ*, each with its link; and
-    the last link for which this server sent its own.
+    State:
+
+    - *digests*: this server's digests after the newest links.
+    - *differ*: the link and digest of each peer that disagrees.
     """
 
     strategy = Strategy("comparison", is_plain=False, is_explored=False)
@@ -39,7 +41,7 @@ class Comparison(BaseReplicatedValue):
         super().__init__(**arguments)
         self.digests = deque([self.snapshot.digest], maxlen=self.digests_max)
         self.differ: dict[PeerID, tuple[int, int]] = {}
-        self._told = self.instance
+        self._last_sent = self.instance
 
     @override
     def joined(self) -> None:
@@ -48,7 +50,7 @@ class Comparison(BaseReplicatedValue):
 
     def timeout_compare(self) -> None:
         """Send a digest if links were decided since the last one."""
-        if self._told < self.instance:
+        if self._last_sent < self.instance:
             self._tell_digest(self.instance)
         self.set_timer(Timer.COMPARE, self.settings.compare_seconds)
 
@@ -95,7 +97,7 @@ class Comparison(BaseReplicatedValue):
         digest = self._digest_before(instance)
         if digest is None or self.snapshot.charter is None:
             return
-        self._told = instance
+        self._last_sent = instance
         for uid in self.peers:
             self.send(uid, Sync(votes_from=self.votes_from, digest=(instance, digest)))
 

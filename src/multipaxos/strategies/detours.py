@@ -19,7 +19,7 @@ class Detouring(BaseReplicatedValue):
     route may be cut in one direction only. However many routes an update takes, its request id
     keeps it from being applied twice (AppliedOnce); repeating a read is harmless.
 
-    State: whether updates *take a detour*.
+    *takes_detour*: true while updates go to all peers.
     """
 
     strategy = Strategy("detours", needs=("forwarding",), is_plain=False)

@@ -47,9 +47,14 @@ class Expiring(BaseReplicatedValue):
     until a link says otherwise, because another server could still find it. So a master removes the
     keys that are due before it answers a read.
 
-    State: when this server started, and first saw the last updates, its accepted value, and its own
-    proposal; the *ends* (expiry times) by key, and in a heap that may hold stale ones; the end that
-    the timer waits for; and the newest removal request.
+    State:
+
+    - *_started_at*: when this server started.
+    - *_last_at*, *_accepted_at*, *_proposed_at*: when it first saw the last decided updates, the
+      link that it accepted, and the one that it proposes.
+    - *_ends*: the expiry time of each key. *_heap* has them in order, and may hold stale ones.
+    - *_awaited*: the expiry time that the timer is set for.
+    - *_removal*: the newest request to remove keys.
     """
 
     strategy = Strategy("expiry", is_explored=False)

@@ -18,8 +18,8 @@ class FixedOrder(BaseReplicatedValue):
     needs a single leader for progress, not for safety. (Paxos Made Simple, 2.4: a distinguished
     proposer) If the chain names a master, the master leads.
 
-    State: the servers that were *passed over* because they did nothing as leader. Each gets its
-    turn again once it votes; being alive is not enough.
+    *passed_over*: the servers that did nothing as leader. Each gets its turn again once it votes;
+    being alive is not enough.
     """
 
     strategy = Strategy("fixed-order", is_usual=False, needs=("forwarding",))

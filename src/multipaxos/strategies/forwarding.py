@@ -27,8 +27,11 @@ class Forwarding(BaseReplicatedValue):
     *retransmit_seconds*; its request id keeps it from being applied twice (AppliedOnce). A server
     that does not lead passes updates on once, but not back to where they came from.
 
-    State: the updates to *be forwarded* at the end of this event; the oldest waiting update when
-    the retransmission timer was set; and whose updates this server *relays*.
+    State:
+
+    - *_to_be_forwarded*: the updates to send at the end of this event.
+    - *_oldest_waiting*: the head of the queue when the retransmission timer was set.
+    - *_relays*: the server that each relayed update came from.
     """
 
     strategy = Strategy("forwarding")
@@ -119,14 +122,14 @@ class Forwarding(BaseReplicatedValue):
             self.note(EventKind.FORWARDED, text, request_id=request_id, master=leader)
         if updates:
             receivers = self.ways_to(leader)
-            for together in self._that_fit(updates):
+            for together in self._messages_of(updates):
                 for uid in receivers:
                     self.send(uid, Forward(updates=together))
         if self.queue and self._oldest_waiting is None:
             self._oldest_waiting = next(iter(self.queue))
             self.set_timer(Timer.FORWARD, self.settings.retransmit_seconds)
 
-    def _that_fit(self, updates: Iterable[Update]) -> Iterator[tuple[Update, ...]]:
+    def _messages_of(self, updates: Iterable[Update]) -> Iterator[tuple[Update, ...]]:
         together: list[Update] = []
         characters = 0
         for update in updates:

@@ -1,4 +1,4 @@
-"""Respect for leases: no help for rivals of the master that the chain names."""
+"""Respect for leases: no votes for rivals of the master that the chain names."""
 
 from typing import Any
 
@@ -24,13 +24,16 @@ class LeaseRespect(BaseReplicatedValue):
     its own settings.
 
     A dead master's renewal may turn out to be chosen much later. If its lease has been waited out
-    already, it is not waited out again: the timer belongs to the *bid*, not to the server.
+    already, it is not waited out again: the timer belongs to the bid, not to the server.
 
     A lease ends at slightly different times on different servers, so a Prepare may arrive a few
     milliseconds before this server may answer. It is kept until then.
 
-    State: whether another's lease is *respected*; the bid that the time *counts for*; and the
-    newest Prepare of each of the master's *rivals* in this instance.
+    State:
+
+    - *respected*: true while another server's lease runs here.
+    - *counts_for*: the bid that the timer was last started for.
+    - *rivals*: the newest refused Prepare of each rival in this instance.
 
     Invariant (OneReader, I10): while a master trusts its lease, no quorum helps another.
     """

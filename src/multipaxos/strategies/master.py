@@ -12,7 +12,7 @@ from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValu
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import MULTIPAXOS, amend
 
-HOURGLASSES = (Timer.HOURGLASS_LEFT, Timer.HOURGLASS_RIGHT)
+OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
 
 
 class MasterLease(BaseReplicatedValue):
@@ -21,7 +21,7 @@ class MasterLease(BaseReplicatedValue):
 
     The log is safe without any clock: number 1 of each instance has one owner, the master that the
     links before it name (MastersNumber). The lease decides only who proposes, and who may answer
-    reads alone. Two timers, the hourglasses, measure it: one runs for the current *lease*, the
+    reads alone. Two timers take turns to measure it: one runs for the current lease, and the
     other starts when a bid for the next lease is sent.
 
     An Accept under number 1 may leave before its own acceptance is saved (see
@@ -30,9 +30,12 @@ class MasterLease(BaseReplicatedValue):
     decided, so none can hold a bid made after a later restart. After that restart it therefore uses
     number 1 only above k (OneValuePerNumber).
 
-    State: the last *bid*, and its hourglass while that runs; whether mastership is *wanted* at the
-    next link; whether clients go first; and whether the server is *in office*, which means that it
-    made the chain's newest bid since its last start.
+    State:
+
+    - *bid*: this server's pending bid. *_bid_timer* measures its lease, once it has been sent.
+    - *wanted*: true if the next link should be a bid.
+    - *_is_clients_turn*: true right after a bid won, so that updates go before the next one.
+    - *in_office*: true if the chain's newest bid was made by this server since its last start.
     """
 
     strategy = Strategy("master", for_masters=True)
@@ -44,7 +47,7 @@ class MasterLease(BaseReplicatedValue):
         self.in_office = False
         self.bid: NewMaster | None = None
         self._is_clients_turn = False
-        self._bid_hourglass: Timer | None = None
+        self._bid_timer: Timer | None = None
 
     @override
     def joined(self) -> None:
@@ -65,7 +68,7 @@ class MasterLease(BaseReplicatedValue):
         if updates is not None or not self.wanted:
             return updates
         self.wanted = False
-        # The bid's name distinguishes this proposal from one made before a crash, whose hourglass
+        # The bid's name distinguishes this proposal from one made before a crash, whose timer
         # is gone.
         self.bid = NewMaster(
             uid=self.uid, lease_seconds=self.settings.lease_seconds, bid=self.draw_name()
@@ -98,13 +101,13 @@ class MasterLease(BaseReplicatedValue):
         if self.lease is not None and self._removes_us(accept.value):
             # Servers that learn this link know that the lease is over, and elect a new master.
             self._end_lease()
-        if accept.value == self.bid and self._bid_hourglass is None:
+        if accept.value == self.bid and self._bid_timer is None:
             # The others learn of the bid's success later, and respect the lease from then on, so
             # ours ends first. Retransmission does not restart the timer.
-            left, right = HOURGLASSES
-            self._bid_hourglass = right if self.lease is left else left
+            left, right = OWN_LEASE_TIMERS
+            self._bid_timer = right if self.lease is left else left
             held_seconds = self.settings.held_lease_seconds
-            self.set_timer(self._bid_hourglass, held_seconds)
+            self.set_timer(self._bid_timer, held_seconds)
             self.set_timer(Timer.RENEWAL, held_seconds - self.settings.renewal_head_start_seconds)
         super().send_accept(accept)
 
@@ -130,18 +133,18 @@ class MasterLease(BaseReplicatedValue):
 
     def timeout_left_hourglass(self) -> None:
         """End the lease, or the bid, that it measures."""
-        self._run_out(Timer.HOURGLASS_LEFT)
+        self._run_out(Timer.LEASE_LEFT)
 
     def timeout_right_hourglass(self) -> None:
         """End the lease, or the bid, that it measures."""
-        self._run_out(Timer.HOURGLASS_RIGHT)
+        self._run_out(Timer.LEASE_RIGHT)
 
-    def _run_out(self, hourglass: Timer) -> None:
-        if hourglass is self.lease:
+    def _run_out(self, timer: Timer) -> None:
+        if timer is self.lease:
             self._end_lease()
             if self.bid is None:
                 self._want()
-        elif hourglass is self._bid_hourglass:
+        elif timer is self._bid_timer:
             # If this bid still wins, its lease has already expired.
             self._drop_bid()
 
@@ -163,17 +166,17 @@ class MasterLease(BaseReplicatedValue):
         self.propose_next()
 
     def _elected(self) -> None:
-        assert self._bid_hourglass is not None, "OneReader: a bid outlived its hourglass"
+        assert self._bid_timer is not None, "OneReader: a bid outlived its timer"
         if self.lease is not None:
             self.cancel_timer(self.lease)
-        self.lease, self._bid_hourglass, self.bid = self._bid_hourglass, None, None
+        self.lease, self._bid_timer, self.bid = self._bid_timer, None, None
         self.in_office = True
         held_seconds = self.settings.held_lease_seconds
         self.note(EventKind.LEASE_BEGAN, "is master", lease=self.lease, seconds=held_seconds)
         self.cancel_timer(Timer.ELECTION)
 
     def _named(self) -> None:
-        # Being named by the chain is not enough: a master needs a bid of this life whose hourglass
+        # Being named by the chain is not enough: a master needs a bid of this life whose timer
         # still runs. A server named without a live bid bids again.
         self.in_office = False
         if self.master == self.uid:
@@ -187,9 +190,9 @@ class MasterLease(BaseReplicatedValue):
     def _drop_bid(self) -> None:
         if self.bid is not None:
             self.wanted = True
-        if self._bid_hourglass is not None:
-            self.cancel_timer(self._bid_hourglass)
-        self._bid_hourglass = None
+        if self._bid_timer is not None:
+            self.cancel_timer(self._bid_timer)
+        self._bid_timer = None
         self.bid = None
 
     def _end_lease(self) -> None:

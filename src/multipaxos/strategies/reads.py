@@ -19,8 +19,9 @@ class LocalReads(BaseReplicatedValue):
 
     A link in flight may be chosen already, and learned elsewhere; a read must not be older than
     what another client has seen, so it waits for that link. Without a lease a read goes through the
-    chain like an update. State: the *reads* that wait, each once, by request and the server that it
-    came from.
+    chain like an update.
+
+    *reads*: the reads that wait, by request and by the server that each came from.
 
     Invariant (Linearizable, I11): at some instant between the read's call and its answer, the value
     was the newest chosen one. That instant is when the driver finds the lease running.
@@ -63,7 +64,7 @@ class LocalReads(BaseReplicatedValue):
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
         if self.lease is None:
-            self._send_elsewhere()
+            self._requeue_reads()
         else:
             self._read_all()
 
@@ -71,7 +72,7 @@ class LocalReads(BaseReplicatedValue):
     def timeout(self, timer: Timer) -> None:
         super().timeout(timer)
         if self.lease is None:
-            self._send_elsewhere()
+            self._requeue_reads()
 
     def _read_all(self) -> None:
         assert self.lease is not None, "only a master reads alone"
@@ -88,7 +89,7 @@ class LocalReads(BaseReplicatedValue):
                 )
             )
 
-    def _send_elsewhere(self) -> None:
+    def _requeue_reads(self) -> None:
         reads, self.reads = self.reads, {}
         for (_, origin), update in reads.items():
             self.take_update(update, origin=origin)

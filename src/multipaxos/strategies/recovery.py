@@ -19,17 +19,19 @@ class Recovering(BaseReplicatedValue):
     """
     Continues alone on an operator's request, and detects peers on another chain.
 
-    State: the foreign chain that each peer last named, so as to halt when a quorum agrees on one;
-    and whether this server *doubts* that its own chain continues, and is asking its peers.
+    State:
+
+    - *_other_chains*: the foreign chain that each peer last named. If a quorum names the same one,
+      this server halts.
+    - *_is_checking_chain*: true while it asks its peers whether its own chain continues.
     """
 
     strategy = Strategy("recovery", is_plain=False, is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without doubts."""
         super().__init__(**arguments)
         self._other_chains: dict[PeerID, str] = {}
-        self._doubts = False
+        self._is_checking_chain = False
 
     @override
     def go_on_alone(self) -> None:
@@ -70,13 +72,13 @@ class Recovering(BaseReplicatedValue):
 
     def timeout_doubt(self) -> None:
         """Evaluate the peers' replies."""
-        self._doubts = False
+        self._is_checking_chain = False
         self._consider_succession()
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
-        self._doubts = False
+        self._is_checking_chain = False
 
     @override
     def receive_other_chain(self, envelope: Envelope) -> None:
@@ -93,9 +95,9 @@ class Recovering(BaseReplicatedValue):
                 "only copy of values that clients were told are chosen. "
                 f"{_how_to_join(self.uid)}"
             )
-        elif not self._doubts:
+        elif not self._is_checking_chain:
             # An operator may have declared the other members lost, including us. Ask who is left.
-            self._doubts = True
+            self._is_checking_chain = True
             self.whereabouts.clear()
             self.ask_around()
             self.set_timer(Timer.DOUBT, self.settings.rejoin_seconds)
@@ -103,11 +105,12 @@ class Recovering(BaseReplicatedValue):
     def _consider_succession(self) -> None:
         """Halt if another server has recovered this chain and no quorum is left in it."""
         known = self.whereabouts.items()
-        heirs = [uid for uid, at in known if is_superseded(self.chain_id, self.instance, by=at)]
-        company = [uid for uid, at in known if at.founding == self.founding]
-        if self.chain_id and heirs and not self.quorums.can_decide([self.uid, *company]):
+        newer = [uid for uid, at in known if is_superseded(self.chain_id, self.instance, by=at)]
+        remaining = [uid for uid, at in known if at.founding == self.founding]
+        has_quorum = self.quorums.can_decide([self.uid, *remaining])
+        if self.chain_id and newer and not has_quorum:
             self.halt(
-                f"Server {heirs[0]} continues alone: an operator there declared the other members "
+                f"Server {newer[0]} continues alone: an operator there declared the other members "
                 "lost, including this one. Anything that only this server has is no longer in any "
                 f"chain. {_how_to_join(self.uid)}"
             )

@@ -56,8 +56,8 @@ class Rejoining(BaseReplicatedValue):
     server that learns that link without having the backup stays at link 0, and fetches the state
     from the founder like any newcomer.
 
-    State: whether this server *may found*, that is propose link 0. The first one does so at once,
-    the others if that takes too long.
+    *may_found*: true if this server may propose link 0. The first founder does so at once, the
+    others if that takes too long.
     """
 
     strategy = Strategy("rejoin", is_removable=False)

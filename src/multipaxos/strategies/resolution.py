@@ -16,10 +16,12 @@ class Resolving(BaseReplicatedValue):
     """
     Begins rounds, repeats what may be lost, backs off in a duel, takes over after silence.
 
-    State: whether this server is *driving* the instance, and *backoff_seconds*, the longest wait
-    after a lost round. It doubles with each lost round of the instance; the random wait gives one
-    of two duelling proposers the time to finish. (Paxos Made Simple, 2.4: progress needs a
-    distinguished proposer, or luck)
+    State:
+
+    - *driving*: true while this server runs rounds in this instance.
+    - *backoff_seconds*: the longest wait after a lost round. It doubles with each lost round of the
+      instance; the random wait gives one of two duelling proposers the time to finish. (Paxos Made
+      Simple, 2.4: progress needs a distinguished proposer, or luck)
     """
 
     strategy = Strategy("resolution")

@@ -28,7 +28,7 @@ class MeetingStrangers(BaseReplicatedValue):
 
     A server that was away learns the new members from a stranger that is ahead in its own chain.
 
-    State: whether this server still *listens* before founding.
+    *listens*: true until the grace period before founding is over.
     """
 
     strategy = Strategy("strangers", is_explored=False)
@@ -84,13 +84,13 @@ class MeetingStrangers(BaseReplicatedValue):
         super().receive(envelope)
 
     def _meet(self, envelope: Envelope) -> None:
-        """Handle any message from a server that keeps a chain, and is no voter here."""
+        """Handle any message from a server that keeps a chain, and is not a voter here."""
         stranger, message = envelope.sender, envelope.message
         if envelope.chain_id == self.chain_id:
             if envelope.instance > self.instance and isinstance(message, WhereAreYou | IAmAt):
                 self.ask_for_help(stranger)
         elif isinstance(message, IAmAt) and message.asked_in == self.birth:
-            if self._is_usurper(envelope, message):
+            if self._founded_by_mistake(envelope, message):
                 self._give_way(envelope)
         elif self.founding is None or not self._has_answered(envelope):
             self.ask_where(stranger)
@@ -113,7 +113,7 @@ class MeetingStrangers(BaseReplicatedValue):
         at = self.whereabouts.get(envelope.sender)
         return bool(at and at.founding and at.founding.chain_id == envelope.chain_id)
 
-    def _is_usurper(self, envelope: Envelope, at: IAmAt) -> bool:
+    def _founded_by_mistake(self, envelope: Envelope, at: IAmAt) -> bool:
         """Tell whether this server's chain began empty, with a minority of the stranger's."""
         if self.founding is None or self.founding.succeeds:
             return False
@@ -122,5 +122,5 @@ class MeetingStrangers(BaseReplicatedValue):
         # An older version does not name its voters.
         theirs = at.voters or (envelope.sender, self.uid)
         are_both_voters = envelope.sender in theirs and self.uid in theirs
-        # If a majority has begun anew, it is the stranger that halts.
+        # If a majority has started over, it is the stranger that halts.
         return are_both_voters and not Quorums.majority(theirs).can_decide(self.voters)

@@ -22,8 +22,8 @@ class Synchronization(BaseReplicatedValue):
     A helper sends its state, or the missed links. It sends only decided links, so the receiver
     applies them as if it had counted the votes itself.
 
-    State: whether help was *asked* for. This server asks again after *catch_up_seconds*, or after
-    the next link.
+    *asked*: true while a request for help is pending. This server asks again after
+    *catch_up_seconds*, or after the next link.
     """
 
     strategy = Strategy("sync")

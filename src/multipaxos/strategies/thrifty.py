@@ -1,4 +1,4 @@
-"""Thrift: a proposer sends its Accept to no more servers than necessary."""
+"""Thrifty: a proposer sends its Accept to no more servers than necessary."""
 
 from typing_extensions import override
 

@@ -23,8 +23,8 @@ class Upgrading(BaseReplicatedValue):
     version. Last, the chain gets a quota. Older servers would not understand these links, so each
     waits until the last of them is upgraded.
 
-    State: the *releases* that the peers have reported since they were last asked. An earlier
-    report does not count, because that server may have been downgraded since.
+    *_releases*: the release that each peer has reported since it was last asked. An earlier report
+    does not count, because that server may have been downgraded since.
     """
 
     strategy = Strategy("upgrade", is_plain=False, is_explored=False)

@@ -34,10 +34,14 @@ class Vouching(BaseReplicatedValue):
     Peers know votes by the voter's name, not by its life. So a life that is not a member yet keeps
     their *evidence* until it is admitted; only a vote after that link can be its own.
 
-    State: the newest vote *heard* from each peer, and each peer's last Accept, which implies its
-    own vote; who has *vouched* for this server; whether it still *waits*; whether a quorum is
-    enough by now; the newest vote that it remembered at its start; the newest link that it has
-    *reported* to a peer while it waited; the evidence; and the link that *admitted* it since.
+    State:
+
+    - *heard*: the newest vote known of each peer.
+    - *_asked*: each peer's last Accept, which implies its own vote.
+    - *waits*: true until this server trusts its state. *vouched*: the peers that have confirmed it.
+    - *_has_waited*: true once a quorum of replies is enough.
+    - *_remembered*: the newest vote in its state at the start.
+    - *_reported*: the newest link that it has told a peer of while it waited.
     """
 
     strategy = Strategy("vouching", is_plain=False, is_explored=False)
@@ -89,10 +93,10 @@ class Vouching(BaseReplicatedValue):
 
     @override
     def take_hint(self, envelope: Envelope) -> None:
-        self._hear_by_the_way(envelope)
+        self._infer_votes(envelope)
         super().take_hint(envelope)
 
-    def _hear_by_the_way(self, envelope: Envelope) -> None:
+    def _infer_votes(self, envelope: Envelope) -> None:
         """Note which votes the sender must have saved to be where it is."""
         # A master asks for votes while its own is still being saved. Any message about a later link
         # comes after that save.
@@ -104,7 +108,7 @@ class Vouching(BaseReplicatedValue):
             self._hear_of_link(envelope, passed)
 
     def _hear_of_link(self, envelope: Envelope, passed: int) -> None:
-        """Note that the sender has saved all below *passed*, as if it had voted there."""
+        """Note that the sender has saved all links below *passed*, as if it had voted there."""
         # An Accept may leave before its sender has saved what it learned, and a position in another
         # chain means nothing here.
         if not isinstance(envelope.message, Accept) and envelope.chain_id == self.chain_id:
@@ -201,9 +205,9 @@ class Vouching(BaseReplicatedValue):
             witness, heard = max(self._evidence.items(), key=lambda item: item[1])
             self._evidence.clear()
             if heard[0] > self._admitted:
-                self._begin_anew(witness, heard)
+                self._discard_old_copy(witness, heard)
 
-    def _begin_anew(self, witness: PeerID, heard: tuple[int, ProposalID]) -> None:
+    def _discard_old_copy(self, witness: PeerID, heard: tuple[int, ProposalID]) -> None:
         self.note(
             EventKind.FORGOT,
             "its state is an older copy: {witness} knows of its vote on link {voted}",

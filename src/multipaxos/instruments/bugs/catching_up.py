@@ -3,10 +3,10 @@
 from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
-from multipaxos.speed.parts import FetchPart, Partitioning
+from multipaxos.speed.parts import ChunkedSnapshots, FetchPart
 
 
-class SendsPartsOfAnotherSnapshot(Partitioning):
+class SendsPartsOfAnotherSnapshot(ChunkedSnapshots):
     """
     Sends parts of whatever snapshot it has.
 

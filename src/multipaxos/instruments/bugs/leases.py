@@ -71,7 +71,7 @@ class CountsFromCatchUp(BaseReplicatedValue):
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
         if learned is None and self.lease is None and self.master == self.uid:
-            self.lease = Timer.HOURGLASS_LEFT
+            self.lease = Timer.LEASE_LEFT
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 

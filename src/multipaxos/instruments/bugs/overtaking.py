@@ -6,10 +6,10 @@ from composable_paxos import LOWEST, Accept, Message, Prepare, ProposalID, Resol
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
-from multipaxos.speed.quick import QuickValue
+from multipaxos.speed.hooks import SpeedHooks
 
 
-class SavesVotesWithTheirLink(QuickValue):
+class SavesVotesWithTheirLink(SpeedHooks):
     """
     Saves a link once: when it is decided.
 
@@ -28,7 +28,7 @@ class SavesVotesWithTheirLink(QuickValue):
         return state.instance == saved.instance or super().save_may_wait(saved, state)
 
 
-class PreparesBeforeSaving(QuickValue):
+class PreparesBeforeSaving(SpeedHooks):
     """
     Asks for promises before it saves its own.
 
@@ -47,7 +47,7 @@ class PreparesBeforeSaving(QuickValue):
         return isinstance(message, Prepare) or super().may_overtake_save(message)
 
 
-class OvertakesTheDecidingVote(QuickValue):
+class OvertakesTheDecidingVote(SpeedHooks):
     """
     Sends the results of a vote before saving it.
 

@@ -17,8 +17,8 @@ from typing import NamedTuple, TypeAlias
 
 from multipaxos.chain.effects import Timer
 
-HOURGLASSES = (Timer.HOURGLASS_LEFT, Timer.HOURGLASS_RIGHT)
-LEASE_TIMERS = frozenset({*HOURGLASSES, Timer.FOREIGN_LEASE})
+OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
+LEASE_TIMERS = frozenset({*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE})
 
 ROUNDING = 1e-9
 
@@ -57,7 +57,7 @@ Move: TypeAlias = tuple[int, tuple[Turned, ...]]
 
 def sand_of(server: int, hourglass: Timer) -> int:
     """Return the bit of the *server*'s *hourglass*."""
-    return 1 << (2 * server + HOURGLASSES.index(hourglass))
+    return 1 << (2 * server + OWN_LEASE_TIMERS.index(hourglass))
 
 
 def turn_of(timer: Timer, seconds: float | None) -> Turned:
@@ -84,7 +84,7 @@ class Clocks:
         self._moves: list[Move] = [(0, ())]
         self._move_numbers: dict[Move, int] = {}
         self._after: dict[tuple[int, int], int] = {}
-        self._number_of(Reading(0, (0,) * servers, (0.0,) * (len(HOURGLASSES) * servers)))
+        self._number_of(Reading(0, (0,) * servers, (0.0,) * (len(OWN_LEASE_TIMERS) * servers)))
 
     def move(self, server: int, turns: Iterable[Turned]) -> int:
         """Return the number of the move that consists of *turns* at *server*."""

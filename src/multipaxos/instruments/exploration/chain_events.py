@@ -12,14 +12,14 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
 from multipaxos.instruments.exploration.chain_bounds import ChainBounds
-from multipaxos.instruments.exploration.chain_clock import HOURGLASSES, Turn, Turned, turn_of
+from multipaxos.instruments.exploration.chain_clock import OWN_LEASE_TIMERS, Turn, Turned, turn_of
 from multipaxos.instruments.exploration.chain_process import Chance, Process, copy_of
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 
 CLUSTER = "explored"
 
-OVER = tuple(Turned(timer, Turn.CANCELLED) for timer in (*HOURGLASSES, Timer.FOREIGN_LEASE))
+OVER = tuple(Turned(timer, Turn.CANCELLED) for timer in (*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE))
 """A crash cancels all lease timers."""
 
 

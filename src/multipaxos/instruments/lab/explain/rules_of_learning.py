@@ -50,7 +50,7 @@ RULES_OF_LEARNING = (
         "this very number decided the link knows the link, without counting.",
         invariant=RESOLVED_MEANS_CHOSEN,
         paper="Paxos Made Simple, 2.3: a distinguished learner",
-        function="multipaxos.speed.brevity:Brevity.take_hint",
+        function="multipaxos.speed.brevity:DistinguishedLearner.take_hint",
         mark="envelope.decided_by == accepted.accepted_id",
     ),
     Rule(
@@ -60,7 +60,7 @@ RULES_OF_LEARNING = (
         "needs no value, and only the proposer needs it. The proposer tells the others which "
         "number decided the link.",
         paper="Paxos Made Simple, 2.3: a distinguished learner",
-        function="multipaxos.speed.brevity:Brevity.tell_acceptance",
+        function="multipaxos.speed.brevity:DistinguishedLearner.tell_acceptance",
         mark="replace(accepted, value=None)",
     ),
     Rule(

@@ -31,7 +31,7 @@ RULES_OF_LEASES = (
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
         function=f"{_MASTER}._elected",
-        mark="self.lease, self._bid_hourglass",
+        mark="self.lease, self._bid_timer",
     ),
     Rule(
         id="lease-ended",

@@ -74,7 +74,7 @@ AT_ONCE = 0.001
 ROUNDING = 1e-12
 UNTURNED = LEASE_SECONDS
 """Duration of a lease timer that the solution has not set yet; it must outlast the election."""
-HOURGLASSES = (Timer.HOURGLASS_LEFT, Timer.HOURGLASS_RIGHT)
+OWN_LEASE_TIMERS = (Timer.LEASE_LEFT, Timer.LEASE_RIGHT)
 
 
 class Server:
@@ -132,7 +132,7 @@ class Leasing(BaseReplicatedValue):
 
     @override
     def set_timer(self, timer: Timer, seconds: float) -> None:
-        if timer in HOURGLASSES:
+        if timer in OWN_LEASE_TIMERS:
             trusted = _tell(self.solution, "asked").trusted_seconds
             self.was_turned = trusted is not None
             seconds = UNTURNED if trusted is None else trusted

@@ -12,12 +12,13 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.speed.transfer import OutgoingSnapshot
 
 
-class QuickValue(BaseReplicatedValue):
+class SpeedHooks(BaseReplicatedValue):
     """
     Lets strategies send before a save, defer a save, and send shorter messages.
 
-    By itself it changes nothing. State: the snapshot that is *outgoing* to others in parts, None if
-    there is none.
+    By itself it changes nothing.
+
+    *outgoing*: the snapshot that is being sent in parts; None if there is none.
     """
 
     def __init__(self, **arguments: Any) -> None:
