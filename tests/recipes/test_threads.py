@@ -150,12 +150,13 @@ def test_a_queue_has_a_length_but_is_always_true(store: Value) -> None:
 
 
 def test_a_forked_process_does_not_hold_what_its_parent_holds(store: Value) -> None:
-    """Nor does it release it."""
+    """Nor does it release it, or count as inside its block."""
     held = Lock(store, key="job", lease_seconds=LONG)
 
     def check() -> None:
         assert held.seconds_left == 0
-        assert not held.release()
+        with pytest.raises(LockLostError, match="not held"):
+            held.release()
 
     with held:
         in_child(check)

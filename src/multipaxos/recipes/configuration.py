@@ -104,8 +104,8 @@ class BaseConfiguration(Recipe, Mapping[str, str]):
                 assert texts is not None, "there is no deadline"
                 self._replace(texts, sorted(self._texts.keys() | texts.keys()))
         except MultipaxosError as error:
-            if self._follower is not None:
-                self._failure = str(error)
+            self._failure = str(error)
+            self._stop()
 
     def _apply(self, change: Change) -> None:
         self._from_link = change.link

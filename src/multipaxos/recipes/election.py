@@ -63,7 +63,9 @@ class BaseElection(Fenced):
 
     def _stand(self, deadline: Deadline) -> Steps[None]:
         """Be listed as a candidate, for as long as this call waits."""
-        hold = yield from self._hold_key(self._candidate_key, is_kept=True, deadline=deadline)
+        hold = yield from self._hold_key(
+            self._candidate_key, is_kept=True, on_lost=None, deadline=deadline
+        )
         if hold is not None:
             super()._keep(hold)
 

@@ -26,7 +26,9 @@ class BaseParty(KeyedRecipe):
 
     def _join(self) -> Steps[bool]:
         """Join the group; return False if another member has the same name."""
-        hold = yield from self._hold_key(self._member_key, is_kept=self.session is None)
+        hold = yield from self._hold_key(
+            self._member_key, is_kept=self.session is None, on_lost=self.on_lost
+        )
         return hold is not None
 
     def _leave(self) -> Steps[bool]:
@@ -153,7 +155,7 @@ class BaseBarrier(KeyedRecipe):
         link, state = yield from execute("GET", self.key, deadline=deadline)
         if state is not None:
             return True
-        yield from self._hold_key(key, is_kept=True, deadline=deadline)
+        yield from self._hold_key(key, is_kept=True, on_lost=None, deadline=deadline)
         _, arrived = yield from execute("KEYS", f"{literal(self.key)}/*", deadline=deadline)
         if len(arrived) < self.parties:
             return Blocked(link, {self.key: None})

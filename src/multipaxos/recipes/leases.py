@@ -184,6 +184,7 @@ class Leases:
             self.abandon(hold)
             return None
         self._add(hold)
+        self._set_doubt(is_in_doubt=False)
         if ticket is not None:
             self._remove([ticket])
         return Reply(link, results[1 : 1 + len(commands)])
@@ -249,7 +250,7 @@ class Leases:
         while True:
             now = self.now()
             self._lose([hold for hold in self.holds if self._loss_time(hold) <= now])
-            kept = list(filter(self._is_kept, self.holds))
+            kept = sorted(filter(self._is_kept, self.holds), key=self._renewal_time)
             renewal_at = min(map(self._renewal_time, kept), default=inf)
             # A hold that is taken from now on needs nothing for this long, so nobody must wake us.
             look_at = min([now + self._renewal_seconds, *map(self._loss_time, self.holds)])
@@ -257,7 +258,7 @@ class Leases:
                 yield Sleep(min(renewal_at, look_at) - now)
                 continue
             try:
-                yield from self.renew(kept, Deadline(self.now, look_at))
+                yield from self.renew(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
             except MultipaxosError:
                 yield Sleep(min(RETRY_SECONDS, max(0.0, look_at - self.now())))
 

@@ -15,6 +15,7 @@ from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
 from multipaxos.recipes.steps import Deadline, Steps, persist
+from multipaxos.system.forking import tell_after_fork
 
 
 class Owned(KeyedRecipe, ABC):
@@ -27,6 +28,11 @@ class Owned(KeyedRecipe, ABC):
     def __init__(self, session: Source, *, key: str, **options: Unpack[Options]) -> None:
         """Hold nothing yet."""
         super().__init__(session, key=key, **options)
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget all holds: they belong to the parent."""
         self._owners: dict[Hold, ref[object]] = {}
 
     @abstractmethod
@@ -91,7 +97,6 @@ class Fenced(Owned, ABC):
                 if is_kept:
                     self._keep(before)
                 return before
-            self.leases.abandon(before)
             is_kept = is_kept or before.is_kept
         hold = yield from self._wait(deadline, is_kept=is_kept)
         if before is not None and hold is not None:

@@ -91,7 +91,7 @@ class Recipe:
         return Deadline.after(self.runner.now, timeout_seconds)
 
     def _hold_key(
-        self, key: str, *, is_kept: bool, deadline: Deadline = NO_DEADLINE
+        self, key: str, *, is_kept: bool, on_lost: OnLost | None, deadline: Deadline = NO_DEADLINE
     ) -> Steps[Hold | None]:
         """Take *key* if it is free, or renew it if it is held; return the hold, if any."""
         hold = self.leases.find(key)
@@ -99,7 +99,7 @@ class Recipe:
             yield from self.leases.renew([hold], deadline)
         if self.leases.is_held(hold):
             return hold
-        hold = self.leases.new_hold(key, is_kept=is_kept, on_lost=self.on_lost)
+        hold = self.leases.new_hold(key, is_kept=is_kept, on_lost=on_lost)
         yield from self.leases.take(hold, {key: None}, deadline=deadline)
         return self.leases.find(key)
 

@@ -107,7 +107,7 @@ class ThreadJob:
         """Perform the steps in this thread, and return their result."""
         try:
             with closing(self._steps):
-                return follow(self._steps, self._perform)
+                return follow(self._steps, self._perform_unless_stopped)
         finally:
             self._end_watch()
 
@@ -123,17 +123,21 @@ class ThreadJob:
 
     def join(self) -> None:
         """Wait for the job's thread, unless called from it."""
-        if self._thread not in (None, threading.current_thread()):
-            assert self._thread is not None, "it was started"
+        if self._thread is not None and self._thread is not threading.current_thread():
             self._thread.join()
 
     def _run(self) -> None:
         with suppress(_Stopped):
             self.run()
 
+    def _perform_unless_stopped(self, step: Step) -> Any:
+        try:
+            return None if self._is_stopped.is_set() else self._perform(step)
+        finally:
+            if self._is_stopped.is_set():
+                raise _Stopped
+
     def _perform(self, step: Step) -> Any:
-        if self._is_stopped.is_set():
-            raise _Stopped
         match step:
             case Execute():
                 return self._runner.execute(step)
@@ -146,9 +150,7 @@ class ThreadJob:
             case NextChange(timeout_seconds=seconds):
                 return self._watch.next(None if seconds == inf else seconds)
             case Sleep(seconds=seconds):
-                if self._is_stopped.wait(min(seconds, threading.TIMEOUT_MAX)):
-                    raise _Stopped
-                return None
+                return self._is_stopped.wait(min(seconds, threading.TIMEOUT_MAX))
 
     def _end_watch(self) -> None:
         if self._watch is not None:

@@ -30,7 +30,7 @@ class BaseSession(Recipe):
 
     def _hold(self, key: str) -> Steps[bool]:
         """Take *key* if it is free, or renew it; return whether it is held."""
-        return (yield from self._hold_key(key, is_kept=False)) is not None
+        return (yield from self._hold_key(key, is_kept=False, on_lost=self.on_lost)) is not None
 
     def _renew(self) -> Steps[None]:
         """Start a new lease for everything that is held. Raises if the cluster does not answer."""

@@ -44,6 +44,7 @@ JOBS_MAX = 256
 RATE_MAX = 10_000.0
 BUG_RUNS = 2_000
 """The number of runs to try to find a bug, if there is no seed."""
+RECIPE_OPTIONS = ("recipes", "seed", "runs", "jobs", "bug")
 
 
 class Rate(click.ParamType[float]):
@@ -129,6 +130,12 @@ class Numbers(click.ParamType[tuple[int, ...]]):
     default="simulated",
     show_default=True,
     help="The storage: simulated, or a real one on simulated disks.",
+)
+@click.option(
+    "--recipes",
+    is_flag=True,
+    help="Let programs contend for locks, elections and queues. Takes only --seed, --runs, --jobs "
+    "and --bug.",
 )
 @click.option("--founded", is_flag=True, help="Start with an existing chain.")
 @click.option("--inherited", is_flag=True, help="Start with a chain from an older version.")
@@ -226,6 +233,8 @@ def simulate(**options: Any) -> None:
     from multipaxos.instruments.cli.simulate_report import Page
     from multipaxos.instruments.cli.simulate_run import simulate_one
 
+    if options["recipes"]:
+        sys.exit(_simulate_recipes(options))
     _refuse_contradictions(options)
     bug = _find_bug(options["bug"])
     seed, is_drawn = options["seed"], options["seed"] is None
@@ -242,6 +251,25 @@ def simulate(**options: Any) -> None:
     plan = _campaign_plan(seed, bug, options)
     jobs = options["jobs"] or _processors()
     sys.exit(simulate_many(page, plan, jobs=jobs, dask=options["dask"], folder=folder))
+
+
+def _simulate_recipes(options: dict[str, Any]) -> int:
+    from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
+    from multipaxos.instruments.cli.simulate_report import Page
+
+    for option in click.get_current_context().command.params:
+        name = str(option.name)
+        if name in options and name not in RECIPE_OPTIONS and _is_given(name):
+            raise BadInputError(f"{option.opts[0]} does not go with --recipes: leave it out.")
+    seed, bug = options["seed"], options["bug"]
+    runs = options["runs"] or (BUG_RUNS if bug is not None and seed is None else 1)
+    return simulate_recipes(
+        Page(open_console()),
+        seed=SystemRandom().randrange(SEED_MAX + 1) if seed is None else seed,
+        runs=runs,
+        jobs=options["jobs"] or _processors(),
+        bug=bug,
+    )
 
 
 def _processors() -> int:

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
+from typing_extensions import override
+
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.instruments.simulation.recipes.programs import Program
@@ -52,6 +54,7 @@ class Claim:
     token: int | None = None
     trusts: Callable[[], bool] | None = None
 
+    @override
     def __str__(self) -> str:
         return self.program.name if self.token is None else f"{self.program.name} ({self.token})"
 
@@ -117,10 +120,10 @@ class Checker:
         """Note that *claim* was granted, with a *token* if its recipe has them."""
         self.grants += 1
         claim.token, claim.trusts = token, trusts
+        self._check_exclusion(claim.resource)
         if token is not None:
             self._check_token(claim, token)
         self._check_fairness(claim)
-        self._check_exclusion(claim.resource)
 
     def end(self, claim: Claim) -> None:
         """Note that the caller neither waits nor holds any more."""

@@ -77,7 +77,8 @@ class SilentLoss(AsyncLock):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Drop the callback."""
-        super().__init__(*arguments, **{**options, "on_lost": None})
+        super().__init__(*arguments, **options)
+        self.on_lost = None
 
 
 class NoLine(AsyncLock):

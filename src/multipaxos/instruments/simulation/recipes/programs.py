@@ -1,6 +1,7 @@
 """A simulated program: its clock, its tasks and its client, for the asyncio recipes."""
 
 from collections.abc import Callable, Coroutine, Generator
+from functools import partial
 from math import inf
 from random import Random
 from types import coroutine
@@ -175,7 +176,8 @@ class Program(AsyncRunner):
         call = cluster.open_call(client, sequence + 1, command, on_return=self.caller().wake)
         while not call.answered and (seconds := end - self.now()) > 0:
             if cluster.servers[self._server].up and not self.is_cut_off:
-                cluster.retry(call, self._server)
+                # In an event of its own, because the server may stall in it.
+                self.time.call_at(self.time.now, partial(cluster.retry, call, self._server))
                 await self.wait(lambda: call.answered, min(seconds, PATIENCE_SECONDS))
             else:
                 await self.sleep(min(seconds, PATIENCE_SECONDS / 10))

@@ -18,7 +18,6 @@ from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.instruments.simulation.recipes.mistakes import Mistake
 from multipaxos.instruments.simulation.recipes.programs import Program
 from multipaxos.instruments.simulation.recipes.workloads import (
-    SETTINGS,
     SUBJECTS,
     Kit,
     Workload,
@@ -107,6 +106,19 @@ class RecipeRun(RandomRun):
             self.checker.fail(TRUTH, f"nobody has worked on the items {self._open_items()}")
         self._check_views()
 
+    def counts(self) -> Counter[str]:
+        """Return how often each thing of interest has happened."""
+        result = self.result()
+        return Counter(
+            requests=result.requests,
+            grants=self.checker.grants,
+            views=len(self.world.views),
+            **self.mishaps,
+            faults=sum(result.happened.values()),
+            restores=result.steps_taken.get(StepKind.RESTORE, 0),
+            recoveries=result.steps_taken.get(StepKind.RECOVER, 0),
+        )
+
     def close(self) -> None:
         """End all programs, whose tasks would otherwise be left suspended."""
         for program in self.programs:
@@ -127,8 +139,10 @@ class RecipeRun(RandomRun):
 
     def _check_views(self) -> None:
         texts = self._feed.texts
-        stored = {k.removeprefix(SETTINGS): texts[k] for k in texts if k.startswith(SETTINGS)}
-        for program, view in self.world.views:
+        for program, prefix, view in self.world.views:
+            stored = {
+                key.removeprefix(prefix): texts[key] for key in texts if key.startswith(prefix)
+            }
             wrong = dict(view.items() ^ stored.items())
             if wrong and not program.is_dead:
                 what = f"a view of {program.name} differs from the store in {sorted(wrong)}"

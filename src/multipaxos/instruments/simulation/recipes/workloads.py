@@ -28,6 +28,8 @@ POLLED_SHARE = 0.97
 """The share of its lease for which a poller acts on a true answer, counted from the call."""
 PERMITS = 2
 SETTINGS = "config/"
+OPENING_SECONDS = 0.025
+"""About as long as a view takes to read its keys."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,7 +57,7 @@ class World:
     additions: list[float] = field(default_factory=list)
     items: dict[str, float] = field(default_factory=dict)
     worked: set[str] = field(default_factory=set)
-    views: list[tuple[Program, AsyncConfiguration]] = field(default_factory=list)
+    views: list[tuple[Program, str, AsyncConfiguration]] = field(default_factory=list)
 
 
 class Workload:
@@ -109,7 +111,7 @@ class Workload:
 
     def election(self) -> list["Turn"]:
         """Return a candidate that polls, or one that waits in a block."""
-        election = self._make(self._world.kit.election, key="leader")
+        election: AsyncElection = self._make(self._world.kit.election, key="leader")
 
         def campaign(timeout_seconds: float | None) -> Awaitable[int | None]:
             return election.campaign(timeout_seconds=timeout_seconds)
@@ -179,8 +181,8 @@ class Workload:
 
     async def _repeat(self, turn: "Turn") -> None:
         while self._world.begins:
-            await self._program.sleep(self._rng.expovariate(1.0))
             await turn()
+            await self._program.sleep(self._rng.expovariate(1.0))
 
     async def _hold_in_block(self, recipe: Any) -> None:
         permits, is_shared = getattr(recipe, "permits", 1), getattr(recipe, "is_shared", False)
@@ -206,7 +208,7 @@ class Workload:
         """Lead while polls return a token, as the manual says: for a lease after each one."""
         program, checker = self._program, self._checker
         timeout_seconds = options.get("timeout_seconds", self._rng.choice(TIMEOUTS))
-        until = 0.0
+        until, token = 0.0, None
         with self._claim(name) as claim:
             for _ in range(self._rng.choice((1, 1, 2, 3))):
                 asked_at, true_asked_at = program.now(), checker.now
@@ -229,7 +231,8 @@ class Workload:
         return self._program.now() < until
 
     def _work_seconds(self) -> float:
-        return self._rng.choice((0.0, 0.05, 0.3, 0.6 * self._lease_seconds, self._lease_seconds))
+        lease_seconds = self._lease_seconds
+        return self._rng.choice((0.0, 0.0, 0.05, 0.3, 0.3, 0.6 * lease_seconds, 2 * lease_seconds))
 
     # -- queues, counters and settings -------------------------------------------------------------
 
@@ -271,18 +274,27 @@ class Workload:
                 self._checker.fail(TRUTH, f"{self._program.name} read {total} after {least} adds")
 
     async def _configure(self) -> None:
-        for _ in range(self._rng.randint(1, 8)):
-            key, text = f"{SETTINGS}{self._rng.randrange(40)}", self._program.new_id()
-            await self._program.execute(
-                *self._rng.choice([("SET", key, text)] * 5 + [("DEL", key)])
-            )
+        key, text = f"{SETTINGS}{self._rng.randrange(8)}", self._program.new_id()
+        await self._program.execute(*self._rng.choice([("SET", key, text)] * 3 + [("DEL", key)]))
 
     async def _view(self) -> None:
-        """Open a view, and keep it to the end."""
-        view = self._world.kit.configuration(self._program, prefix=SETTINGS)
+        """Open a view, and keep it to the end. Some have keys that change only while they open."""
+        program, prefix = self._program, SETTINGS
+
+        async def change_soon(key: str) -> None:
+            await program.sleep(self._rng.uniform(0, OPENING_SECONDS))
+            await program.execute("SET", key, "new")
+
+        if self._rng.random() < 2 / 3:
+            prefix = f"{program.new_id()}/"
+            keys = [f"{prefix}{number}" for number in range(4)]
+            await program.execute("MSET", *(word for key in keys for word in (key, "old")))
+            for key in keys:
+                program.start(partial(change_soon, key))
+        view = self._world.kit.configuration(program, prefix=prefix)
         with suppress(MultipaxosError):
-            self._world.views.append((self._program, await view.__aenter__()))
-        await self._program.sleep(self._rng.uniform(0, 2))
+            self._world.views.append((program, prefix, await view.__aenter__()))
+        await program.sleep(self._rng.uniform(0, 4))
 
 
 Turn = Callable[[], Coroutine[Any, Any, None]]

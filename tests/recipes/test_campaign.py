@@ -1,0 +1,56 @@
+"""Random runs of the recipes: they keep their promises, and the checker finds each mistake."""
+
+import pytest
+from click.testing import CliRunner
+
+from multipaxos.instruments.cli.simulate import simulate
+from multipaxos.instruments.cli.simulate_recipes import play
+from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
+
+FIRST_SEEDS = {"object-owns-lock": 3, "impatient-standby": 10, "silent-loss": 3, "no-line": 2}
+"""Where the search for a mistake begins, if not at 0. This only saves time."""
+RUNS_MAX = 100
+
+
+@pytest.mark.parametrize("seed", [7, 27, 32])
+def test_the_promises_hold_across_disasters(seed: int) -> None:
+    """The runs have elections, locks and queues."""
+    report = play((seed, None))
+
+    assert report.violation is None
+    assert report.counted["grants"] > 5
+    assert report.counted["restores"] + report.counted["recoveries"] > 0
+
+
+@pytest.mark.parametrize("name", MISTAKES)
+def test_the_checker_finds_each_mistake(name: str) -> None:
+    """It names the promise that the mistake breaks."""
+    first = FIRST_SEEDS.get(name, 0)
+
+    violations = (play((seed, name)).violation for seed in range(first, first + RUNS_MAX))
+
+    assert any(MISTAKES[name].breaks in str(violation) for violation in violations)
+
+
+def test_the_command_says_how_to_repeat_a_failed_run() -> None:
+    """It exits with code 1."""
+    words = f"--recipes --seed 0 --runs {RUNS_MAX} --jobs 1 --bug invented-answer"
+
+    result = CliRunner().invoke(simulate, words.split())
+
+    assert result.exit_code == 1
+    assert "To repeat it: multipaxos simulate --recipes --seed" in result.output
+
+
+@pytest.mark.parametrize(
+    "words, complaint",
+    [
+        ("--servers 5", "--servers does not go with --recipes"),
+        ("--bug x", "They have waiters-lease"),
+    ],
+)
+def test_the_command_refuses_what_it_would_ignore(words: str, complaint: str) -> None:
+    """The sentence names the option."""
+    result = CliRunner().invoke(simulate, ["--recipes", *words.split()])
+
+    assert complaint in result.output + str(result.exception)
