@@ -29,14 +29,13 @@ from benchmarks.rivals.pysyncobj_nodes import PySyncObjNodes, UnbatchedPySyncObj
 from benchmarks.rivals.report import document_of, markdown, tell
 from benchmarks.rivals.system import RivalError, System
 
-from multipaxos.instruments.bench.asking import AskingError
-from multipaxos.instruments.bench.counts import CountsError
-from multipaxos.instruments.bench.disk import is_in_memory
-from multipaxos.instruments.bench.driving import LoadFailedError
-from multipaxos.instruments.bench.machine import this_machine
+from multipaxos.instruments.bench.admin_client import AdminError
+from multipaxos.instruments.bench.child_process import LoadFailedError
+from multipaxos.instruments.bench.machine import is_in_memory, this_machine
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.measuring import Kill, measure
+from multipaxos.instruments.bench.metrics import CountsError
 from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
+from multipaxos.instruments.bench.runner import Kill, measure
 from multipaxos.instruments.cli.processes import interrupt_once
 
 SYSTEMS: tuple[type[System], ...] = (
@@ -50,7 +49,7 @@ SYSTEMS: tuple[type[System], ...] = (
     PySyncObjNodes,
     UnbatchedPySyncObjNodes,
 )
-FAILURES = (RivalError, AskingError, CountsError, LoadFailedError, click.ClickException)
+FAILURES = (RivalError, AdminError, CountsError, LoadFailedError, click.ClickException)
 SIZES = (3, 5, 7)
 KILL_AFTER_SECONDS = 2.0
 FAILOVER_SECONDS = 10.0

@@ -25,8 +25,8 @@ from tests.exploration.stateright import StaterightPaxos
 
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.model import Model
-from multipaxos.instruments.exploration.role_bounds import RoleBounds
-from multipaxos.instruments.exploration.roles import RolesModel
+from multipaxos.instruments.exploration.roles.bounds import RoleBounds
+from multipaxos.instruments.exploration.roles.model import RolesModel
 
 MODELS: dict[str, Callable[[], Model[Any, Any]]] = {
     "Lamport's Paxos, ballots 0-1": lambda: LamportPaxos(ballots=2),

@@ -17,9 +17,9 @@ from benchmarks.rivals.system import START_SECONDS_MAX, Child, ChildrenSystem, R
 from benchmarks.rivals.system import installed as path_of
 from typing_extensions import override
 
-from multipaxos.instruments.bench.driving import LoadProcess
-from multipaxos.instruments.bench.measuring import Target
+from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 GO_SOURCES = Path("/usr/share/gocode")

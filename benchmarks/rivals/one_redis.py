@@ -9,10 +9,10 @@ from benchmarks.rivals.system import START_SECONDS_MAX, Child, ChildrenSystem, R
 from benchmarks.rivals.system import installed as path_of
 from typing_extensions import override
 
-from multipaxos.instruments.bench.asking import Asker, find_master
-from multipaxos.instruments.bench.driving import LoadProcess
-from multipaxos.instruments.bench.measuring import Target
+from multipaxos.instruments.bench.admin_client import AdminClient, find_master
+from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.plan import Content, LoadPlan
+from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 
@@ -76,5 +76,5 @@ class OneRedis(ChildrenSystem):
 
     @override
     def fill(self, content: Content) -> None:
-        with Asker(self._endpoint) as asker:
-            asker.fill(content)
+        with AdminClient(self._endpoint) as admin:
+            admin.fill(content)

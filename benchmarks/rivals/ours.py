@@ -10,10 +10,10 @@ from benchmarks.rivals.system import System
 from typing_extensions import override
 
 from multipaxos.configuration.cluster_key import make_key, written
-from multipaxos.instruments.bench.asking import Asker
-from multipaxos.instruments.bench.driving import LoadProcess
-from multipaxos.instruments.bench.measuring import Target
+from multipaxos.instruments.bench.admin_client import AdminClient
+from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.plan import Content, LoadPlan
+from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
 
@@ -79,8 +79,8 @@ class Ours(System):
 
     @override
     def fill(self, content: Content) -> None:
-        with Asker(self._cluster.endpoints[self._cluster.master]) as asker:
-            asker.fill(content)
+        with AdminClient(self._cluster.endpoints[self._cluster.master]) as admin:
+            admin.fill(content)
 
     @override
     def miscounted(self, content: Content, results: Sequence[LoadResult]) -> list[str]:

@@ -10,9 +10,9 @@ from typing import ClassVar
 from benchmarks.rivals.system import START_SECONDS_MAX, Child, ChildrenSystem, RivalError
 from typing_extensions import override
 
-from multipaxos.instruments.bench.driving import LoadProcess
-from multipaxos.instruments.bench.measuring import Target
+from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 NODE = Path(__file__).parent / "pysyncobj_node.py"

@@ -10,9 +10,9 @@ from typing import ClassVar
 
 from typing_extensions import override
 
-from multipaxos.instruments.bench.driving import LoadProcess
-from multipaxos.instruments.bench.measuring import Target
+from multipaxos.instruments.bench.child_process import LoadProcess
 from multipaxos.instruments.bench.plan import Content, LoadPlan
+from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 
 START_SECONDS_MAX = 30.0

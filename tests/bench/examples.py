@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 
 from multipaxos.instruments.bench.histogram import Histogram
+from multipaxos.instruments.bench.machine import Usage
 from multipaxos.instruments.bench.measurement import Measurement, Observation, measurement_of
 from multipaxos.instruments.bench.plan import Load
 from multipaxos.instruments.bench.tally import LoadResult
-from multipaxos.instruments.bench.usage import Usage
 
 MILLISECOND = 1_000_000
 

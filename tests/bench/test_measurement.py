@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 from tests.bench.examples import histogram_of, measurement, observation, result_of
 
-from multipaxos.instruments.bench.counts import Counts
 from multipaxos.instruments.bench.measurement import measurement_of
-from multipaxos.instruments.bench.measuring import parts_of
+from multipaxos.instruments.bench.metrics import Counts
 from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
+from multipaxos.instruments.bench.runner import parts_of
 
 
 def test_what_several_processes_saw_is_added() -> None:

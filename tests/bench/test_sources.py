@@ -7,9 +7,8 @@ import pytest
 from prometheus_client.exposition import generate_latest
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
-from multipaxos.instruments.bench.counts import Counts, read_counts
-from multipaxos.instruments.bench.disk import file_system_of
-from multipaxos.instruments.bench.usage import TICKS_PER_SECOND, Usage, usage_of
+from multipaxos.instruments.bench.machine import TICKS_PER_SECOND, Usage, file_system_of, usage_of
+from multipaxos.instruments.bench.metrics import Counts, read_counts
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.runtime.monitoring.metrics import Metrics
 

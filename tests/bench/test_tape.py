@@ -6,7 +6,7 @@ from typing import Any
 import hiredis
 
 from multipaxos.instruments.bench.plan import Content, Load
-from multipaxos.instruments.bench.tape import Entry, counting_entry, encode, filling, tape
+from multipaxos.instruments.bench.requests import Entry, counting_entry, encode, filling, tape
 
 
 def parsed(data: bytes) -> list[Any]:

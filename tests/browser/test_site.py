@@ -18,7 +18,7 @@ from multipaxos.instruments.lab.story.site import write_site
 from multipaxos.instruments.lab.story.telling import told, touched
 from multipaxos.instruments.lab.wheel.building import write_wheel
 from multipaxos.instruments.lab.wheel.pyodide import WheelError
-from multipaxos.instruments.practice.shelf import exercises
+from multipaxos.instruments.practice.catalogue import exercises
 
 SECONDS_MAX = 600
 """Python is ready within seconds, but not if ten other programs want the processor."""

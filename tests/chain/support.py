@@ -19,7 +19,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import CatchUp, ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.instruments.exploration.chain_events import parts_of
+from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine

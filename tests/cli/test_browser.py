@@ -4,7 +4,7 @@ import webbrowser
 
 import pytest
 
-from multipaxos.instruments.cli.browser import open_browser
+from multipaxos.instruments.cli.lab_page import open_browser
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
-from multipaxos.instruments.exploration.roles import RolesModel
+from multipaxos.instruments.exploration.roles.model import RolesModel
 from multipaxos.trace import read_trace
 
 WIDTH_MAX = 80

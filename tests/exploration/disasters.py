@@ -4,11 +4,10 @@ from functools import cache
 from typing import Any
 
 from multipaxos.instruments.bugs import BUGS, Model
-from multipaxos.instruments.exploration.case import Case
-from multipaxos.instruments.exploration.chain_case import chain_case
+from multipaxos.instruments.exploration.chain.case import chain_case
 from multipaxos.instruments.exploration.engine import explore
-from multipaxos.instruments.exploration.result import Exploration
-from multipaxos.instruments.exploration.role_case import role_case
+from multipaxos.instruments.exploration.result import Case, Exploration
+from multipaxos.instruments.exploration.roles.case import role_case
 
 
 def case_of(name: str) -> Case:

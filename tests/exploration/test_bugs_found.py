@@ -8,11 +8,11 @@ from tests.exploration.disasters import case_of, disaster_of
 from composable_paxos import PaxosInstance, Quorums
 from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names
 from multipaxos.instruments.bugs import BUGS, Bug, Disaster, Model
-from multipaxos.instruments.exploration.chain_bounds import ChainBounds
-from multipaxos.instruments.exploration.chain_model import ChainModel
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
+from multipaxos.instruments.exploration.chain.model import ChainModel
 from multipaxos.instruments.exploration.engine import explore
-from multipaxos.instruments.exploration.role_bounds import RoleBounds
-from multipaxos.instruments.exploration.roles import RolesModel
+from multipaxos.instruments.exploration.roles.bounds import RoleBounds
+from multipaxos.instruments.exploration.roles.model import RolesModel
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.trace import check_trace
 

@@ -14,22 +14,22 @@ from multipaxos.chain.links import Chosen
 from multipaxos.chain.messages import CatchUp, Decided, Envelope, Sync
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import NEEDLESS_IN_EXPLORATION, compose, strategy_names, with_quorums
-from multipaxos.instruments.exploration.chain_bounds import ChainBounds
-from multipaxos.instruments.exploration.chain_case import PARTS, chain_case
-from multipaxos.instruments.exploration.chain_contents import WHOLE, Contents
-from multipaxos.instruments.exploration.chain_events import (
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
+from multipaxos.instruments.exploration.chain.case import PARTS, chain_case
+from multipaxos.instruments.exploration.chain.contents import WHOLE, Contents
+from multipaxos.instruments.exploration.chain.events import (
     Event,
+    EventPlayer,
     Fire,
     Receive,
     Restart,
-    Stage,
     parts_of,
 )
-from multipaxos.instruments.exploration.chain_model import Action, ChainModel, State
-from multipaxos.instruments.exploration.chain_process import NEEDLESS, Process, copy_of
+from multipaxos.instruments.exploration.chain.model import Action, ChainModel, State
+from multipaxos.instruments.exploration.chain.process import NEEDLESS, Process, copy_of
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
-from multipaxos.instruments.exploration.role_bounds import BoundsError
+from multipaxos.instruments.exploration.roles.bounds import BoundsError
 
 Bounds = Mapping[str, int]
 
@@ -330,7 +330,7 @@ def test_an_unknown_kind_of_object_is_not_shared() -> None:
         WHOLE.of(object())
 
 
-def events_without_effect(model: ChainModel) -> Iterator[tuple[Stage, int, Event]]:
+def events_without_effect(model: ChainModel) -> Iterator[tuple[EventPlayer, int, Event]]:
     """Yield what the model leaves out: with the stage, and the number of the process."""
     for server in model.servers:
         for number, process in enumerate(server.processes):
@@ -349,7 +349,7 @@ def events_without_effect(model: ChainModel) -> Iterator[tuple[Stage, int, Event
                     yield server.stage, number, Receive(greeting(model, server.stage, peer))
 
 
-def greeting(model: ChainModel, stage: Stage, peer: str) -> Envelope:
+def greeting(model: ChainModel, stage: EventPlayer, peer: str) -> Envelope:
     """Return a Sync of *peer* about the last link."""
     return Envelope(
         cluster=stage.membership.cluster,

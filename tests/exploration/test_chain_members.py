@@ -4,10 +4,10 @@ import pytest
 from tests.exploration.disasters import case_of, disaster_of
 
 from multipaxos.composition import NEEDLESS_IN_EXPLORATION, STRATEGIES, compose, strategy_names
-from multipaxos.instruments.exploration.chain_bounds import ChainBounds
-from multipaxos.instruments.exploration.chain_model import ChainModel
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
+from multipaxos.instruments.exploration.chain.model import ChainModel
 from multipaxos.instruments.exploration.engine import explore
-from multipaxos.instruments.exploration.role_bounds import BoundsError
+from multipaxos.instruments.exploration.roles.bounds import BoundsError
 
 
 @pytest.mark.parametrize(

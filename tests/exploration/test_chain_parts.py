@@ -5,10 +5,15 @@ from tests.exploration.disasters import case_of, disaster_of
 
 from multipaxos.chain.effects import Answer, Timer
 from multipaxos.chain.links import Chosen
-from multipaxos.instruments.exploration.chain_bounds import ChainBounds
-from multipaxos.instruments.exploration.chain_case import chain_case
-from multipaxos.instruments.exploration.chain_clock import Clocks, Turn, Turned, sand_of, turn_of
-from multipaxos.instruments.exploration.chain_past import Past, check_calls, history_of, not_called
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
+from multipaxos.instruments.exploration.chain.case import chain_case
+from multipaxos.instruments.exploration.chain.clock import Clocks, Turn, Turned, sand_of, turn_of
+from multipaxos.instruments.exploration.chain.history import (
+    History,
+    check_calls,
+    history_of,
+    not_called,
+)
 from multipaxos.trace.schema import check_trace
 
 LEFT = Timer.LEASE_LEFT
@@ -67,7 +72,7 @@ def test_a_read_that_follows_a_write_must_see_it() -> None:
     """The order of calls and returns is kept, though nobody knows their times."""
     bounds = ChainBounds(writes=1, reads=1)
     write, read = (request_id for _, request_id, _ in bounds.requests)
-    written = Past(calls=not_called(bounds)).called(0, 1)
+    written = History(calls=not_called(bounds)).called(0, 1)
     told = written.answered(0, Answer(request_id=write, outcome=Chosen(link=1, result=None)))
     stale = Answer(request_id=read, outcome=Chosen(link=0, result=None))
 
@@ -85,7 +90,7 @@ def test_a_read_that_follows_a_write_must_see_it() -> None:
 def test_a_client_asks_again_elsewhere_only() -> None:
     """A request goes to its first server, and then, while retries last, to another."""
     bounds = ChainBounds(writes=1, retries=1)
-    past = Past(calls=not_called(bounds))
+    past = History(calls=not_called(bounds))
 
     called = past.called(0, 1)
     again = called.called(0, 0)

@@ -7,9 +7,9 @@ from tests.exploration.disasters import case_of, disaster_of
 
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Model
-from multipaxos.instruments.exploration.role_server import Begin, Deliver
-from multipaxos.instruments.exploration.role_story import RoleStory
-from multipaxos.instruments.exploration.roles import RolesModel
+from multipaxos.instruments.exploration.roles.model import RolesModel
+from multipaxos.instruments.exploration.roles.replay import RoleReplay
+from multipaxos.instruments.exploration.roles.server import Begin, Deliver
 from multipaxos.instruments.invariants.names import AGREEMENT
 from multipaxos.trace import check_trace
 
@@ -47,25 +47,25 @@ def test_a_bug_is_followed_to_the_second_value_and_told(bug: Bug) -> None:
 def test_a_second_delivery_is_a_duplicate() -> None:
     """A message that arrives again is told to have been doubled, under the same id."""
     model = RolesModel()
-    story = RoleStory(model, {})
-    story.play([Begin("A", "x")])
-    (prepare,) = (sent for sent, receiver in story.ids if receiver == "B")
+    replay = RoleReplay(model, {})
+    replay.play([Begin("A", "x")])
+    (prepare,) = (sent for sent, receiver in replay.ids if receiver == "B")
 
-    story.play([Deliver("B", prepare), Deliver("B", prepare)])
+    replay.play([Deliver("B", prepare), Deliver("B", prepare)])
 
-    kinds = Counter(event.kind for event in story.events)
+    kinds = Counter(event.kind for event in replay.events)
     assert kinds["duplicated"] == 1
     assert kinds["delivered"] == 2
-    assert len({e.fields["id"] for e in story.events if e.kind == "delivered"}) == 1
+    assert len({e.fields["id"] for e in replay.events if e.kind == "delivered"}) == 1
 
 
 def test_what_is_on_the_disk_is_told_before_what_it_reveals() -> None:
     """As in every engine: saved, then what the protocol says, then what leaves."""
-    story = RoleStory(RolesModel(), {})
+    replay = RoleReplay(RolesModel(), {})
 
-    story.play([Begin("A", "x")])
+    replay.play([Begin("A", "x")])
 
-    assert [event.kind for event in story.events if event.server == "A"] == [
+    assert [event.kind for event in replay.events if event.server == "A"] == [
         "started",
         "called",
         "saved",

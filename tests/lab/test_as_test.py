@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from multipaxos.instruments.lab.as_test import source_of_test
+from multipaxos.instruments.lab.recording import source_of_test
 
 BROKEN = """\
 # "Quotes" and \\ in a title; 3 servers

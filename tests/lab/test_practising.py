@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.lab.practising import check_told
-from multipaxos.instruments.lab.practising_apart import check_confined
+from multipaxos.instruments.lab.confined_exercises import check_confined
+from multipaxos.instruments.lab.exercises import check_told
 from multipaxos.instruments.lab.service import NoSuchPageError, Service
 
 NOTHING_REMEMBERED = """

@@ -63,8 +63,8 @@ print(len(plain["why"]) > 100, all(rule.code.source for rule in RULES.values()))
 def test_a_run_is_explained_and_made_into_a_test_without_twisted_and_msgspec() -> None:
     """All that the page shows and hands out comes from there."""
     program = """
-from multipaxos.instruments.lab.as_scenario import scenario_of
-from multipaxos.instruments.lab.as_test import source_of_test
+from multipaxos.instruments.lab.recording import scenario_of
+from multipaxos.instruments.lab.recording import source_of_test
 from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.notebook import Simulation
 story = scenarios()[0]

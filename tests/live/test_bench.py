@@ -16,7 +16,7 @@ from tests.live.cluster import keeping
 from tests.live.scripted import serving
 
 from multipaxos.cli import main
-from multipaxos.instruments.bench.driving import LoadFailedError, LoadProcess
+from multipaxos.instruments.bench.child_process import LoadFailedError, LoadProcess
 from multipaxos.instruments.bench.measurement import Measurement
 from multipaxos.instruments.bench.plan import Content, Endpoint, Load, LoadPlan
 from multipaxos.instruments.bench.tally import LoadResult

@@ -2,8 +2,8 @@
 
 import pytest
 
-from multipaxos.instruments.practice.apart import check_apart
-from multipaxos.instruments.practice.verdict import Outcome
+from multipaxos.instruments.practice.assessment import Outcome
+from multipaxos.instruments.practice.subprocess_check import check_apart
 
 BEGINNING = "def is_quorum(votes, servers):\n"
 

@@ -8,7 +8,7 @@ from string import Template
 import pytest
 
 from multipaxos.instruments.practice import checking
-from multipaxos.instruments.practice.verdict import Outcome, Verdict
+from multipaxos.instruments.practice.assessment import Assessment, Outcome
 
 ATTEMPTS = tomllib.loads(Path(__file__).with_name("attempts.toml").read_text(encoding="utf-8"))
 ATTACKED = {"once/next", "lease/others-wait", "lease/generous", "retry/quick", "retry/slow"}
@@ -33,7 +33,7 @@ def source_of(attempt: str, kind: str) -> str:
     return Template(exercise["template"]).substitute(parts)
 
 
-def verdict_on(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Verdict:
+def verdict_on(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Assessment:
     """Check *attempt*."""
     name = attempt.partition("/")[0]
     if attempt not in ATTACKED:

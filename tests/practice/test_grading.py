@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
+from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.grading import grade, table
-from multipaxos.instruments.practice.shelf import exercises
 
 SOLUTIONS = Path(__file__).with_name("solutions")
 RIGHT = (SOLUTIONS / "quorum.py").read_text()

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from composable_paxos import Quorums
+from multipaxos.instruments.practice.assessment import Outcome
+from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.checking import check
-from multipaxos.instruments.practice.shelf import exercises
-from multipaxos.instruments.practice.verdict import Outcome
 
 
 @pytest.fixture(autouse=True)

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from multipaxos.instruments.practice.assessment import Outcome
+from multipaxos.instruments.practice.catalogue import ExerciseError, exercises
 from multipaxos.instruments.practice.checking import check
-from multipaxos.instruments.practice.shelf import ExerciseError, exercises
-from multipaxos.instruments.practice.verdict import Outcome
 
 NUMBER = Path(__file__).with_name("number.txt")
 RIGHT = "from composable_paxos import ProposalID\n\n\ndef next_number(highest, uid):\n"

@@ -9,10 +9,10 @@ from rich.console import Console
 
 from multipaxos.instruments.cli.practice_report import tell_verdict
 from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.practice.assessment import Assessment, Outcome
+from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.checking import check
-from multipaxos.instruments.practice.shelf import exercises
-from multipaxos.instruments.practice.story import DAMAGE
-from multipaxos.instruments.practice.verdict import Outcome, Verdict
+from multipaxos.instruments.practice.narration import DAMAGE
 
 SOLUTIONS = Path(__file__).with_name("solutions")
 
@@ -186,7 +186,7 @@ def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.chdir(tmp_path)
 
 
-def report_of(verdict: Verdict) -> str:
+def report_of(verdict: Assessment) -> str:
     """Return what a terminal of 80 columns shows of *verdict*."""
     screen = StringIO()
     script = Path("run.txt") if verdict.script else None

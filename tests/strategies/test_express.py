@@ -19,7 +19,7 @@ from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
-from multipaxos.instruments.exploration.chain_events import parts_of
+from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.pipelines import inner
 from multipaxos.runtime.driver import Driver

@@ -12,7 +12,7 @@ import pytest
 from multipaxos.chain.events import Reason
 from multipaxos.instruments.bugs import find_bug
 from multipaxos.instruments.exploration.engine import explore
-from multipaxos.instruments.exploration.role_case import role_case
+from multipaxos.instruments.exploration.roles.case import role_case
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun

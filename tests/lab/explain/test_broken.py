@@ -7,7 +7,7 @@ import pytest
 
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.lab.explain import RULES, Explanation, explain
-from multipaxos.instruments.lab.explain.broken import SUSPENDED
+from multipaxos.instruments.lab.explain.bug_rules import SUSPENDED
 from multipaxos.instruments.simulation.scenario import read_scenario
 from multipaxos.trace import TraceEvent
 

@@ -8,7 +8,7 @@ import pytest
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.invariants.names import NAMES
 from multipaxos.instruments.lab.explain import RULES
-from multipaxos.instruments.lab.explain.broken import rule_of_bug
+from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
 from multipaxos.instruments.lab.explain.rules import LINES_SHOWN, Rule
 
 SOURCES = Path(__file__).parents[3] / "src"

@@ -10,8 +10,9 @@ from tests.lab.traces import as_servers_write
 
 from multipaxos.cli import main
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.lab.explain import Explanation, explain, traces
-from multipaxos.instruments.lab.explain.traces import read_and_judge
+from multipaxos.instruments.lab import trace_files as traces
+from multipaxos.instruments.lab.explain import Explanation, explain
+from multipaxos.instruments.lab.trace_files import read_and_check
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceError, TraceEvent, check_trace, write_trace
 
@@ -35,7 +36,7 @@ def test_traces_of_several_servers_become_one(worked: list[TraceEvent], tmp_path
     """With the instants of choice, which no server could see; nothing is left unexplained."""
     paths = as_servers_write(worked, tmp_path)
 
-    events, title, *_ = read_and_judge(paths)
+    events, title, *_ = read_and_check(paths)
 
     assert title == "Cluster test: A, B and C"
     assert list(check_trace(events)) == events
@@ -53,7 +54,7 @@ def test_one_server_alone_tells_what_it_can(worked: list[TraceEvent], tmp_path: 
     """What it has counted was chosen; what others had promised to whom is unknown."""
     path = as_servers_write(worked, tmp_path)[1]
 
-    events, *_ = read_and_judge([path])
+    events, *_ = read_and_check([path])
 
     explanation = explain(events)
     assert [why for why in explanation.why if why and "breaks the rule" in why[1]] == []
@@ -73,10 +74,10 @@ def leave_half_a_line(path: Path) -> None:
 def test_what_limits_the_judgement_is_remarked(worked: list[TraceEvent], tmp_path: Path) -> None:
     """A missing server, and the half line that a killed one left: it is left out."""
     path = as_servers_write(worked, tmp_path)[1]
-    whole = read_and_judge([path])
+    whole = read_and_check([path])
     leave_half_a_line(path)
 
-    cut = read_and_judge([path])
+    cut = read_and_check([path])
 
     assert cut.events == whole.events
     assert any("no trace of A and C" in remark for remark in cut.remarks)
@@ -87,7 +88,7 @@ def test_what_limits_the_judgement_is_remarked(worked: list[TraceEvent], tmp_pat
 @pytest.mark.usefixtures("search_gives_up")
 def test_a_search_that_gave_up_is_remarked(worked: list[TraceEvent], tmp_path: Path) -> None:
     """I11 is not among what was judged, and a sentence says why."""
-    judged = read_and_judge(as_servers_write(worked, tmp_path))
+    judged = read_and_check(as_servers_write(worked, tmp_path))
 
     assert "I11 Linearizable" not in judged.judged
     assert any(r.startswith("I11 Linearizable: cannot tell") for r in judged.remarks)
@@ -97,10 +98,10 @@ def test_half_a_line_of_a_simulation_is_left_out(worked: list[TraceEvent], tmp_p
     """As it is of a server: what stands before it is shown."""
     path = tmp_path / "run.ndjson"
     write_trace(path, worked)
-    whole = read_and_judge([path])
+    whole = read_and_check([path])
     leave_half_a_line(path)
 
-    cut = read_and_judge([path])
+    cut = read_and_check([path])
 
     assert cut.events == whole.events
     assert any("run.ndjson is cut off" in remark for remark in cut.remarks)
@@ -117,7 +118,7 @@ def test_a_broken_rule_is_marked_where_it_shows(
     )
     paths = as_servers_write(played, tmp_path)
 
-    events, *_ = read_and_judge(paths)
+    events, *_ = read_and_check(paths)
 
     (place,) = (place for place, event in enumerate(events) if event.kind == "violated")
     assert events[place].fields["name"] == "I4 ValueIsSafe"
@@ -135,7 +136,7 @@ def test_a_trace_of_an_engine_stays_as_it_is(told: Callable[[str], Told], tmp_pa
     path = tmp_path / "play.trace"
     write_trace(path, played)
 
-    events, title, *_ = read_and_judge([path])
+    events, title, *_ = read_and_check([path])
 
     assert title == "Trace play.trace"
     assert [(event.kind, event.server) for event in events] == [
@@ -154,7 +155,7 @@ def test_a_violation_that_was_told_is_not_told_twice(
     path = tmp_path / "play.trace"
     write_trace(path, played)
 
-    events, *_ = read_and_judge([path])
+    events, *_ = read_and_check([path])
 
     violated = [event for event in events if event.kind == "violated"]
     assert len(violated) == sum(event.kind == "violated" for event in played) > 0
@@ -169,12 +170,12 @@ def test_a_trace_that_is_too_long_gets_a_sentence(
     monkeypatch.setattr(traces, "EVENTS_MAX", 100)
 
     with pytest.raises(TraceError, match=r"more than 100 events.*multipaxos diagram.*--from"):
-        read_and_judge([path])
+        read_and_check([path])
 
     monkeypatch.setattr(traces, "EVENTS_MAX", 10**6)
     monkeypatch.setattr(traces, "LENGTH_MAX", 1000)
     with pytest.raises(TraceError, match="more than 1,000 characters"):
-        read_and_judge([path])
+        read_and_check([path])
 
 
 @pytest.mark.parametrize(
@@ -187,7 +188,7 @@ def test_what_is_no_trace_gets_a_sentence(content: str, tmp_path: Path) -> None:
     path.write_text(content, encoding="ascii")
 
     with pytest.raises(MultipaxosError) as caught:
-        read_and_judge([path])
+        read_and_check([path])
 
     assert str(path) in str(caught.value)
 
@@ -195,7 +196,7 @@ def test_what_is_no_trace_gets_a_sentence(content: str, tmp_path: Path) -> None:
 def test_a_file_that_is_not_there_gets_a_sentence(tmp_path: Path) -> None:
     """With its name."""
     with pytest.raises(TraceError, match=r"absent.* cannot be read"):
-        read_and_judge([tmp_path / "absent"])
+        read_and_check([tmp_path / "absent"])
 
 
 def test_an_exploration_ends_with_what_it_broke(tmp_path: Path) -> None:
@@ -204,7 +205,7 @@ def test_an_exploration_ends_with_what_it_broke(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["explore", "--bug", "own-value", "--trace", str(path)])
     assert path.exists(), result.output
 
-    events, title, *_ = read_and_judge([path])
+    events, title, *_ = read_and_check([path])
 
     assert title == "Trace found.trace"
     assert events[-1].kind == "violated"

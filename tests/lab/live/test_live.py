@@ -50,11 +50,11 @@ class Processes:
         """Return how *uid* is."""
         return self.states[uid]
 
-    def strike(self, deed: str, uid: str) -> None:
+    def strike(self, action: str, uid: str) -> None:
         """Change how *uid* is."""
         after = {"kill": "down", "restart": "up", "pause": "paused", "resume": "up"}
-        self.states[uid] = after[deed]
-        self.struck.append((deed, uid))
+        self.states[uid] = after[action]
+        self.struck.append((action, uid))
 
     def tell(self, uid: str, line: str) -> None:
         """Note what *uid* is told."""
@@ -193,8 +193,8 @@ def test_only_the_newest_events_are_kept_and_it_is_said_how_many_are_not(stage: 
 
 def test_a_server_is_killed_started_paused_and_resumed(stage: Stage) -> None:
     """What it cannot tell itself stands in the trace."""
-    for deed in ("kill", "restart", "pause", "resume"):
-        stage.live.fault({"action": deed, "server": "B"})
+    for action in ("kill", "restart", "pause", "resume"):
+        stage.live.fault({"action": action, "server": "B"})
     stage.now += SETTLE_SECONDS
 
     told = stage.live.events_since(0)

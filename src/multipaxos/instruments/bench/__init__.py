@@ -1,6 +1,6 @@
 """
 The benchmark: workloads, load generators and the analysis of their results.
 
-Read it in this order: plan, tape, histogram, tally; connection, loader, load_process; driving,
-measuring, measurement.
+Reading order: plan, requests, histogram, tally; connection, generator, load_process; child_process,
+runner, measurement.
 """

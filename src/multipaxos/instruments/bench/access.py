@@ -1,7 +1,21 @@
-"""Credentials for benchmarking servers that require TLS or a password."""
+"""Benchmark connections to servers that require TLS or a password."""
 
 import socket
 from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from ssl import SSLContext, SSLSocket, SSLWantReadError, SSLWantWriteError
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.client.blocking import reason_of
+from multipaxos.client.tls import context_of
+from multipaxos.client.wire import pack
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.tls_files import TlsFiles
+
+GREETING_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -9,8 +23,8 @@ class Access:
     """
     The TLS settings and the *password*, if any.
 
-    The files are those of ``TlsFiles``, as strings, because they
-    are passed to a load process as JSON.
+    The files are those of ``TlsFiles``, as strings, because they are passed to a load process as
+    JSON.
     """
 
     uses_tls: bool = False
@@ -23,10 +37,55 @@ class Access:
         """Start TLS and authenticate on *opened* as needed; return the socket. Raises OSError."""
         if not self.uses_tls and self.password is None:
             return opened
-        from multipaxos.instruments.bench.entering import enter  # noqa: PLC0415 - slow import
+        opened.settimeout(GREETING_SECONDS)
+        try:
+            if self.uses_tls:
+                opened = _context(self).wrap_socket(opened, server_hostname=host)
+            if self.password is not None:
+                _authenticate(opened, self.password)
+        except (OSError, ConfigError) as error:
+            opened.close()
+            raise OSError(0, reason_of(error)) from error
+        return opened
 
-        return enter(self, opened, host)
 
-
-ANYBODY = Access()
+NO_CREDENTIALS = Access()
 """For servers without TLS or a password."""
+
+
+def _authenticate(opened: socket.socket, password: str) -> None:
+    opened.sendall(pack("AUTH", password))
+    reply = opened.recv(1024)
+    if reply != b"+OK\r\n":
+        raise OSError(0, f"it answers {reply.decode(errors='replace').strip()}")
+
+
+@cache
+def _context(access: Access) -> SSLContext:
+    files = (access.ca_file, access.certificate_file, access.key_file)
+    ca, certificate, key = [None if file is None else Path(file) for file in files]
+    context = context_of(TlsFiles(ca_file=ca, certificate_file=certificate, key_file=key))
+    context.sslsocket_class = _NonBlockingSocket
+    return context
+
+
+class _NonBlockingSocket(SSLSocket):
+    """A TLS socket that behaves like a plain one in non-blocking mode."""
+
+    @override
+    def send(self, data: Any, flags: int = 0) -> int:
+        try:
+            return super().send(data, flags)
+        except (SSLWantReadError, SSLWantWriteError) as error:
+            raise BlockingIOError from error
+
+    @override
+    def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
+        try:
+            received = super().recv(buflen, flags)
+            # Data that is already decrypted does not wake the poller.
+            while received and self.pending():
+                received += super().recv(self.pending(), flags)
+        except (SSLWantReadError, SSLWantWriteError) as error:
+            raise BlockingIOError from error
+        return received

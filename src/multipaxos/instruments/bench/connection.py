@@ -1,7 +1,8 @@
-"""One benchmark client: a connection and its requests in flight."""
+"""One benchmark client: a connection, its requests in flight, and the poller that it waits on."""
 
 import errno
 import os
+import select
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,9 +14,20 @@ import hiredis
 
 from multipaxos.instruments.bench.access import Access
 from multipaxos.instruments.bench.plan import Endpoint
-from multipaxos.instruments.bench.poller import READING, WRITING
+from multipaxos.instruments.bench.requests import OK_REPLY, Entry
 from multipaxos.instruments.bench.tally import Tally
-from multipaxos.instruments.bench.tape import OK_REPLY, Entry
+
+READING = select.POLLIN
+WRITING = select.POLLOUT
+"""The events have the same numbers in ``epoll``."""
+
+
+def make_poller(seconds: float) -> tuple[Any, float]:
+    """Return a polling object, and the timeout of *seconds* in the unit that it takes."""
+    if hasattr(select, "epoll"):
+        return select.epoll(), seconds
+    return select.poll(), seconds * 1000
+
 
 RECEIVE_BYTES_MIN = 512
 RECEIVE_BYTES_MAX = 1 << 20

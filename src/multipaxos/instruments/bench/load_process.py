@@ -11,7 +11,7 @@ import sys
 
 import msgspec
 
-from multipaxos.instruments.bench.loader import Loader, NotConnectedError
+from multipaxos.instruments.bench.generator import LoadGenerator, NotConnectedError
 from multipaxos.instruments.bench.plan import LoadPlan
 from multipaxos.runtime.redis.port.file_limit import make_room_for
 
@@ -21,7 +21,7 @@ def main() -> None:
     plan = msgspec.json.decode(sys.stdin.buffer.readline(), type=LoadPlan)
     try:
         _make_room(plan.load.clients)
-        loader = Loader(plan, report=_report, is_orphan=_is_orphan)
+        loader = LoadGenerator(plan, report=_report, is_orphan=_is_orphan)
         loader.connect()
     except (OSError, NotConnectedError) as error:
         _tell({"failed": str(error)})

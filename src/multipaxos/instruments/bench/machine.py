@@ -1,4 +1,4 @@
-"""Describes the machine that the results were measured on."""
+"""The benchmark's machine: its hardware, its disk, and the resources that processes use."""
 
 import os
 import platform
@@ -6,7 +6,38 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 
-from multipaxos.instruments.bench.disk import kind_of_disk
+IN_MEMORY = ("tmpfs", "ramfs", "devtmpfs")
+
+
+def file_system_of(directory: Path, mounts: str) -> str:
+    """
+    Return the type of the file system that holds *directory*, such as ``ext4``, or "".
+
+    *mounts* is the text of ``/proc/self/mounts``.
+    """
+    found = kind = ""
+    resolved = directory.resolve()
+    for line in mounts.splitlines():
+        _, where, mounted, *_ = line.split()
+        place = where.replace("\\040", " ")
+        # A later mount hides an earlier one at the same path.
+        if resolved.is_relative_to(place) and len(place) >= len(found):
+            found, kind = place, mounted
+    return kind
+
+
+def kind_of_disk(directory: Path) -> str:
+    """Return the kind of file system that holds *directory* on this machine; "" if unknown."""
+    try:
+        mounts = Path("/proc/self/mounts").read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""
+    return file_system_of(directory, mounts)
+
+
+def is_in_memory(directory: Path) -> bool:
+    """Return whether *directory* is on an in-memory file system; False if unknown."""
+    return kind_of_disk(directory) in IN_MEMORY
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,3 +82,28 @@ def _processor() -> str:
         lines = []
     names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
     return names[0] if names else platform.machine()
+
+
+TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """A process's CPU time so far, and its resident memory."""
+
+    cpu_seconds: float = 0.0
+    memory_bytes: int = 0
+
+
+def usage_of(pid: int, proc: Path = Path("/proc")) -> Usage | None:
+    """Return the usage of process *pid*, or None if it does not exist."""
+    try:
+        stat = (proc / str(pid) / "stat").read_text(encoding="utf-8", errors="replace")
+        pages = (proc / str(pid) / "statm").read_text(encoding="utf-8").split()[1]
+    except (OSError, IndexError):
+        return None
+    # The program name is in parentheses, and may contain any character.
+    fields = stat.rpartition(")")[2].split()
+    user, system = int(fields[11]), int(fields[12])
+    return Usage((user + system) / TICKS_PER_SECOND, int(pages) * PAGE_BYTES)

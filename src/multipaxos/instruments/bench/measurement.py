@@ -3,11 +3,11 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from multipaxos.instruments.bench.counts import Counts
 from multipaxos.instruments.bench.histogram import Histogram
+from multipaxos.instruments.bench.machine import Usage
+from multipaxos.instruments.bench.metrics import Counts
 from multipaxos.instruments.bench.plan import Load
 from multipaxos.instruments.bench.tally import SLICE_SECONDS, LoadResult
-from multipaxos.instruments.bench.usage import Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

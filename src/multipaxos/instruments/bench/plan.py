@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from multipaxos.instruments.bench.access import ANYBODY, Access
+from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
 
 Endpoint = tuple[str, int]
 
@@ -72,4 +72,4 @@ class LoadPlan:
     requests_max: int | None = None
     seed: int = 1
     first_client: int = 0
-    access: Access = ANYBODY
+    access: Access = NO_CREDENTIALS

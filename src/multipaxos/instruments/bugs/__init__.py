@@ -5,7 +5,6 @@ They teach, and they test the tests: each of them must be caught. A bug is switc
 """
 
 from multipaxos.instruments.bugs.bug import Bug, Disaster, Model, UnknownBugError
-from multipaxos.instruments.bugs.registry import BUGS, find_bug
-from multipaxos.instruments.bugs.weaving import compose_with
+from multipaxos.instruments.bugs.registry import BUGS, compose_with, find_bug
 
 __all__ = ["BUGS", "Bug", "Disaster", "Model", "UnknownBugError", "compose_with", "find_bug"]

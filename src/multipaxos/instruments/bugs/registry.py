@@ -1,8 +1,14 @@
-"""All bugs, by name."""
+"""Finds a bug by name, and composes a server class with it."""
 
+from collections.abc import Sequence
+
+from composable_paxos import PeerID, Quorums
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import compose
 from multipaxos.instruments.bugs.bug import Bug, UnknownBugError
 from multipaxos.instruments.bugs.bugs_of_chains import BUGS_OF_CHAINS
 from multipaxos.instruments.bugs.bugs_of_decisions import BUGS_OF_DECISIONS
+from multipaxos.machines.charter import Rules
 
 BUGS: dict[str, Bug] = {bug.name: bug for bug in (*BUGS_OF_DECISIONS, *BUGS_OF_CHAINS)}
 """Every bug there is, by name: those of single-decree Paxos first."""
@@ -15,3 +21,30 @@ def find_bug(name: str) -> Bug:
         msg = f"there is no bug called {name!r}; these can be switched on: {', '.join(BUGS)}"
         raise UnknownBugError(msg)
     return bug
+
+
+def compose_with(strategies: Sequence[str], bug: str | None) -> type[BaseReplicatedValue]:
+    """
+    Compose a class from *strategies* with *bug*, or a correct one if *bug* is None.
+
+    The bug's mixin comes outermost; its roles and quorums replace the correct ones. Raises
+    UnknownBugError, and what :func:`multipaxos.composition.compose` raises.
+    """
+    right = compose(strategies)
+    if bug is None:
+        return right
+    found = find_bug(bug)
+    changed: dict[str, object] = {}
+    if found.roles is not None:
+        changed["roles"] = found.roles
+    quorums_of = found.quorums
+    if quorums_of is not None:
+
+        def choose_quorums(
+            _: BaseReplicatedValue, voters: Sequence[PeerID], _rules: Rules | None
+        ) -> Quorums:
+            return quorums_of(voters)
+
+        changed["choose_quorums"] = choose_quorums
+    layers = (right,) if found.mixin is None else (found.mixin, right)
+    return type("BrokenReplicatedValue", layers, changed)

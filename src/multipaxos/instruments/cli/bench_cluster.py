@@ -9,10 +9,10 @@ from typing_extensions import override
 
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config, ConfigError, ServerConfig, load_config
-from multipaxos.instruments.bench.asking import Asker, find_holder
-from multipaxos.instruments.bench.counts import CountsError, counts_at
-from multipaxos.instruments.bench.measuring import Target
+from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
+from multipaxos.instruments.bench.metrics import CountsError, counts_at
 from multipaxos.instruments.bench.plan import Content, Endpoint
+from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_failures import BenchFailedError
 from multipaxos.instruments.cli.processes import (
@@ -125,8 +125,8 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         """
         alive = [uid for uid, process in self.processes.items() if process.exit_code is None]
         seen = {number: n for result in results for number, n in result.counted.items()}
-        with Asker(self.endpoints[alive[0]]) as asker:
-            found = {n: int(asker.ask(b"GET", content.key(n)) or 0) for n in seen}
+        with AdminClient(self.endpoints[alive[0]]) as admin:
+            found = {n: int(admin.ask(b"GET", content.key(n)) or 0) for n in seen}
         lost = sum(max(0, seen[number] - found[number]) for number in seen)
         faults = [f"{lost:,} acknowledged writes are lost."] if lost else []
         most = sum(seen.values()) + sum(result.unknown for result in results)

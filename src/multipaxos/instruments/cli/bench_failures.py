@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from multipaxos.cli.entry import FailedError
-from multipaxos.instruments.bench.asking import AskingError
-from multipaxos.instruments.bench.counts import CountsError
-from multipaxos.instruments.bench.driving import LoadFailedError
+from multipaxos.instruments.bench.admin_client import AdminError
+from multipaxos.instruments.bench.child_process import LoadFailedError
+from multipaxos.instruments.bench.metrics import CountsError
 
 
 class BenchFailedError(FailedError):
@@ -14,10 +14,10 @@ class BenchFailedError(FailedError):
 
 
 @contextmanager
-def failures_told() -> Iterator[None]:
+def reporting_failures() -> Iterator[None]:
     """Turn errors between the benchmark and the servers into messages."""
     try:
         yield
-    except (AskingError, CountsError, LoadFailedError) as error:
+    except (AdminError, CountsError, LoadFailedError) as error:
         text = str(error)
         raise BenchFailedError(f"{text[:1].upper()}{text[1:]}.") from error

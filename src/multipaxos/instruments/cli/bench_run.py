@@ -15,16 +15,14 @@ from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import bad_config_refused
 from multipaxos.instruments.bench.access import Access
-from multipaxos.instruments.bench.asking import Asker, AskingError, find_master
-from multipaxos.instruments.bench.disk import is_in_memory
-from multipaxos.instruments.bench.machine import this_machine
+from multipaxos.instruments.bench.admin_client import AdminClient, AdminError, find_master
+from multipaxos.instruments.bench.machine import is_in_memory, this_machine
 from multipaxos.instruments.bench.measurement import Measurement
-from multipaxos.instruments.bench.measuring import Kill, Target, measure
 from multipaxos.instruments.bench.plan import Content, Endpoint, Load, LoadPlan
+from multipaxos.instruments.bench.runner import Kill, Target, measure
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
-from multipaxos.instruments.cli.bench_failures import BenchFailedError, failures_told
-from multipaxos.instruments.cli.bench_output import Described, check_output, write_output
-from multipaxos.instruments.cli.bench_report import tell
+from multipaxos.instruments.cli.bench_failures import BenchFailedError, reporting_failures
+from multipaxos.instruments.cli.bench_output import Described, check_output, tell, write_output
 from multipaxos.instruments.cli.processes import interrupt_once
 
 FAILOVER = Load(clients=64)
@@ -78,7 +76,7 @@ class _Bench:
             check_output(self.options.output)
         interrupted = False
         try:
-            with failures_told(), self._bar:
+            with reporting_failures(), self._bar:
                 if self.options.via:
                     self._measure_others(self.options.via)
                 else:
@@ -172,18 +170,18 @@ class _Bench:
         master = find_master(via, self.options.access)
         if master is None:
             for endpoint in via:
-                with Asker(endpoint, self.options.access) as asker:
-                    asker.ask(b"ROLE")  # Raises the reason if the server cannot be asked.
+                with AdminClient(endpoint, self.options.access) as admin:
+                    admin.ask(b"ROLE")  # Raises the reason if the server cannot be asked.
             raise BenchFailedError("None of the servers in --via is the master.")
-        with Asker(master, self.options.access) as asker:
-            asker.fill(self.options.content)
+        with AdminClient(master, self.options.access) as admin:
+            admin.fill(self.options.content)
         try:
             for load in self.options.loads:
                 self._measure(Target(), self._plan(load, (master,)))
         finally:
             if self.options.content.state == "dictionary":
-                with suppress(AskingError), Asker(master, self.options.access) as asker:
-                    asker.clear(self.options.content)
+                with suppress(AdminError), AdminClient(master, self.options.access) as admin:
+                    admin.clear(self.options.content)
 
     # -- either ------------------------------------------------------------------------------------
 
@@ -198,8 +196,8 @@ class _Bench:
         )
 
     def _fill(self, endpoint: Endpoint) -> None:
-        with Asker(endpoint) as asker:
-            asker.fill(self.options.content)
+        with AdminClient(endpoint) as admin:
+            admin.fill(self.options.content)
 
     def _measure(self, target: Target, plan: LoadPlan, kill: Kill | None = None) -> None:
         title = plan.load.title if kill is None else "the master is killed"

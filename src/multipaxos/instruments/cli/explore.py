@@ -14,7 +14,7 @@ from multipaxos.cli.renamed import elect_master_option
 from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.composition import SHORTCUTS
 from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
-from multipaxos.instruments.exploration.case import Case
+from multipaxos.instruments.exploration.result import Case
 
 JOBS_MAX = 64
 STATES_MAX = 999_999_999
@@ -156,7 +156,7 @@ def _cases(
     model: str | None, given: dict[str, int], bug: Bug | None, stack: Stack
 ) -> Sequence[Case]:
     if model == "chain" and not given and bug is None:
-        from multipaxos.instruments.exploration.chain_case import chain_parts
+        from multipaxos.instruments.exploration.chain.case import chain_parts
 
         return chain_parts(**stack)
     return [_case(model, given, bug, stack)]
@@ -183,10 +183,10 @@ def _case(model: str | None, given: dict[str, int], bug: Bug | None, stack: Stac
 
 def _case_of(model: str) -> Callable[..., Case]:
     if model == "chain":
-        from multipaxos.instruments.exploration.chain_case import chain_case
+        from multipaxos.instruments.exploration.chain.case import chain_case
 
         return chain_case
-    from multipaxos.instruments.exploration.role_case import role_case
+    from multipaxos.instruments.exploration.roles.case import role_case
 
     return role_case
 

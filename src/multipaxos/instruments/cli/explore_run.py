@@ -17,11 +17,10 @@ from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.cli.simulate_report import Page
 from multipaxos.instruments.diagram import text_diagram
-from multipaxos.instruments.exploration.case import Case
-from multipaxos.instruments.exploration.chain_contents import UncopiableError, UnexploredChanceError
+from multipaxos.instruments.exploration.chain.contents import UncopiableError, UnexploredChanceError
 from multipaxos.instruments.exploration.engine import explore
-from multipaxos.instruments.exploration.result import Exploration, Progress
-from multipaxos.instruments.exploration.role_bounds import BoundsError
+from multipaxos.instruments.exploration.result import Case, Exploration, Progress
+from multipaxos.instruments.exploration.roles.bounds import BoundsError
 from multipaxos.instruments.exploration.workers import WorkerLostError
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.trace import TraceEvent, write_trace

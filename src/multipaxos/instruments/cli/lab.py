@@ -118,12 +118,12 @@ def _opened(
 
 
 def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> "Run":
+    from multipaxos.instruments.lab.forking import with_strategies
     from multipaxos.instruments.lab.play import ScriptError, play
     from multipaxos.instruments.lab.run import run_of
-    from multipaxos.instruments.lab.weaving import woven
 
     try:
-        return run_of(play(woven(read_text(path, length_max=SCRIPT_LENGTH_MAX), **stack)))
+        return run_of(play(with_strategies(read_text(path, length_max=SCRIPT_LENGTH_MAX), **stack)))
     except OSError as error:
         raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
     except TextFileError as error:
@@ -133,11 +133,11 @@ def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> "Run":
 
 
 def _run_of_traces(paths: Sequence[Path]) -> "Run":
-    from multipaxos.instruments.lab.explain.traces import read_and_judge
     from multipaxos.instruments.lab.run import run_of_trace
+    from multipaxos.instruments.lab.trace_files import read_and_check
 
     try:
-        events, title, judged, remarks = read_and_judge(paths)
+        events, title, judged, remarks = read_and_check(paths)
         return run_of_trace(events, title=title, judged=judged, remarks=remarks)
     except MultipaxosError as error:
         raise BadInputError(_sentence(f"Cannot show this: {error}")) from error
@@ -182,7 +182,7 @@ def _export(directory: Path) -> None:
 
 
 def _serve(opened: "Run | None", port: int, *, opens_browser: bool) -> None:
-    from multipaxos.instruments.lab.practising_apart import check_confined
+    from multipaxos.instruments.lab.confined_exercises import check_confined
     from multipaxos.instruments.lab.service import Service
 
     service = Service(opened=opened, check=check_confined)

@@ -1,12 +1,30 @@
-"""Serve the lab's page from a command."""
+"""Serve the lab's page from a command, and open it in the user's browser."""
 
+import os
 import sys
+import webbrowser
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from multipaxos.cli.entry import FailedError
-from multipaxos.instruments.cli.browser import open_browser
+
+
+def open_browser(link: str) -> None:
+    """
+    Open *link* in a graphical browser, if there is one.
+
+    This may take a while. A text browser would run no scripts and take over the terminal: it is
+    opened only if ``BROWSER`` names it.
+    """
+    try:
+        browser = webbrowser.get()
+    except webbrowser.Error:
+        return
+    is_in_terminal = type(browser) is webbrowser.GenericBrowser
+    if not is_in_terminal or "BROWSER" in os.environ:
+        browser.open(link)
+
 
 if TYPE_CHECKING:
     from multipaxos.instruments.lab.service import Service

@@ -13,8 +13,8 @@ from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 
 if TYPE_CHECKING:
+    from multipaxos.instruments.practice.assessment import Outcome
     from multipaxos.instruments.practice.exercise import Exercises
-    from multipaxos.instruments.practice.verdict import Outcome
 
 
 USAGE = (
@@ -61,7 +61,7 @@ def practice(deed: str | None, names: tuple[str, ...], as_csv: bool) -> None:
 
 
 def _exercises() -> "Exercises":
-    from multipaxos.instruments.practice.shelf import ExerciseError, exercises
+    from multipaxos.instruments.practice.catalogue import ExerciseError, exercises
 
     try:
         return exercises()
@@ -105,8 +105,8 @@ def _start(exercises: "Exercises", name: str) -> None:
 
 def _check(exercises: "Exercises", name: str) -> None:
     from multipaxos.instruments.cli.practice_report import tell_verdict
-    from multipaxos.instruments.practice.apart import check_apart
-    from multipaxos.instruments.practice.verdict import Outcome
+    from multipaxos.instruments.practice.assessment import Outcome
+    from multipaxos.instruments.practice.subprocess_check import check_apart
 
     path = Path(f"{name}.py")
     source = _read(path)

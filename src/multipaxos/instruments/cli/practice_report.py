@@ -8,8 +8,8 @@ from rich.console import Console
 from rich.text import Text
 
 from multipaxos.instruments.cli.simulate_report import INDENT, LABEL_WIDTH, Page
+from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.grading import HEAD, Grade
-from multipaxos.instruments.practice.verdict import Outcome, Verdict
 from multipaxos.trace import printable
 from multipaxos.trace.colours import AMBER, GREEN, RED
 
@@ -59,7 +59,7 @@ def _tell_table(console: Console, rows: Sequence[Sequence[str]]) -> None:
 
 def tell_verdict(
     console: Console,
-    verdict: Verdict,
+    verdict: Assessment,
     *,
     printed: str,
     script: Path | None,

@@ -129,17 +129,17 @@ class _Search(Generic[State, Action]):
                 elif not leads_on:
                     leads_on = successor != state
             if not leads_on:
-                self._judge(self.model.dead_end(state), position)
+                self._record(self.model.dead_end(state), position)
 
     def _discover(self, state: State, parent: int) -> None:
         self.store.add(state, parent)
         self.frontier.append(state)
-        self._judge(self.model.violation(state), len(self.store.parents) - 1)
+        self._record(self.model.violation(state), len(self.store.parents) - 1)
         if self.missing:
             for name in [name for name, is_so in self.missing.items() if is_so(state)]:
                 del self.missing[name]
 
-    def _judge(self, violation: InvariantViolation | None, position: int) -> None:
+    def _record(self, violation: InvariantViolation | None, position: int) -> None:
         if violation is not None and self.found is None:
             self.found = (violation, position)
 

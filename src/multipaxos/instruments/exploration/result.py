@@ -1,11 +1,12 @@
-"""The progress and the result of an exploration."""
+"""An exploration as a command requests it, its progress, and its result."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeAlias
+from typing import Any, Generic, TypeAlias
 
-from multipaxos.instruments.exploration.model import Action, State
+from multipaxos.instruments.exploration.model import Action, Model, State
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.trace import TraceEvent
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,3 +61,30 @@ class Exploration(Generic[State, Action]):
     def states_per_second(self) -> float:
         """Return the mean speed."""
         return self.states / self.seconds if self.seconds > 0 else 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Broken:
+    """A *violation* along a path, at *step* (counted from 1)."""
+
+    step: int
+    violation: InvariantViolation
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Case:
+    """
+    A *model* to explore, with a *title* and its *bounds* by name.
+
+    *warning* says why the search will be slow, if it will. *tell* turns a counterexample into a
+    trace, and *on_the_way* lists each invariant that breaks along it. *jobs_max* limits the number
+    of processes (None: no limit).
+    """
+
+    model: Model[Any, Any]
+    title: str
+    bounds: Mapping[str, int]
+    warning: str
+    tell: Callable[[Exploration[Any, Any]], Sequence[TraceEvent]]
+    on_the_way: Callable[[Exploration[Any, Any]], Sequence[Broken]]
+    jobs_max: int | None = None

@@ -2,9 +2,9 @@
 The lab: watch runs, step through them, and change them by hand.
 
 Python plays a script and explains its trace; the page draws it and sends commands. Reading order:
-play, judging, forking, explain, trusted, run; catalogue, gallery, story, exploring; export,
-as_scenario, as_test, notebook; service, answering; live, web. Only web opens a socket, and only the
-page draws.
+play, linearizability, forking, trace_files, explain, corrections, run; catalogue, gallery, story,
+exploring, exercises; export, recording, notebook; service, json_api; live, web. Only web opens a
+socket, and only the page draws.
 """
 
 from multipaxos.instruments.lab.notebook import Simulation, SimulationRun

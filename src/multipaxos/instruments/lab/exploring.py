@@ -5,12 +5,12 @@ from typing import Any
 
 from multipaxos.instruments.bugs import Bug, find_bug
 from multipaxos.instruments.bugs.bug import Model
-from multipaxos.instruments.exploration.chain_case import chain_case
+from multipaxos.instruments.exploration.chain.case import chain_case
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
-from multipaxos.instruments.exploration.role_case import role_case
-from multipaxos.instruments.lab.explain.traces import with_findings
+from multipaxos.instruments.exploration.roles.case import role_case
 from multipaxos.instruments.lab.run import run_of_trace
+from multipaxos.instruments.lab.trace_files import with_findings
 
 STATES_MAX = 200_000
 """More than correct servers have. A count, unlike a time limit, gives one result everywhere."""

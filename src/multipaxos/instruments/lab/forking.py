@@ -1,9 +1,16 @@
-"""Fork a run: cut its script at an instant, and continue differently."""
+"""Variations of a script: fork it at an instant, or run it with other strategies."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 
-from multipaxos.instruments.lab.play import Played, ScriptError, go_on, judged, play_unjudged
+from multipaxos.instruments.lab.play import (
+    Played,
+    ScriptError,
+    go_on,
+    play_unchecked,
+    with_calls_checked,
+)
 from multipaxos.instruments.simulation.stage.cut import cut
 
 COMMANDS_MAX = 100
@@ -28,13 +35,13 @@ def fork(script: str, *, at: int, commands: Sequence[str], keep_time: bool) -> F
     """
     _check(at, commands)
     # Linearizability is checked at the end of a run, so its verdict is not part of a prefix.
-    before = play_unjudged(script)
+    before = play_unchecked(script)
     beginning = cut(before.stage, at)
     kept = _lines_of(before, beginning.commands)
-    after = play_unjudged("\n".join([*kept, *commands, ""]))
+    after = play_unchecked("\n".join([*kept, *commands, ""]))
     if keep_time:
         after = _prolong(after, before)
-    return Fork(played=judged(after), events=beginning.events)
+    return Fork(played=with_calls_checked(after), events=beginning.events)
 
 
 def _check(at: int, commands: Sequence[str]) -> None:
@@ -71,3 +78,18 @@ def _prolong(after: Played, before: Played) -> Played:
         return after
     command = f"advance {ticks / 1000!r}ms"
     return go_on(after, command)
+
+
+def with_strategies(script: str, *, extra: Sequence[str] = (), without: Sequence[str] = ()) -> str:
+    """
+    Return *script* with the strategies *extra*, and *without* others.
+
+    Its expectations are dropped, because they assume the original strategies.
+    """
+    settings = [f"with {name}" for name in extra] + [f"without {name}" for name in without]
+    if not settings:
+        return script
+    lines = script.splitlines()
+    top = len(list(takewhile(lambda line: line.startswith("#"), lines)))
+    kept = [line for line in lines[top:] if line.split()[:1] != ["expect"]]
+    return "\n".join([*lines[:top], *settings, *kept, ""])

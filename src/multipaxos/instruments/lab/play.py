@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.lab.judging import check_calls
+from multipaxos.instruments.lab.linearizability import check_calls
 from multipaxos.instruments.simulation.clock import TooManyStepsError
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of, script_in
@@ -55,10 +55,10 @@ def play(script: str, *, clock: Callable[[], float] = time.monotonic) -> Played:
 
     Raises ScriptError if it is invalid, too long, or takes more than PLAY_SECONDS_MAX by *clock*.
     """
-    return judged(play_unjudged(script, clock=clock))
+    return with_calls_checked(play_unchecked(script, clock=clock))
 
 
-def play_unjudged(script: str, *, clock: Callable[[], float] = time.monotonic) -> Played:
+def play_unchecked(script: str, *, clock: Callable[[], float] = time.monotonic) -> Played:
     """Play *script* so that it can be continued. Raises as :func:`play` does."""
     lines = read_lines(script)
     ends_at = clock() + PLAY_SECONDS_MAX
@@ -86,7 +86,7 @@ def go_on(played: Played, command: str) -> Played:
     return Played(script=script, lines=(*played.lines, line), stage=played.stage)
 
 
-def judged(played: Played) -> Played:
+def with_calls_checked(played: Played) -> Played:
     """Check the finished run *played* for linearizability, and return it."""
     cluster = played.stage.cluster
     cluster.invariants.judge(lambda: check_calls(cluster))

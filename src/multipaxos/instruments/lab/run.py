@@ -45,11 +45,10 @@ from itertools import pairwise
 from typing import Any, TypeAlias
 
 from multipaxos.instruments.invariants.names import RULES
+from multipaxos.instruments.lab.corrections import votes_first, with_what_is_trusted
 from multipaxos.instruments.lab.explain import Explanation, explain
-from multipaxos.instruments.lab.judging import judged_of
-from multipaxos.instruments.lab.ordering import votes_first
+from multipaxos.instruments.lab.linearizability import checked_invariants
 from multipaxos.instruments.lab.play import OFFSTAGE, Played
-from multipaxos.instruments.lab.trusted import with_what_is_trusted
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
@@ -72,7 +71,7 @@ def run_of(played: Played) -> Run:
     return run | {
         "script": played.script,
         "manual": stage.cluster.is_manual,
-        "judged": judged_of(stage.cluster),
+        "judged": checked_invariants(stage.cluster),
         "marks": _marks(played),
         "end": {"time": stage.cluster.time.now, "timers": _running(stage.cluster)},
     }

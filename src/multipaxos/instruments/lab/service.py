@@ -5,15 +5,14 @@ from functools import cache
 from typing import Any, Protocol, TypeAlias
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.lab.as_scenario import scenario_of
-from multipaxos.instruments.lab.as_test import source_of_test
 from multipaxos.instruments.lab.catalogue import catalogue
+from multipaxos.instruments.lab.exercises import exercises_told
 from multipaxos.instruments.lab.exploring import explored
 from multipaxos.instruments.lab.export import frame
 from multipaxos.instruments.lab.forking import fork
 from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios
 from multipaxos.instruments.lab.play import play
-from multipaxos.instruments.lab.practising import exercises_told
+from multipaxos.instruments.lab.recording import scenario_of, source_of_test
 from multipaxos.instruments.lab.run import Run, run_of
 from multipaxos.instruments.lab.story.telling import titles, told, touched
 
@@ -36,8 +35,8 @@ class Live(Protocol):
     def events_since(self, number: int) -> Mapping[str, Any]:
         """Return the events from *number* on, and the status of the servers."""
 
-    def fault(self, wish: Body) -> Mapping[str, Any]:
-        """Carry out *wish*. Raises ValueError if that is impossible."""
+    def fault(self, request: Body) -> Mapping[str, Any]:
+        """Carry out *request*. Raises ValueError if that is impossible."""
 
     def freeze(self, since: int, until: int) -> Run:
         """Return a range of events as a run."""

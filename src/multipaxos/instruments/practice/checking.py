@@ -10,15 +10,15 @@ from pathlib import Path
 
 from typing_extensions import override
 
+from multipaxos.instruments.practice.assessment import Assessment, Outcome
+from multipaxos.instruments.practice.catalogue import find_exercise
 from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
 from multipaxos.instruments.practice.lines import last_statements
+from multipaxos.instruments.practice.narration import story_of_script, story_of_votes
 from multipaxos.instruments.practice.orders import play_orders
 from multipaxos.instruments.practice.runs import Harm, play_run, replay, settings_for
-from multipaxos.instruments.practice.shelf import find_exercise
 from multipaxos.instruments.practice.solution import Solution, SolutionError, UnwrittenError
-from multipaxos.instruments.practice.story import story_of_script, story_of_votes
-from multipaxos.instruments.practice.untouched import Untouched
-from multipaxos.instruments.practice.verdict import Outcome, Verdict
+from multipaxos.instruments.practice.tampering import Untouched
 from multipaxos.instruments.practice.words import in_words
 from multipaxos.instruments.practice.yours import read_solution
 from multipaxos.text_file import TextFileError, read_text
@@ -59,7 +59,7 @@ class _Answer:
         return not isinstance(self.value, SolutionError) and self.case.is_right(self.value)
 
 
-def check(name: str, *, traces: bool = True) -> Verdict:
+def check(name: str, *, traces: bool = True) -> Assessment:
     """
     Check the solution of the exercise *name* in the current folder.
 
@@ -81,7 +81,7 @@ def check(name: str, *, traces: bool = True) -> Verdict:
     return verdict
 
 
-def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -> Verdict:
+def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -> Assessment:
     answers = _answers(exercise.cases, solution)
     variations = list(exercise.variations())
     wrong = _first_wrong(answers) or _first_wrong(_ask(case, solution) for case in variations)
@@ -95,7 +95,7 @@ def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -
         if not wrong:
             raise
         harm, tried = None, []
-    verdict = Verdict(
+    verdict = Assessment(
         outcome=Outcome.WRONG if wrong or harm else Outcome.RIGHT,
         said=_listed([_counted(len(answers) + len(variations), "case"), *tried]),
         passed=sum(answer.is_right for answer in answers),
@@ -145,7 +145,7 @@ def _first_wrong(answers: Iterable[_Answer]) -> _Answer | None:
     return next((answer for answer in answers if not answer.is_right), None)
 
 
-def _compared(verdict: Verdict, wrong: _Answer, solution: Solution) -> Verdict:
+def _compared(verdict: Assessment, wrong: _Answer, solution: Solution) -> Assessment:
     """Add the *wrong* answer, the lines that gave it, and the right answer to *verdict*."""
     case = wrong.case
     right, yours = in_words(case.answer), in_words(wrong.value)
@@ -162,13 +162,13 @@ def _compared(verdict: Verdict, wrong: _Answer, solution: Solution) -> Verdict:
     )
 
 
-def _failed(name: str, exercise: Exercise, error: SolutionError) -> Verdict:
+def _failed(name: str, exercise: Exercise, error: SolutionError) -> Assessment:
     """Return the verdict on a solution that ran into *error*."""
     lines: dict[int, str] = {}
     if error.line is not None:
         with suppress(OSError, TextFileError, IndexError):
             lines[error.line] = read_text(Path(f"{name}.py")).split("\n")[error.line - 1]
-    return Verdict(
+    return Assessment(
         outcome=Outcome.UNWRITTEN if isinstance(error, UnwrittenError) else Outcome.FAILED,
         said=_sentence(error),
         cases=len(exercise.cases),

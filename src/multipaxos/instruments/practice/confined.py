@@ -18,8 +18,8 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.checking import check
-from multipaxos.instruments.practice.shelf import exercises
 from multipaxos.instruments.practice.solution import watchdog
 
 RESULT = "verdict.json"

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
-from multipaxos.instruments.practice.apart import check_apart
+from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.exercise import Exercise, Exercises
-from multipaxos.instruments.practice.verdict import Outcome, Verdict
+from multipaxos.instruments.practice.subprocess_check import check_apart
 from multipaxos.instruments.practice.yours import SOURCE_LENGTH_MAX
 from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
@@ -32,7 +32,7 @@ class Grade:
 
     student: str
     exercise: str
-    verdict: Verdict | None
+    verdict: Assessment | None
 
     @property
     def cells(self) -> tuple[str, ...]:
@@ -93,20 +93,20 @@ def _is_own(path: Path, folder: Path) -> bool:
     return path.is_file() and not path.is_symlink() and not is_hidden
 
 
-def _solutions(paths: Sequence[Path], exercises: Exercises) -> dict[str, str | Verdict]:
+def _solutions(paths: Sequence[Path], exercises: Exercises) -> dict[str, str | Assessment]:
     """
     Return the solutions in *paths* by exercise, whatever the files are called.
 
     A file solves the exercises whose functions it defines. A file named after the exercise wins.
     """
-    found: dict[str, str | Verdict] = {}
+    found: dict[str, str | Assessment] = {}
     for path in sorted(paths, key=lambda path: (path.stem not in exercises, path)):
         try:
             source = read_text(path, length_max=SOURCE_LENGTH_MAX)
         except (OSError, TextFileError) as error:
             if path.stem in exercises:
                 said = f"{path.name} cannot be read: {error}."
-                found.setdefault(path.stem, Verdict(outcome=Outcome.FAILED, said=said))
+                found.setdefault(path.stem, Assessment(outcome=Outcome.FAILED, said=said))
             continue
         for name, exercise in exercises.items():
             if path.stem == name or _defines(source, exercise):

@@ -7,8 +7,10 @@ from composable_paxos import AcceptorState, PaxosInstance, PeerID, Quorums
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
-from multipaxos.instruments.exploration.role_bounds import SERVERS, RoleBounds
-from multipaxos.instruments.exploration.role_server import (
+from multipaxos.instruments.exploration.roles.bounds import SERVERS, RoleBounds
+from multipaxos.instruments.exploration.roles.model import RolesModel
+from multipaxos.instruments.exploration.roles.replay import RoleReplay
+from multipaxos.instruments.exploration.roles.server import (
     Begin,
     Deliver,
     Event,
@@ -16,13 +18,11 @@ from multipaxos.instruments.exploration.role_server import (
     Restart,
     Sent,
 )
-from multipaxos.instruments.exploration.role_story import RoleStory
-from multipaxos.instruments.exploration.roles import RolesModel
 from multipaxos.instruments.invariants.names import AGREEMENT, NAMES
 from multipaxos.instruments.practice.exercise import Exercise, Orders
+from multipaxos.instruments.practice.narration import DAMAGE
 from multipaxos.instruments.practice.runs import Harm, broken_on
 from multipaxos.instruments.practice.solution import Solution, SolutionError
-from multipaxos.instruments.practice.story import DAMAGE
 from multipaxos.instruments.practice.yours import parts_of
 from multipaxos.instruments.simulation.manual_network import way_of
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage
@@ -77,7 +77,7 @@ def _told(
     Real servers agree on links instead of letters, so a solution that inspects values may behave
     differently there.
     """
-    story = RoleStory(_model(orders, exercise, solution, NAMES), {})
+    story = RoleReplay(_model(orders, exercise, solution, NAMES), {})
     story.play(found.path)
     assert found.violation is not None, "only a run that does harm is told"
     return Harm(

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 
-from multipaxos.instruments.practice.verdict import Outcome
+from multipaxos.instruments.practice.assessment import Outcome
 
 FILE = ".practice.json"
 LENGTH_MAX = 100_000

@@ -9,8 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from multipaxos.instruments.practice.exercise import Run
+from multipaxos.instruments.practice.narration import DAMAGE
 from multipaxos.instruments.practice.solution import SolutionError
-from multipaxos.instruments.practice.story import DAMAGE
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of
 from multipaxos.instruments.simulation.stage import BadCommandError, Stage, Step

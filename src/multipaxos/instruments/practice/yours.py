@@ -11,8 +11,8 @@ from pathlib import Path
 
 from composable_paxos import PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.practice.catalogue import ExerciseError, find_exercise
 from multipaxos.instruments.practice.exercise import Exercise
-from multipaxos.instruments.practice.shelf import ExerciseError, find_exercise
 from multipaxos.instruments.practice.solution import Solution, SolutionError
 from multipaxos.machines.charter import Rules
 from multipaxos.named_class import ClassNotFoundError

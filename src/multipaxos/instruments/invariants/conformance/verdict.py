@@ -42,7 +42,7 @@ from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import TraceEvent
 
 LINES_SHOWN = 12
-JUDGED_BY_SAVES = (
+CHECKED_BY_SAVES = (
     AGREEMENT,
     ONE_VALUE_PER_NUMBER,
     PROMISE_KEPT,
@@ -106,20 +106,20 @@ def judge(
     """
     sources = read_sources(paths)
     check_stack(sources, extra=extra, without=without)
-    return judge_sources(sources, machine=machine, on_progress=on_progress)
+    return check_sources(sources, machine=machine, on_progress=on_progress)
 
 
-def judge_sources(
+def check_sources(
     sources: Sequence[Source],
     *,
     machine: StateMachine | None = None,
     on_progress: Callable[[int], None] = lambda _events: None,
 ) -> Verdict:
     """Judge traces that were read and :func:`checked` already, as :func:`judge` does."""
-    return _Judge(sources, machine_of(sources, machine)).run(on_progress)
+    return _Checker(sources, machine_of(sources, machine)).run(on_progress)
 
 
-class _Judge:
+class _Checker:
     """One judgement; all state is the *verdict* and what feeds it."""
 
     def __init__(self, sources: Sequence[Source], machine: StateMachine) -> None:
@@ -250,7 +250,7 @@ class _Judge:
         else:
             return
         broken = None if verdict.violation is None else verdict.violation.name
-        verdict.not_judged |= {name: why for name in JUDGED_BY_SAVES if name != broken}
+        verdict.not_judged |= {name: why for name in CHECKED_BY_SAVES if name != broken}
 
     def _count(self) -> None:
         verdict, merge = self.verdict, self.merge

@@ -1,16 +1,16 @@
 """
-Explain a trace: what happened, in plain sentences, and which rule decided it.
+Explains a trace: which rule decided each event, and how.
 
-This package runs no protocol. It reads the events, tracks the state that they imply, and explains
-each one with its own names and numbers.
+This package runs no protocol, and does not describe events: :mod:`multipaxos.instruments.words`
+says what happened, and this package adds why. Each module of ``topics`` holds a few rules, beside
+the functions that apply them to an event. ``why`` maps each kind of event to its function.
 
-:mod:`multipaxos.instruments.words` describes what happened. Reading order for the rest: ballots,
-server_past, past, folding, causes, moment; rules, rulebook, broken; why; choice, lens,
-transmissions, violations; explanation.
+Reading order: ballots, state, folding, context; rules, topics, bug_rules, why; choice, lens,
+explanation.
 """
 
 from multipaxos.instruments.lab.explain.explanation import Explanation, PlainExplanation, explain
-from multipaxos.instruments.lab.explain.rulebook import RULES
 from multipaxos.instruments.lab.explain.rules import Rule
+from multipaxos.instruments.lab.explain.why import RULES
 
 __all__ = ["RULES", "Explanation", "PlainExplanation", "Rule", "explain"]

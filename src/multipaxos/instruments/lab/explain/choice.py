@@ -3,8 +3,8 @@
 from typing import Any
 
 from multipaxos.instruments.lab.explain.ballots import Ballot, rank, rank_of
-from multipaxos.instruments.lab.explain.broken import BROKEN
-from multipaxos.instruments.lab.explain.past import Past
+from multipaxos.instruments.lab.explain.bug_rules import BROKEN
+from multipaxos.instruments.lab.explain.state import ClusterState
 from multipaxos.instruments.words.values import acceptance, call, joined, name, number, value
 from multipaxos.trace.text import NOTHING
 
@@ -13,7 +13,7 @@ BREAKS = "broken"
 """The proposer has asked for what the rules forbid."""
 
 
-def choice_of(past: Past, ballot: Ballot) -> str:
+def choice_of(past: ClusterState, ballot: Ballot) -> str:
     """Return what the proposer of *ballot* may propose, given the promises it received."""
     if ballot.is_number_one and past.has_masters:
         return NUMBER_ONE
@@ -22,7 +22,7 @@ def choice_of(past: Past, ballot: Ballot) -> str:
     return FREE if ballot.binding is None else BOUND
 
 
-def choice_in_words(past: Past, ballot: Ballot) -> str:
+def choice_in_words(past: ClusterState, ballot: Ballot) -> str:
     """Return a paragraph on how the proposer of *ballot* picked its value."""
     return {FREE: _free, BOUND: _bound, NUMBER_ONE: _number_one, UNKNOWN: _unknown}[
         choice_of(past, ballot)
@@ -35,7 +35,7 @@ def keeps_the_rule(ballot: Ballot) -> bool:
     return binding is None or binding[1].value in (None, ballot.value)
 
 
-def _number_one(past: Past, ballot: Ballot) -> str:
+def _number_one(past: ClusterState, ballot: Ballot) -> str:
     proposer, n = name(ballot.proposer), number(ballot.proposal_id)
     master = past.master_in(ballot.link)
     if past.sees_all and master != ballot.proposer:
@@ -52,7 +52,7 @@ def _number_one(past: Past, ballot: Ballot) -> str:
     )
 
 
-def _free(past: Past, ballot: Ballot) -> str:
+def _free(past: ClusterState, ballot: Ballot) -> str:
     proposer, n = name(ballot.proposer), number(ballot.proposal_id)
     asks = f"asks for {value(ballot.value)}"
     if not past.quorums.of(ballot.link).have_promised(ballot.promised):
@@ -75,7 +75,7 @@ def _free(past: Past, ballot: Ballot) -> str:
     )
 
 
-def _kept_back(past: Past, ballot: Ballot) -> Ballot | None:
+def _kept_back(past: ClusterState, ballot: Ballot) -> Ballot | None:
     """Return the highest lower proposal that one of those who promised *ballot* has accepted."""
     lower = [
         other
@@ -86,7 +86,7 @@ def _kept_back(past: Past, ballot: Ballot) -> Ballot | None:
     return max(lower, key=rank_of, default=None) if past.sees_all else None
 
 
-def _bound(past: Past, ballot: Ballot) -> str:
+def _bound(past: ClusterState, ballot: Ballot) -> str:
     assert ballot.binding is not None
     proposer = name(ballot.proposer)
     highest = ballot.binding[1]
@@ -99,10 +99,10 @@ def _bound(past: Past, ballot: Ballot) -> str:
     said += f"{bound} may be chosen already, and no other value can be. "
     if not keeps_the_rule(ballot):
         return said + f"Yet {proposer} asks for {value(ballot.value)}. {BROKEN}"
-    return said + f"So {proposer} asks for {bound}{_own_wish(past, ballot)}."
+    return said + f"So {proposer} asks for {bound}{_own_value(past, ballot)}."
 
 
-def _unknown(past: Past, ballot: Ballot) -> str:
+def _unknown(past: ClusterState, ballot: Ballot) -> str:
     proposer, n = name(ballot.proposer), number(ballot.proposal_id)
     seen = f"only those of {joined(ballot.promised)}" if ballot.promised else "none of them"
     return (
@@ -112,7 +112,7 @@ def _unknown(past: Past, ballot: Ballot) -> str:
     )
 
 
-def _promised(past: Past, ballot: Ballot) -> str:
+def _promised(past: ClusterState, ballot: Ballot) -> str:
     proposer, n = name(ballot.proposer), number(ballot.proposal_id)
     count, size = len(ballot.promised), len(past.quorums.of(ballot.link).acceptors)
     have = "have" if count > 1 else "has"
@@ -135,7 +135,7 @@ def _reports(ballot: Ballot) -> str:
     return "; ".join([*shown, *more]) + "."
 
 
-def _own_wish(past: Past, ballot: Ballot) -> str:
+def _own_value(past: ClusterState, ballot: Ballot) -> str:
     """Return what the proposer's own clients wanted instead, as far as the trace shows it."""
     held = requests_in(ballot.value)
     for request, fields in past.server(ballot.proposer).requests.items():

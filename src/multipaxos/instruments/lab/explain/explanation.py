@@ -1,23 +1,127 @@
-"""A whole trace explained: each event in words, each message, each choice."""
+"""A whole trace explained: its events, messages, decisions and violations."""
 
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypedDict
+from typing import Any, TypedDict
 
+from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.instruments.lab.explain.ballots import Ballot
-from multipaxos.instruments.lab.explain.broken import rule_of_bug
-from multipaxos.instruments.lab.explain.causes import Causes
+from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
+from multipaxos.instruments.lab.explain.context import Causes, EventContext, Why
 from multipaxos.instruments.lab.explain.folding import take
 from multipaxos.instruments.lab.explain.lens import Decision, Proposal, proposal_of
-from multipaxos.instruments.lab.explain.moment import Moment, Why
-from multipaxos.instruments.lab.explain.past import Past
-from multipaxos.instruments.lab.explain.rulebook import RULES
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.lab.explain.transmissions import Message, messages_of
-from multipaxos.instruments.lab.explain.violations import Broken, broken_at
-from multipaxos.instruments.lab.explain.why import why
+from multipaxos.instruments.lab.explain.state import ClusterState
+from multipaxos.instruments.lab.explain.why import RULES, why
 from multipaxos.instruments.words.events import sentence
+from multipaxos.instruments.words.messages import label
+from multipaxos.instruments.words.values import text
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.text import why_refused
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """One copy of a message: its *transmission*, its *id*, and whether and why it was refused."""
+
+    transmission: Transmission
+    id: int | None
+    refused: bool
+    reason: str
+
+    def plain(self) -> dict[str, object]:
+        """Return the message as JSON data."""
+        copy = self.transmission
+        message, name = copy.message, copy.message["type"]
+        return {
+            "id": self.id,
+            "sender": copy.sender,
+            "receiver": copy.receiver,
+            "kind": name,
+            "proposal": message.get("proposal_id"),
+            "link": copy.instance,
+            "text": f"Sync, at link {copy.instance}" if name == "Sync" else label(message),
+            "sent": copy.sent,
+            "ended": copy.ended,
+            "fate": copy.fate.value,
+            "refused": self.refused,
+            "reason": self.reason,
+            "again": copy.again,
+        }
+
+
+def messages_of(events: Sequence[TraceEvent], causes: Causes) -> tuple[Message, ...]:
+    """Return the messages of *events*, in the order in which they left."""
+    copies = sorted(match_messages(events), key=lambda copy: (_began(copy), copy.again))
+    return tuple(_message(events, causes, copy) for copy in copies)
+
+
+def _began(copy: Transmission) -> int:
+    place = copy.ended if copy.sent is None else copy.sent
+    assert place is not None, "a message was seen to leave or to end"
+    return place
+
+
+def _message(events: Sequence[TraceEvent], causes: Causes, copy: Transmission) -> Message:
+    identity: Any = events[_began(copy)].fields.get("id")
+    if copy.ended is None:
+        return Message(copy, identity, refused=False, reason="")
+    if copy.fate is Fate.DROPPED:
+        reason = text(events[copy.ended].fields["reason"], 200)
+        return Message(copy, identity, refused=False, reason=reason)
+    refusal = causes.refusal(copy.ended)
+    if refusal is None:
+        return Message(copy, identity, refused=False, reason="")
+    reason = text(why_refused(events[refusal].fields), 200)
+    return Message(copy, identity, refused=True, reason=reason)
+
+
+TEXT_LENGTH_MAX = 2000
+_WORD = re.compile(r"[^\s,;:()\"]*[^\s,;:()\".]")
+"""A name or a number, without a trailing full stop."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Violation:
+    """A violation at *place*: its *name*, *link* and text, and what the text mentions."""
+
+    place: int
+    name: str
+    link: int | None
+    text: str
+    servers: tuple[str, ...]
+    proposals: tuple[str, ...]
+
+    def plain(self) -> dict[str, object]:
+        """Return it as JSON data."""
+        return {
+            "event": self.place,
+            "name": self.name,
+            "link": self.link,
+            "text": self.text,
+            "servers": list(self.servers),
+            "proposals": list(self.proposals),
+        }
+
+
+def violation_at(
+    place: int, event: TraceEvent, *, servers: Collection[str], proposals: Collection[str]
+) -> Violation:
+    """Parse the ``violated`` *event* at *place*."""
+    fields: Any = event.fields
+    explanation = str(fields["explanation"])[:TEXT_LENGTH_MAX]
+    said = fields.get("text") or explanation
+    words = set(_WORD.findall(explanation))
+    return Violation(
+        place=place,
+        name=text(fields["name"], 60),
+        link=fields["link"],
+        text=text(said, TEXT_LENGTH_MAX),
+        servers=tuple(uid for uid in servers if uid in words),
+        proposals=tuple(sorted(words.intersection(proposals))),
+    )
+
 
 VIOLATIONS_MAX = 1000
 """Maximum violations listed. Each is reported only once per link anyway."""
@@ -50,7 +154,7 @@ class Explanation:
     messages: tuple[Message, ...]
     decisions: tuple[Decision, ...]
     proposals: tuple[Proposal, ...]
-    violations: tuple[Broken, ...]
+    violations: tuple[Violation, ...]
 
     def plain(self) -> PlainExplanation:
         """Return the explanation as JSON data."""
@@ -71,11 +175,11 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
 
     They were checked against the schema: :func:`multipaxos.trace.check_event`.
     """
-    causes, past = Causes(events), Past(events)
+    causes, past = Causes(events), ClusterState(events)
     reasons: list[Why | None] = []
     proposals: list[Proposal] = []
     for place, event in enumerate(events):
-        reasons.append(why(Moment(event, place, past, causes)))
+        reasons.append(why(EventContext(event, place, past, causes)))
         ballot = _ballot_of(past, event)
         is_new = ballot is not None and ballot.asked is None
         take(past, event, place)
@@ -94,14 +198,14 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
     )
 
 
-def _violations(past: Past, events: Sequence[TraceEvent]) -> Iterator[Broken]:
+def _violations(past: ClusterState, events: Sequence[TraceEvent]) -> Iterator[Violation]:
     broken = [place for place, event in enumerate(events) if event.kind == "violated"]
     for place in broken[:VIOLATIONS_MAX]:
         numbers = past.ballots.numbers(events[place].fields["link"])
-        yield broken_at(place, events[place], servers=past.uids, proposals=numbers)
+        yield violation_at(place, events[place], servers=past.uids, proposals=numbers)
 
 
-def _rules(past: Past, used: Iterable[str]) -> tuple[Rule, ...]:
+def _rules(past: ClusterState, used: Iterable[str]) -> tuple[Rule, ...]:
     rules = dict(RULES)
     if past.bug is not None:
         of_bug = rule_of_bug(past.bug)
@@ -109,7 +213,7 @@ def _rules(past: Past, used: Iterable[str]) -> tuple[Rule, ...]:
     return tuple(rules[rule] for rule in used)
 
 
-def _ballot_of(past: Past, event: TraceEvent) -> Ballot | None:
+def _ballot_of(past: ClusterState, event: TraceEvent) -> Ballot | None:
     """Return the proposal that *event* may be the first Accept of."""
     fields = event.fields
     if event.kind == "accepted":

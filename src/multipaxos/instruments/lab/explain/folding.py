@@ -4,20 +4,26 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from multipaxos.instruments.lab.explain.ballots import Report, proposer_of
-from multipaxos.instruments.lab.explain.past import CHOICES_MAX, Choice, Past, key_of
-from multipaxos.instruments.lab.explain.server_past import ServerPast, Vote
+from multipaxos.instruments.lab.explain.state import (
+    CHOICES_MAX,
+    Choice,
+    ClusterState,
+    ServerState,
+    Vote,
+    key_of,
+)
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.text import NOTHING
 
 
-def take(past: Past, event: TraceEvent, place: int) -> None:
+def take(past: ClusterState, event: TraceEvent, place: int) -> None:
     """Apply *event*, at index *place*, to *past*."""
     step = _STEPS.get(event.kind)
     if step is not None:
         step(past, past.server(event.server), event, place)
 
 
-def _sent(past: Past, server: ServerPast, event: TraceEvent, place: int) -> None:
+def _sent(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
     fields: Any = event.fields
     message, link = fields["message"], fields["instance"]
     server.enter(link)
@@ -30,13 +36,13 @@ def _sent(past: Past, server: ServerPast, event: TraceEvent, place: int) -> None
         _asked(past, link, message, place)
 
 
-def _asked(past: Past, link: int, message: Any, place: int) -> None:
+def _asked(past: ClusterState, link: int, message: Any, place: int) -> None:
     ballot = past.ballots.of(link, message["proposal_id"])
     if ballot.asked is None:
         ballot.asked, ballot.value = place, message["value"]
 
 
-def _delivered(past: Past, server: ServerPast, event: TraceEvent, place: int) -> None:
+def _delivered(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
     fields: Any = event.fields
     message, link = fields["message"], fields["instance"]
     for field in ("proposal_id", "accepted_id", "promised_id"):
@@ -56,7 +62,9 @@ def _delivered(past: Past, server: ServerPast, event: TraceEvent, place: int) ->
             ballot.refuse(message["acceptor"], message["promised_id"])
 
 
-def _promise_arrived(past: Past, server: ServerPast, message: Any, link: int, place: int) -> None:
+def _promise_arrived(
+    past: ClusterState, server: ServerState, message: Any, link: int, place: int
+) -> None:
     acceptor, accepted_id = message["acceptor"], message["accepted_id"]
     if accepted_id != NOTHING:
         earlier = past.ballots.of(link, accepted_id)
@@ -68,13 +76,13 @@ def _promise_arrived(past: Past, server: ServerPast, message: Any, link: int, pl
         ballot.promise(acceptor, Report(accepted_id, message["accepted_value"]))
 
 
-def _dropped(past: Past, _server: ServerPast, event: TraceEvent, place: int) -> None:
+def _dropped(past: ClusterState, _server: ServerState, event: TraceEvent, place: int) -> None:
     fields: Any = event.fields
     if fields["message"]["type"] == "Accept":
         _asked(past, fields["instance"], fields["message"], place)
 
 
-def _promised(past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _promised(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     fields: Any = event.fields
     link, proposal_id = fields["instance"], fields["proposal_id"]
     server.enter(link)
@@ -88,7 +96,7 @@ def _promised(past: Past, server: ServerPast, event: TraceEvent, _place: int) ->
             ballot.promise(server.uid, Report(fields["accepted_id"], vote.value))
 
 
-def _refused(past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _refused(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     # A refusal by the proposer's own acceptor never crosses the network.
     fields: Any = event.fields
     if fields["reason"] == "promised" and fields["sender"] == server.uid:
@@ -96,7 +104,7 @@ def _refused(past: Past, server: ServerPast, event: TraceEvent, _place: int) -> 
         ballot.refuse(server.uid, fields["promised_id"])
 
 
-def _accepted(past: Past, server: ServerPast, event: TraceEvent, place: int) -> None:
+def _accepted(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
     fields: Any = event.fields
     link, proposal_id = fields["instance"], fields["proposal_id"]
     server.enter(link)
@@ -107,7 +115,7 @@ def _accepted(past: Past, server: ServerPast, event: TraceEvent, place: int) -> 
     past.ballots.of(link, proposal_id).accept(server.uid, place)
 
 
-def _chosen(past: Past, _server: ServerPast, event: TraceEvent, place: int) -> None:
+def _chosen(past: ClusterState, _server: ServerState, event: TraceEvent, place: int) -> None:
     fields: Any = event.fields
     link, proposal_id = fields["instance"], fields["proposal_id"]
     acceptors = tuple(fields["acceptors"])
@@ -122,7 +130,7 @@ def _chosen(past: Past, _server: ServerPast, event: TraceEvent, place: int) -> N
         ballot.accept(uid, place)
 
 
-def _closed(past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _closed(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     fields: Any = event.fields
     server.enter(fields["instance"] + 1)
     link = fields["link"]
@@ -131,11 +139,11 @@ def _closed(past: Past, server: ServerPast, event: TraceEvent, _place: int) -> N
         server.master = link["uid"]
 
 
-def _caught_up(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _caught_up(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     server.enter(event.fields["instance"])  # type: ignore[arg-type]
 
 
-def _saved(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _saved(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     fields: Any = event.fields
     server.disk = fields
     server.votes_from = fields["votes_from"]
@@ -143,45 +151,47 @@ def _saved(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> N
         server.enter(fields["instance"])
 
 
-def _round_lost(_past: Past, server: ServerPast, _event: TraceEvent, _place: int) -> None:
+def _round_lost(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
     server.lost += 1
 
 
-def _lease_began(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _lease_began(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     server.lease, server.master = event.fields, server.uid
 
 
-def _timer_set(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _timer_set(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     fields: Any = event.fields
     if server.lease is not None and server.lease["lease"] == fields["timer"]:
         # A correct master never restarts the timer of the lease that it trusts.
         server.lease = {**server.lease, "until": event.seconds + fields["after"]}
 
 
-def _lease_ended(_past: Past, server: ServerPast, _event: TraceEvent, _place: int) -> None:
+def _lease_ended(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
     server.lease = None
 
 
-def _foreign_lease(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _foreign_lease(
+    _past: ClusterState, server: ServerState, event: TraceEvent, _place: int
+) -> None:
     server.foreign, server.master = event.fields, str(event.fields["master"])
 
 
-def _timer_fired(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _timer_fired(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     if event.fields["timer"] == "foreign lease":
         server.foreign = None
 
 
-def _called(past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _called(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     request = str(event.fields["request"])
     server.requests[request] = event.fields
     past.called.setdefault(request, past.told)
 
 
-def _answered(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _answered(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     server.requests.pop(str(event.fields["request"]), None)
 
 
-def _returned(past: Past, server: ServerPast, event: TraceEvent, place: int) -> None:
+def _returned(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
     _answered(past, server, event, place)
     fields: Any = event.fields
     past.called.pop(str(fields["request"]), None)
@@ -189,34 +199,34 @@ def _returned(past: Past, server: ServerPast, event: TraceEvent, place: int) -> 
         past.told = max(past.told, fields["link"])
 
 
-def _stopped(_past: Past, server: ServerPast, _event: TraceEvent, _place: int) -> None:
+def _stopped(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
     server.stop()
 
 
-def _started(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _started(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     server.start(memory=bool(event.fields["memory"]))
 
 
-def _wiped(_past: Past, server: ServerPast, _event: TraceEvent, _place: int) -> None:
+def _wiped(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
     server.disk = None
 
 
-def _rejoined(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _rejoined(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     server.votes_from = int(event.fields["votes_from"])  # type: ignore[call-overload]
 
 
-def _members(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _members(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     charter: Any = event.fields["charter"]
     server.members = tuple(one["uid"] for one in charter["members"] if one["birth"])
 
 
-def _disk(_past: Past, server: ServerPast, event: TraceEvent, _place: int) -> None:
+def _disk(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
     if event.fields["fault"] in ("lost writes", "torn write"):
         # After a restart it will not find what it saved.
         server.disk, server.is_seen_whole = None, False
 
 
-_STEPS: Mapping[str, Callable[[Past, ServerPast, TraceEvent, int], None]] = {
+_STEPS: Mapping[str, Callable[[ClusterState, ServerState, TraceEvent, int], None]] = {
     "sent": _sent,
     "delivered": _delivered,
     "dropped": _dropped,

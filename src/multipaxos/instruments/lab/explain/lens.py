@@ -8,9 +8,9 @@ That server is the witness: it reports what it accepted.
 from dataclasses import dataclass
 
 from multipaxos.instruments.lab.explain.ballots import Ballot, Report
-from multipaxos.instruments.lab.explain.broken import BROKEN, say_what_breaks
+from multipaxos.instruments.lab.explain.bug_rules import BROKEN, say_what_breaks
 from multipaxos.instruments.lab.explain.choice import BREAKS, choice_in_words, choice_of
-from multipaxos.instruments.lab.explain.past import Choice, Past
+from multipaxos.instruments.lab.explain.state import Choice, ClusterState
 from multipaxos.instruments.words.values import PARAGRAPH_LENGTH_MAX, clipped, joined, number, value
 from multipaxos.trace.text import NOTHING
 
@@ -94,7 +94,7 @@ class Proposal:
         }
 
 
-def proposal_of(past: Past, ballot: Ballot) -> Proposal:
+def proposal_of(past: ClusterState, ballot: Ballot) -> Proposal:
     """Describe *ballot* at the moment of its first Accept."""
     assert ballot.asked is not None
     reports = tuple(
@@ -121,7 +121,7 @@ def proposal_of(past: Past, ballot: Ballot) -> Proposal:
     )
 
 
-def _meeting(past: Past, ballot: Ballot) -> Meeting | None:
+def _meeting(past: ClusterState, ballot: Ballot) -> Meeting | None:
     below = past.ballots.accepted_below(ballot.link, ballot.proposal_id)
     if below is None:
         return None

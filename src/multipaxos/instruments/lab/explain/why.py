@@ -20,25 +20,31 @@ from multipaxos.instruments.invariants.names import (
     SAVED_BEFORE_SENT,
     VALUE_IS_SAFE,
 )
-from multipaxos.instruments.lab.explain import (
-    why_learning,
-    why_leases,
-    why_members,
-    why_network,
-    why_processes,
-    why_rounds,
-    why_saving,
-    why_timers,
-    why_votes,
+from multipaxos.instruments.lab.explain.bug_rules import say_what_breaks
+from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.rules import by_id
+from multipaxos.instruments.lab.explain.topics import (
+    learning,
+    leases,
+    members,
+    network,
+    processes,
+    rounds,
+    saving,
+    timers,
+    votes,
 )
-from multipaxos.instruments.lab.explain.broken import say_what_breaks
-from multipaxos.instruments.lab.explain.moment import Moment, Why
 from multipaxos.instruments.words.values import PARAGRAPH_LENGTH_MAX, clipped, name, text
 
-Explainer: TypeAlias = Callable[[Moment], Why | None]
+RULES = by_id(
+    votes.RULES, rounds.RULES, learning.RULES, leases.RULES, members.RULES, processes.RULES
+)
+"""Every rule that can explain an event, by id."""
+
+Explainer: TypeAlias = Callable[[EventContext], Why | None]
 
 
-def why(now: Moment) -> Why | None:
+def why(now: EventContext) -> Why | None:
     """Return the rule and the paragraph for one event; None where no rule decides anything."""
     explain = _BY_KIND.get(now.event.kind)
     found = None if explain is None else explain(now)
@@ -48,15 +54,15 @@ def why(now: Moment) -> Why | None:
     return rule, clipped(paragraph, PARAGRAPH_LENGTH_MAX)
 
 
-def _why_sent(now: Moment) -> Why | None:
+def _why_sent(now: EventContext) -> Why | None:
     return _SENT.get(str(now.fields["message"]["type"]), _why_of_a_strategy)(now)
 
 
-def _why_delivered(now: Moment) -> Why | None:
+def _why_delivered(now: EventContext) -> Why | None:
     return _DELIVERED.get(str(now.fields["message"]["type"]), _why_of_a_strategy)(now)
 
 
-def _why_of_a_strategy(now: Moment) -> Why:
+def _why_of_a_strategy(now: EventContext) -> Why:
     """Explain a message that has no explanation of its own, by its docstring if that is known."""
     kind = str(now.fields["message"]["type"])
     purpose = getdoc(MESSAGES[kind]) if kind in MESSAGES else "It comes from a user's strategy."
@@ -70,27 +76,27 @@ def _first_line(docstring: str | None) -> str:
     return (docstring or "").partition("\n")[0].replace("*", "")
 
 
-def _why_other_chain(now: Moment) -> Why:
+def _why_other_chain(now: EventContext) -> Why:
     return "refuse-other-chain", (
         f"{now.who} got a message about another chain and says which one it keeps. If a majority "
         f"says so, {name(now.fields['receiver'])} stops: it has the wrong chain."
     )
 
 
-def _why_fetch(now: Moment) -> Why:
+def _why_fetch(now: EventContext) -> Why:
     return "help", (
         f"{now.who} is far behind and fetches the state of {name(now.fields['receiver'])} in "
         "parts, asking again for any that is lost."
     )
 
 
-def _why_datagram(now: Moment) -> Why:
+def _why_datagram(now: EventContext) -> Why:
     return "network", (
         f"{now.who} got an invalid message and ignores it: {text(now.fields['reason'], 200)}."
     )
 
 
-def _why_violated(now: Moment) -> Why:
+def _why_violated(now: EventContext) -> Why:
     at = "" if now.fields["link"] is None else f" in link {now.fields['link']}"
     return _RULES_OF_INVARIANTS.get(now.fields["name"], "chosen"), (
         f"{text(now.fields['name'], 60)} does not hold{at}: "
@@ -117,83 +123,83 @@ _RULES_OF_INVARIANTS: Mapping[str, str] = {
 """The rule that should have kept each invariant."""
 
 _SENT: Mapping[str, Explainer] = {
-    "Prepare": why_rounds.why_prepare,
-    "Accept": why_rounds.why_accept,
-    "Promise": why_saving.why_vote_sent,
-    "Accepted": why_saving.why_vote_sent,
-    "Nack": why_saving.why_nack_sent,
-    "Sync": why_network.why_greeting,
-    "CatchUp": why_network.why_help,
-    "Decided": why_network.why_help,
-    "SnapshotPart": why_network.why_help,
+    "Prepare": rounds.why_prepare,
+    "Accept": rounds.why_accept,
+    "Promise": saving.why_vote_sent,
+    "Accepted": saving.why_vote_sent,
+    "Nack": saving.why_nack_sent,
+    "Sync": network.why_greeting,
+    "CatchUp": network.why_help,
+    "Decided": network.why_help,
+    "SnapshotPart": network.why_help,
     "FetchPart": _why_fetch,
     "OtherChain": _why_other_chain,
-    "Forward": why_network.why_forward,
-    "Answered": why_network.why_read_answered,
-    "WhereAreYou": why_members.why_asked_where,
-    "IAmAt": why_members.why_asked_where,
+    "Forward": network.why_forward,
+    "Answered": network.why_read_answered,
+    "WhereAreYou": members.why_asked_where,
+    "IAmAt": members.why_asked_where,
 }
 
 _DELIVERED: Mapping[str, Explainer] = {
-    "Prepare": why_network.why_nothing_came,
-    "Accept": why_network.why_nothing_came,
-    "Decided": why_network.why_known_already,
-    "CatchUp": why_network.why_known_already,
-    "SnapshotPart": why_network.why_part_arrived,
-    "FetchPart": why_network.why_part_arrived,
-    "Forward": why_network.why_forward_arrived,
-    "Answered": why_network.why_read_result_arrived,
-    "WhereAreYou": why_members.why_question_arrived,
-    "IAmAt": why_members.why_answer_arrived,
-    "OtherChain": why_processes.why_other_chain_arrived,
-    "Promise": why_rounds.why_promise_arrived,
-    "Accepted": why_rounds.why_acceptance_arrived,
-    "Nack": why_rounds.why_nack_arrived,
-    "Sync": why_network.why_greeting_arrived,
+    "Prepare": network.why_nothing_came,
+    "Accept": network.why_nothing_came,
+    "Decided": network.why_known_already,
+    "CatchUp": network.why_known_already,
+    "SnapshotPart": network.why_part_arrived,
+    "FetchPart": network.why_part_arrived,
+    "Forward": network.why_forward_arrived,
+    "Answered": network.why_read_result_arrived,
+    "WhereAreYou": members.why_question_arrived,
+    "IAmAt": members.why_answer_arrived,
+    "OtherChain": processes.why_other_chain_arrived,
+    "Promise": rounds.why_promise_arrived,
+    "Accepted": rounds.why_acceptance_arrived,
+    "Nack": rounds.why_nack_arrived,
+    "Sync": network.why_greeting_arrived,
 }
 """Default explanations of arrivals that have no visible effect; see Causes."""
 
 _BY_KIND: Mapping[str, Explainer] = {
     "sent": _why_sent,
     "delivered": _why_delivered,
-    "dropped": why_network.why_dropped,
-    "duplicated": why_network.why_duplicated,
-    "wires": why_network.why_wires,
+    "dropped": network.why_dropped,
+    "duplicated": network.why_duplicated,
+    "wires": network.why_wires,
     "datagram refused": _why_datagram,
-    "promised": why_votes.why_promised,
-    "accepted": why_votes.why_accepted,
-    "refused": why_votes.why_refused,
-    "saved": why_saving.why_saved,
-    "chosen": why_learning.why_chosen,
-    "resolved": why_learning.why_resolved,
-    "learned": why_learning.why_learned,
-    "caught up": why_learning.why_caught_up,
-    "called": why_learning.why_called,
-    "answered": why_learning.why_answered,
-    "returned": why_learning.why_returned,
-    "round lost": why_rounds.why_round_lost,
-    "takeover": why_rounds.why_takeover,
-    "forwarded": why_leases.why_forwarded,
-    "lease began": why_leases.why_lease_began,
-    "lease ended": why_leases.why_lease_ended,
-    "foreign lease": why_leases.why_foreign_lease,
-    "timer set": why_timers.why_timer_set,
-    "timer cancelled": why_timers.why_timer_cancelled,
-    "timer fired": why_timers.why_timer_fired,
-    "waiting": why_members.why_waiting,
-    "founded": why_members.why_founded,
-    "rejoined": why_members.why_rejoined,
-    "members": why_members.why_members,
-    "forgot": why_members.why_forgot,
-    "differs": why_members.why_differs,
-    "started": why_processes.why_started,
-    "stopped": why_processes.why_stopped,
-    "halted": why_processes.why_halted,
-    "crashed": why_processes.why_crashed,
-    "wiped": why_processes.why_wiped,
-    "paused": why_processes.why_paused,
-    "resumed": why_processes.why_resumed,
-    "clock rate": why_processes.why_clock,
-    "disk": why_processes.why_disk,
+    "promised": votes.why_promised,
+    "accepted": votes.why_accepted,
+    "refused": votes.why_refused,
+    "saved": saving.why_saved,
+    "chosen": learning.why_chosen,
+    "resolved": learning.why_resolved,
+    "learned": learning.why_learned,
+    "caught up": learning.why_caught_up,
+    "called": learning.why_called,
+    "answered": learning.why_answered,
+    "returned": learning.why_returned,
+    "round lost": rounds.why_round_lost,
+    "takeover": rounds.why_takeover,
+    "forwarded": leases.why_forwarded,
+    "lease began": leases.why_lease_began,
+    "lease ended": leases.why_lease_ended,
+    "foreign lease": leases.why_foreign_lease,
+    "timer set": timers.why_timer_set,
+    "timer cancelled": timers.why_timer_cancelled,
+    "timer fired": timers.why_timer_fired,
+    "waiting": members.why_waiting,
+    "founded": members.why_founded,
+    "rejoined": members.why_rejoined,
+    "members": members.why_members,
+    "forgot": members.why_forgot,
+    "differs": members.why_differs,
+    "started": processes.why_started,
+    "stopped": processes.why_stopped,
+    "halted": processes.why_halted,
+    "crashed": processes.why_crashed,
+    "wiped": processes.why_wiped,
+    "paused": processes.why_paused,
+    "resumed": processes.why_resumed,
+    "clock rate": processes.why_clock,
+    "disk": processes.why_disk,
     "violated": _why_violated,
 }

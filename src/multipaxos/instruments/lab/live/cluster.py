@@ -7,8 +7,15 @@ from threading import Lock
 from typing import Any, Protocol
 
 from multipaxos.instruments.diagram.reading import with_choices
+from multipaxos.instruments.lab.live.requests import (
+    ACTIONS,
+    ControlProcess,
+    Propose,
+    RequestError,
+    SetNetworkFaults,
+    parse_request,
+)
 from multipaxos.instruments.lab.live.stream import Stream
-from multipaxos.instruments.lab.live.wishes import DEEDS, Ask, Strike, Trouble, WishError, wish_of
 from multipaxos.instruments.lab.run import Run, run_of_trace
 from multipaxos.runtime.peers.faults import NetworkFaults
 from multipaxos.trace import TraceEvent
@@ -24,7 +31,7 @@ class Processes(Protocol):
     def state(self, uid: str) -> str:
         """Return ``up``, ``down`` or ``paused``."""
 
-    def strike(self, deed: str, uid: str) -> None:
+    def strike(self, action: str, uid: str) -> None:
         """Kill, restart, pause or resume the process of *uid*."""
 
     def tell(self, uid: str, line: str) -> None:
@@ -71,16 +78,16 @@ class LiveCluster:
                 "faults": self.faults.plain(),
             }
 
-    def fault(self, wish: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Carry out *wish* and describe the outcome. Raises ValueError if that is impossible."""
-        match wish_of(wish, self.uids):
-            case Strike(deed=deed, server=server):
-                return {"text": self._strike(deed, server)}
-            case Trouble(faults=faults):
-                return {"text": self._trouble(faults)}
-            case Ask(server=server, value=value):
+    def fault(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Carry out *request* and describe the outcome. Raises ValueError if that is impossible."""
+        match parse_request(request, self.uids):
+            case ControlProcess(action=action, server=server):
+                return {"text": self._control(action, server)}
+            case SetNetworkFaults(faults=faults):
+                return {"text": self._set_network_faults(faults)}
+            case Propose(server=server, value=value):
                 if self._processes.state(server) == "down":
-                    raise WishError(f"{server} is down: nobody can ask it")
+                    raise RequestError(f"{server} is down: nobody can ask it")
                 return {"text": self._processes.ask(server, value)}
 
     def freeze(self, since: int, until: int) -> Run:
@@ -91,7 +98,7 @@ class LiveCluster:
             before = self._stream.between(0, since)
             header, members = self._stream.header, self._stream.members
         if header is None or not events:
-            raise WishError("nothing has happened there that is still known")
+            raise RequestError("nothing has happened there that is still known")
         first, last = events[0].seconds, events[-1].seconds
         title = f"{last - first:.1f} s of the running cluster"
         stretch = [event for event in events if event.kind != "trace"]
@@ -102,24 +109,24 @@ class LiveCluster:
         merged = list(with_choices([*beginning, *stretch]))
         return run_of_trace(merged, title=title, source="live")
 
-    def _strike(self, deed: str, server: str) -> str:
+    def _control(self, action: str, server: str) -> str:
         state = self._processes.state(server)
-        states, done, traced = DEEDS[deed]
+        states, done, traced = ACTIONS[action]
         if state not in states:
-            raise WishError(f"{server} is {state}: there is nothing to {deed}")
-        if deed == "resume":
+            raise RequestError(f"{server} is {state}: there is nothing to {action}")
+        if action == "resume":
             # A paused server reads nothing, so it gets the faults when it resumes.
             self._tell(server)
-        self._processes.strike(deed, server)
+        self._processes.strike(action, server)
         if traced is not None:
             with self._lock:
                 self._stream.note(traced, server, {})
-        if deed == "restart":
+        if action == "restart":
             # A new process does not know the current network faults.
             self._tell(server)
         return f"{server} was {done}."
 
-    def _trouble(self, faults: NetworkFaults) -> str:
+    def _set_network_faults(self, faults: NetworkFaults) -> str:
         if faults.blocked != self.faults.blocked:
             with self._lock:
                 blocked = [list(pair) for pair in sorted(faults.blocked)]

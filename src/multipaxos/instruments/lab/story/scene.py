@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 from composable_paxos import LOWEST, AcceptorState
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen
-from multipaxos.instruments.lab.story.past import Past
+from multipaxos.instruments.lab.story.history import History
 from multipaxos.instruments.lab.story.words import word_of, word_of_order, words_of_message
 from multipaxos.instruments.simulation.calls import ClientCall
 from multipaxos.instruments.simulation.server import SimulatedServer
@@ -32,7 +32,7 @@ class Onlooker:
     def __init__(self, stage: Stage, *, one_ticket: bool) -> None:
         """Look at *stage*, on which nothing has happened yet."""
         self.one_ticket = one_ticket
-        self.past = Past()
+        self.past = History()
         self._stage = stage
         self._events = 0
 

@@ -10,7 +10,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 from typing_extensions import override
 
-from multipaxos.instruments.lab.answering import Answer, answer_to, refusal
+from multipaxos.instruments.lab.json_api import Answer, answer_to, refusal
 from multipaxos.instruments.lab.service import Service
 from multipaxos.instruments.lab.web import files
 from multipaxos.instruments.lab.web.guard import Guard

@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from multipaxos.instruments.bugs import BUGS
-from multipaxos.instruments.lab.answering import answer_to
-from multipaxos.instruments.lab.explain.broken import rule_of_bug
-from multipaxos.instruments.lab.explain.rulebook import RULES
-from multipaxos.instruments.lab.practising import check_told
+from multipaxos.instruments.lab.exercises import check_told
+from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
+from multipaxos.instruments.lab.explain.why import RULES
+from multipaxos.instruments.lab.json_api import answer_to
 from multipaxos.instruments.lab.service import Service
-from multipaxos.instruments.practice.shelf import exercises
+from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.solution import Solution, watchdog
 
 

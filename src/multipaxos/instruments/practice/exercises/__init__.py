@@ -1,1 +1,1 @@
-"""The exercises, a file each; :mod:`multipaxos.instruments.practice.shelf` finds them."""
+"""The exercises, a file each; :mod:`multipaxos.instruments.practice.catalogue` finds them."""

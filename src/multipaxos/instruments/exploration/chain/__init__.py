@@ -1,0 +1,6 @@
+"""
+The model of whole servers: a few links, with leases, restarts and clients.
+
+Reading order: bounds, events, model, server, states, history; checker, cached_checker; replay,
+case.
+"""

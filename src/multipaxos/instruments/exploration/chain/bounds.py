@@ -1,0 +1,165 @@
+"""The bounds of the chain model."""
+
+from dataclasses import dataclass
+
+from composable_paxos import PeerID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import RequestID
+from multipaxos.chain.settings import Settings
+from multipaxos.instruments.exploration.chain.clock import LEASE_TIMERS
+from multipaxos.instruments.exploration.roles.bounds import BoundsError
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.state_machine import Command
+
+NAMES = "ABCDEFGHI"
+
+SERVERS_MAX = 5
+LINKS_MAX = 9
+ROUNDS_MAX = 9
+CALLS_MAX = 9
+CRASHES_MAX = 15
+FIRINGS_MAX = 99
+
+UNCOUNTED = LEASE_TIMERS | {Timer.SETTLE, Timer.TELL}
+"""Timers that end a lease or finish deferred work. They do not count as *firings*."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChainBounds:
+    """
+    Upper limits for a run. Every run within them is explored.
+
+    The *servers* start with a founded chain and decide *links* more links. Proposals beyond those
+    are lost. Proposal number 1 is the master's, and at most *rounds* higher numbers are used. Each
+    of the *crashes* includes a restart.
+
+    Clients make *writes*, *reads* and *swaps* (writes that succeed only if there is no value), and
+    *retries* in total through another server. If the chain remembers only *sessions* clients (None:
+    all), they state the age of their requests.
+
+    Timers fire at the first *proposers* servers (0: all), *firings* times in total (None: no
+    limit). Neither limit applies to :data:`UNCOUNTED`. With *master*, the servers elect a master.
+    With *elected*, all servers know from the start that link 1 has elected the first one.
+
+    An operator adds the last *joins* servers, one per link. *leaves* removes the first server; with
+    both, the last server replaces it. After each of the *losses* of memory, a server knows only
+    link 0.
+    """
+
+    servers: int = 2
+    proposers: int = 0
+    links: int = 2
+    rounds: int = 1
+    writes: int = 0
+    reads: int = 0
+    swaps: int = 0
+    retries: int = 0
+    sessions: int | None = None
+    crashes: int = 0
+    elected: int = 0
+    firings: int | None = None
+    joins: int = 0
+    leaves: int = 0
+    losses: int = 0
+    master: bool = False
+
+    def __post_init__(self) -> None:
+        """Raise BoundsError if the bounds cannot be explored."""
+        for name, (least, most) in self._limits().items():
+            number = getattr(self, name)
+            if number is not None and not least <= number <= most:
+                raise BoundsError(f"{name} must be from {least} to {most} here, not {number}")
+        if self.retries and self.servers == 1:
+            raise BoundsError("a client asks again through another server, and there is none")
+        if self.leaves and self.servers == 1:
+            raise BoundsError("the last member cannot leave: servers must be 2 or more")
+        if self.elected and not self.master:
+            raise BoundsError("a server can be elected only with --elect-master")
+        if self.elected and self.links == 1:
+            raise BoundsError("the election takes the first link: links must be 2 or more")
+
+    def _limits(self) -> dict[str, tuple[int, int]]:
+        return {
+            "servers": (1, SERVERS_MAX),
+            "proposers": (0, self.servers),
+            "links": (1, LINKS_MAX),
+            "rounds": (1, ROUNDS_MAX),
+            "writes": (0, CALLS_MAX),
+            "reads": (0, CALLS_MAX),
+            "swaps": (0, CALLS_MAX),
+            "retries": (0, CALLS_MAX),
+            "sessions": (1, CALLS_MAX),
+            "crashes": (0, CRASHES_MAX),
+            "elected": (0, 1),
+            "firings": (0, FIRINGS_MAX),
+            "joins": (0, self.servers - 1),
+            "leaves": (0, 1),
+            "losses": (0, CRASHES_MAX),
+        }
+
+    @property
+    def settings(self) -> Settings:
+        """The servers' settings."""
+        return Settings() if self.sessions is None else Settings(sessions_max=self.sessions)
+
+    @property
+    def acting(self) -> int:
+        """The number of servers whose timers fire, counted from the first."""
+        return self.proposers or self.servers
+
+    @property
+    def uids(self) -> tuple[PeerID, ...]:
+        """The servers' names."""
+        return tuple(NAMES[: self.servers])
+
+    @property
+    def founders(self) -> tuple[PeerID, ...]:
+        """The servers that are members at first."""
+        return self.uids[: self.servers - self.joins]
+
+    @property
+    def changes(self) -> tuple[Command, ...]:
+        """The operator's commands. The chain refuses the second of two concurrent changes."""
+        first, last = self.uids[0], self.uids[-1]
+        if self.joins and self.leaves:
+            return (_change("REPLACE", first, last, *_addresses_of(last)),)
+        if self.leaves:
+            return (_change("REMOVE", first),)
+        joining = self.uids[len(self.founders) :]
+        return tuple(_change("ADD", uid, *_addresses_of(uid)) for uid in joining)
+
+    @property
+    def requests(self) -> tuple[tuple[int, RequestID, Command], ...]:
+        """
+        The clients' requests, each with the position of the server that gets it first.
+
+        Reads and swaps are dealt out from the first server, and writes from the last. That tests
+        leases: a write may bypass a master that reads.
+        """
+        writes = tuple(
+            (
+                self.servers - 1 - n % self.servers,
+                RequestID(f"writer{n + 1}", 1),
+                ("SET", f"v{n + 1}"),
+            )
+            for n in range(self.writes)
+        )
+        reads = tuple(
+            (n % self.servers, RequestID(f"reader{n + 1}", 1), ("GET",)) for n in range(self.reads)
+        )
+        swaps = tuple(
+            (n % self.servers, RequestID(f"swapper{n + 1}", 1), ("CAS", f"s{n + 1}"))
+            for n in range(self.swaps)
+        )
+        changes = tuple(
+            (0, RequestID(f"operator{n + 1}", 1), change) for n, change in enumerate(self.changes)
+        )
+        return (*writes, *reads, *swaps, *changes)
+
+
+def _change(verb: str, *words: str) -> Command:
+    return (MULTIPAXOS, "MEMBERS", verb, "0", *words)
+
+
+def _addresses_of(uid: PeerID) -> tuple[str, str]:
+    return f"{uid}.peer:1", f"{uid}.client:1"

@@ -1,0 +1,129 @@
+"""
+A cache of verdicts on steps.
+
+A step is checked against the votes that the state shows for its links. Each such fact has a bit, so
+combining the facts of several servers is a bitwise OR. Many states show the same facts, and most
+verdicts come from the cache.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import TypeAlias
+
+from composable_paxos import Quorums
+from multipaxos.chain.links import Founding, Link
+from multipaxos.composition import choice_in
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
+from multipaxos.instruments.exploration.chain.checker import (
+    Fact,
+    TransitionChecker,
+    facts_in,
+    facts_on,
+)
+from multipaxos.instruments.exploration.chain.history import History
+from multipaxos.instruments.exploration.chain.server import ChainServer
+from multipaxos.instruments.exploration.chain.states import Local, Outcome
+from multipaxos.instruments.exploration.roles.network import single_bits
+from multipaxos.instruments.invariants.quorums import QuorumsInUse
+from multipaxos.instruments.invariants.violation import InvariantViolation
+
+CheckResult: TypeAlias = tuple[InvariantViolation | None, tuple[tuple[int, Link], ...]]
+"""A step's violation or None, and the links that became chosen in the step."""
+
+
+class CachedChecker:
+    """
+    The verdicts on the steps of *servers*.
+
+    State: the cached verdicts, the known facts, and the bit set of the facts about each link.
+    """
+
+    def __init__(
+        self, bounds: ChainBounds, servers: Sequence[ChainServer], founding: Founding
+    ) -> None:
+        """Begin without a verdict; *founding* is link 0."""
+        self.bounds = bounds
+        self.servers = servers
+        self.founding = founding
+        self.quorums = QuorumsInUse(bounds.uids, Quorums.majority(bounds.founders))
+        for uid, server in zip(bounds.uids, servers, strict=True):
+            self.quorums.choose(uid, choice_in(server.stage.replica_class, bounds.founders))
+        self._commands = {request_id: command for _, request_id, command in bounds.requests}
+        self._verdicts: dict[object, CheckResult] = {}
+        self._facts: list[Fact] = []
+        self._bits: dict[Fact, int] = {}
+        self._about: dict[int, int] = {}
+        self._in_mail: list[list[int]] = [[] for _ in servers]
+        """For each server, the facts in each message to it."""
+
+    def shown_in(self, state: Sequence[int]) -> list[int]:
+        """Return the facts that each server shows in *state*, as bits."""
+        shown = []
+        for server in self.servers:
+            local = server.locals[state[server.index]]
+            if local.shown is None:
+                local.shown = self._shown_by(server, local)
+            shown.append(local.shown)
+        return shown
+
+    def bits_about(self, links: Iterable[int]) -> int:
+        """Return the bit set of all known facts about *links*."""
+        bits = 0
+        for link in links:
+            bits |= self._about.get(link, 0)
+        return bits
+
+    def check(self, n: int, outcome: Outcome, past: History, shown: int) -> CheckResult:
+        """Return the verdict on *outcome* at server *n*, given *past* and the facts *shown*."""
+        step = outcome.step
+        if step.failure is not None:
+            return step.failure, ()
+        key = (n, step.told, shown, past.chosen, past.calls if step.answers else ())
+        verdict = self._verdicts.get(key)
+        if verdict is None:
+            verdict = self._verdicts[key] = self._hear(past, n, outcome, shown)
+        return verdict
+
+    def _hear(self, past: History, n: int, outcome: Outcome, shown: int) -> CheckResult:
+        sessions_max = self.bounds.settings.sessions_max
+        hearing = TransitionChecker(
+            self.quorums, self.founding, past.chosen, sessions_max=sessions_max
+        )
+        earlier = {
+            request_id: so_far.outcome
+            for (_, request_id, _), so_far in zip(self.bounds.requests, past.calls, strict=True)
+        }
+        try:
+            # A step may span several links: a decision is saved with the next vote, and one
+            # message may both report a decision and ask for a vote on the next link.
+            for link in outcome.links:
+                hearing.tell(link, self._facts_of(shown & self.bits_about((link,))))
+            hearing.check(self.bounds.uids[n], outcome.step, self._commands, earlier)
+        except InvariantViolation as violation:
+            return violation, ()
+        return None, tuple(hearing.newly_chosen)
+
+    # -- facts as bits -----------------------------------------------------------------------------
+
+    def _shown_by(self, server: ChainServer, local: Local) -> int:
+        process = server.processes[local.process]
+        shown = self._bits_of(facts_on(process.disk, server.stage.membership.uid, process.losses))
+        in_mail = self._in_mail[server.index]
+        for place in range(len(in_mail), len(server.mail)):
+            in_mail.append(self._bits_of(facts_in(server.mail[place], server.sent_after[place])))
+        for bit in single_bits(local.inbox):
+            shown |= in_mail[bit.bit_length() - 1]
+        return shown
+
+    def _bits_of(self, facts: Iterable[Fact]) -> int:
+        bits = 0
+        for fact in facts:
+            bit = self._bits.get(fact)
+            if bit is None:
+                bit = self._bits[fact] = 1 << len(self._facts)
+                self._facts.append(fact)
+                self._about[fact.link] = self._about.get(fact.link, 0) | bit
+            bits |= bit
+        return bits
+
+    def _facts_of(self, bits: int) -> list[Fact]:
+        return [fact for place, fact in enumerate(self._facts) if bits >> place & 1]

@@ -1,0 +1,154 @@
+"""Builds an exploration of the chain from a command's options."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from types import MappingProxyType
+
+from multipaxos.composition import NEEDLESS_IN_EXPLORATION, needs_of, strategy_names
+from multipaxos.instruments.bugs import Bug, compose_with
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
+from multipaxos.instruments.exploration.chain.model import Action, ChainModel, State
+from multipaxos.instruments.exploration.chain.replay import ChainReplay
+from multipaxos.instruments.exploration.result import Broken, Case, Exploration
+from multipaxos.trace import TraceEvent
+
+SERVERS_AT_EASE = 2
+OF_MEMBERS = ("joins", "leaves", "losses")
+"""Bounds that are printed only if they are not zero."""
+
+PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
+    {
+        "clients that the chain forgets": {
+            "links": 3,
+            "writes": 2,
+            "retries": 1,
+            "sessions": 1,
+            "crashes": 1,
+        },
+        "an election, and a crash": {"master": 1, "links": 1, "writes": 0, "crashes": 1},
+        "a read beside a write": {
+            "master": 1,
+            "elected": 1,
+            "writes": 1,
+            "reads": 1,
+            "firings": 0,
+        },
+        "a rival of the master, and a write": {
+            "master": 1,
+            "elected": 1,
+            "writes": 1,
+            "firings": 1,
+        },
+        "a master, a write, and a crash": {
+            "master": 1,
+            "elected": 1,
+            "writes": 1,
+            "crashes": 1,
+            "firings": 0,
+        },
+    }
+)
+"""The default explorations. Combining their bounds would give far too many states."""
+
+
+def chain_parts(*, without: Sequence[str] = (), extra: Sequence[str] = ()) -> Sequence[Case]:
+    """Return the explorations that together take about a minute, the smallest first."""
+    return [
+        replace(
+            chain_case(bounds, without=without, extra=extra),
+            title=f"{title}{_in_words(without, extra)}",
+        )
+        for title, bounds in PARTS.items()
+    ]
+
+
+def chain_case(
+    bounds: Mapping[str, int],
+    bug: Bug | None = None,
+    *,
+    without: Sequence[str] = (),
+    extra: Sequence[str] = (),
+) -> Case:
+    """
+    Return the exploration of a chain within *bounds*. Raises BoundsError.
+
+    A *bug* supplies defaults for the bounds, in which *master* and *elected* are 1 or absent.
+    *without* removes strategies, and *extra* adds some.
+    """
+    usual: Mapping[str, int] = {"writes": 1}
+    if bug is not None:
+        usual = {"master": int(bug.master), **bug.bounds}
+    numbers = {**usual, **bounds}
+    master = bool(numbers.pop("master", 0))
+    whole = ChainBounds(master=master, **numbers)
+    builder = _Builder(whole, bug, tuple(without), tuple(extra))
+    stands_for = {
+        name: number
+        for name, number in {**asdict(whole), "master": int(whole.master)}.items()
+        if number is not None and (number or name not in OF_MEMBERS)
+    }
+    with_master = "with masters" if whole.master else "without a master"
+    return Case(
+        model=builder.model(),
+        title=f"a few links of a chain, {with_master}, kept by the real servers"
+        f"{_in_words(without, extra)}",
+        bounds={**stands_for, "proposers": whole.acting},
+        warning=_warning(whole) if bug is None else "",
+        tell=builder.tell,
+        on_the_way=builder.on_the_way,
+        jobs_max=1,
+    )
+
+
+def _in_words(without: Sequence[str], extra: Sequence[str]) -> str:
+    """Describe the added and removed strategies, as in `` with thrifty``."""
+    words = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
+    return ",".join(words)
+
+
+def _warning(bounds: ChainBounds) -> str:
+    if bounds.servers <= SERVERS_AT_EASE:
+        return ""
+    return (
+        "With three or more servers, the search may take minutes and gigabytes. Use few links, "
+        "firings and proposers to keep it small."
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class _Builder:
+    """Builds the model for these bounds, bug and strategies, and explains its paths."""
+
+    bounds: ChainBounds
+    bug: Bug | None
+    without: tuple[str, ...]
+    extra: tuple[str, ...]
+
+    def model(self) -> ChainModel:
+        hiding = () if self.bug is None else self.bug.unexplored
+        whole = strategy_names(
+            master=self.bounds.master, without=(*hiding, *self.without), extra=self.extra
+        )
+        needless = {*NEEDLESS_IN_EXPLORATION} - {*self.extra}
+        needless -= {needed for name in whole if name not in needless for needed in needs_of(name)}
+        strategies = [name for name in whole if name not in needless]
+        name = None if self.bug is None else self.bug.name
+        return ChainModel(self.bounds, compose_with(strategies, name))
+
+    def tell(self, exploration: Exploration[State, Action]) -> Sequence[TraceEvent]:
+        """Return the trace of the path that was found."""
+        violation = exploration.violation
+        about = {
+            "model": "chain",
+            **asdict(self.bounds),
+            "bug": None if self.bug is None else self.bug.name,
+            "broken": None if violation is None else violation.name,
+        }
+        replay = ChainReplay(self.model(), about)
+        replay.play(exploration.path)
+        return replay.events
+
+    def on_the_way(self, exploration: Exploration[State, Action]) -> Sequence[Broken]:
+        """Return nothing: the search ends at the first invariant that breaks."""
+        del exploration
+        return ()

@@ -1,0 +1,211 @@
+"""The events that can happen to one server, and a driver that plays them."""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.links import DurableState, RequestID, Snapshot
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.settings import Membership
+from multipaxos.composition import check_sendable
+from multipaxos.instruments.exploration.chain.bounds import ChainBounds
+from multipaxos.instruments.exploration.chain.clock import OWN_LEASE_TIMERS, Turn, Turned, turn_of
+from multipaxos.instruments.exploration.chain.process import Chance, Process, copy_of
+from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import Command
+
+CLUSTER = "explored"
+
+OVER = tuple(Turned(timer, Turn.CANCELLED) for timer in (*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE))
+"""A crash cancels all lease timers."""
+
+
+@dataclass(frozen=True, slots=True)
+class Receive:
+    """The server receives *envelope*."""
+
+    envelope: Envelope
+
+
+@dataclass(frozen=True, slots=True)
+class Fire:
+    """A timer fires."""
+
+    timer: Timer
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """A client asks the server; it may say *since* which link the request may be in the chain."""
+
+    request_id: RequestID
+    command: Command
+    since: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Look:
+    """The driver checks the clock for a pending read, and finds whether its lease still *runs*."""
+
+    runs: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Restart:
+    """
+    The server crashes and restarts from its disk.
+
+    This is one step, because being down equals receiving nothing for a while. If the crash comes
+    *during* an event, the early messages have left and nothing is saved.
+    """
+
+    during: "Interruptible | None" = None
+
+
+@dataclass(frozen=True, slots=True)
+class Forget:
+    """
+    The server loses its disk, restarts, and learns link 0 from a peer, all in one step.
+
+    It can learn more of the chain in later steps.
+    """
+
+
+Interruptible: TypeAlias = Receive | Fire | Call
+Event: TypeAlias = Interruptible | Look | Restart | Forget
+
+
+@dataclass(slots=True)
+class Played:
+    """
+    The result of an event: the next *process*, the *outboxes* in order, and the timers' *turns*.
+
+    After a crash, the first *before_crash* outboxes belong to the life that ended.
+    """
+
+    process: Process
+    outboxes: list[tuple[DurableState, Outbox]] = field(default_factory=list)
+    turns: list[Turned] = field(default_factory=list)
+    before_crash: int = 0
+
+    @property
+    def sent(self) -> Iterator[Envelope]:
+        """All messages, in the order in which they left."""
+        return (e for _, outbox in self.outboxes for part in parts_of(outbox) for e in part.send)
+
+    def interrupted(self) -> tuple[DurableState, Outbox] | None:
+        """Return the disk and the effects that leave before the save, or None if none do."""
+        for disk, outbox in self.outboxes:
+            if outbox.save is not None:
+                return None if outbox.early is None else (disk, outbox.early)
+        return None
+
+
+class EventPlayer:
+    """Plays events of one server, by position, on copies of real objects of *replica_class*."""
+
+    def __init__(
+        self, server: int, bounds: ChainBounds, replica_class: type[BaseReplicatedValue]
+    ) -> None:
+        """Play for the *server*."""
+        self.server = server
+        self.bounds = bounds
+        self.replica_class = replica_class
+        self.membership = Membership(cluster=CLUSTER, uid=bounds.uids[server], servers=bounds.uids)
+        self.settings = bounds.settings
+        self.chance = Chance(server)
+
+    def start(self, disk: DurableState, *, life: int = 0, losses: int = 0) -> Played:
+        """Start the server's process on *disk*."""
+        chance = self.chance
+        chance.life, chance.drawn, chance.owner = life, (0, 0), None
+        replica = self.replica_class(
+            membership=self.membership,
+            settings=self.settings,
+            machine=Register(),
+            state=disk,
+            rng=chance,
+        )
+        chance.owner = replica
+        played = Played(Process(replica=replica, disk=disk, life=life, losses=losses))
+        self._perform(played, replica.start)
+        return played
+
+    def play(self, process: Process, event: Event) -> Played:
+        """Play *event* on a copy of *process*."""
+        if isinstance(event, Restart):
+            return self._restart(process, event)
+        if isinstance(event, Forget):
+            return self._forget(process)
+        replica = copy_of(process.replica)
+        chance = replica.rng = self.chance
+        chance.life, chance.drawn, chance.owner = process.life, process.drawn, replica
+        played = Played(process._replace(replica=replica))
+        match event:
+            case Receive(envelope):
+                self._perform(played, lambda: replica.receive(envelope))
+            case Fire(timer):
+                self._fire(played, timer)
+            case Call(request_id, command, since):
+                self._perform(played, lambda: replica.propose_update(request_id, command, since))
+            case Look(runs):
+                self._look(played, runs=runs)
+        played.process = played.process._replace(drawn=chance.drawn)
+        return played
+
+    def _restart(self, process: Process, restart: Restart) -> Played:
+        left = None if restart.during is None else self.play(process, restart.during).interrupted()
+        played = self.start(process.disk, life=process.life + 1, losses=process.losses)
+        if left is not None:
+            played.outboxes.insert(0, left)
+            played.before_crash = 1
+        played.turns[:0] = OVER
+        return played
+
+    def _forget(self, process: Process) -> Played:
+        founding = process.disk.founding
+        assert founding is not None
+        disk = DurableState(
+            birth=f"birth-{process.losses + 2}-of-{self.membership.uid}",
+            founding=founding,
+            instance=1,
+            snapshot=Snapshot(charter=charter_of(founding)),
+        )
+        played = self.start(disk, life=process.life + 1, losses=process.losses + 1)
+        played.turns[:0] = OVER
+        return played
+
+    def _look(self, played: Played, *, runs: bool) -> None:
+        # Follows the driver's duties in the docstring of LocalRead.
+        read, *others = played.process.reads
+        played.process = played.process._replace(reads=tuple(others))
+        replica = played.process.replica
+        if runs:
+            self._perform(played, lambda: replica.release_read(read))
+            return
+        if read.lease in played.process.timers:
+            self._fire(played, read.lease)
+        self._perform(played, lambda: replica.retry_read(read))
+
+    def _fire(self, played: Played, timer: Timer) -> None:
+        played.process = played.process._replace(timers=played.process.timers - {timer})
+        played.turns.append(Turned(timer, Turn.FIRED))
+        self._perform(played, lambda: played.process.replica.timeout(timer))
+
+    def _perform(self, played: Played, event: Callable[[], None]) -> None:
+        event()
+        outbox = played.process.replica.take_outbox()
+        for part in parts_of(outbox):
+            for envelope in part.send:
+                check_sendable(played.process.replica, envelope.message)
+        played.outboxes.append((played.process.disk, outbox))
+        played.process = played.process.after(outbox)
+        played.turns.extend(turn_of(*change) for change in outbox.timers.items())
+
+
+def parts_of(outbox: Outbox) -> tuple[Outbox, ...]:
+    """Return what leaves before the save, if anything, and what leaves after it."""
+    return (outbox,) if outbox.early is None else (outbox.early, outbox)

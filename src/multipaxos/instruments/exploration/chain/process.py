@@ -1,0 +1,189 @@
+"""
+A server process as a value: copied before each event, and identified by its content.
+
+The explorer moves between thousands of states of one server, each a real instance of a composed
+class. An event runs on a copy that shares only immutable objects. A shared mutable object would
+leak changes from one branch of the search into another, and hide violations.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable, Hashable
+from random import Random
+from typing import Any, NamedTuple, TypeVar
+
+from typing_extensions import override
+
+from composable_paxos import PaxosInstance
+from multipaxos.chain.effects import LocalRead, Outbox, Timer
+from multipaxos.chain.links import DurableState
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.instruments.exploration.chain.contents import (
+    ATOMS,
+    COPIED,
+    SHARED,
+    WHOLE,
+    Contents,
+    UncopiableError,
+    UnexploredChanceError,
+    is_frozen,
+)
+
+T = TypeVar("T")
+
+NEEDLESS = frozenset({Timer.SYNC, Timer.CATCH_UP, Timer.REJOIN})
+"""
+Timers that only serve to find out who is behind, which the model covers without them.
+
+Each server sends a Sync to all others at its start, and the network keeps it for ever. A server at
+a later link can therefore answer with its state at any moment. Any further Sync gets the same
+answer and has no other effect. Nor does a repeated request to become a member add anything.
+"""
+
+NAME_BITS = 64
+
+
+class Chance(Random):
+    """
+    A deterministic stand-in for the random generator of a server.
+
+    Delays do not matter, because a timer may fire at any moment. A name is built from the server,
+    its life, the link and a counter. That is as unique as 64 random bits, and independent of what
+    happened elsewhere.
+    """
+
+    def __init__(self, server: int) -> None:
+        """Serve all processes of *server*; set *life*, *drawn* and *owner* before each event."""
+        super().__init__(0)
+        self.server = server
+        self.life = 0
+        self.drawn = (0, 0)
+        """The link of the last draw, and the number of draws in that link."""
+        self.owner: BaseReplicatedValue | None = None
+
+    @override
+    def uniform(self, a: float, b: float) -> float:
+        """Return *a*: timers fire at any moment anyway."""
+        return a
+
+    @override
+    def choice(self, seq: Any) -> Any:
+        """Refuse: each option would need exploring. Only SYNC chooses, and it is left out."""
+        raise UnexploredChanceError
+
+    @override
+    def random(self) -> float:
+        """Refuse: it would be the same number each time."""
+        raise UnexploredChanceError
+
+    @override
+    def getrandbits(self, k: int, /) -> int:
+        """Draw a name of *k* = 64 bits: 16 each for server, life, link and count."""
+        if k != NAME_BITS:
+            raise UnexploredChanceError
+        assert self.owner is not None, "the chance belongs to a process"
+        link, count = self.drawn
+        instance = self.owner.instance
+        self.drawn = (instance, count + 1 if instance == link else 1)
+        return (self.server + 1) << 48 | self.life << 32 | instance << 16 | self.drawn[1]
+
+
+class Process(NamedTuple):
+    """
+    One server between two events.
+
+    *replica* is the protocol object; call it only on a :func:`copy_of`. *disk* is the last saved
+    state, *timers* are running, and *reads* wait for a check of the clock. *life* counts the
+    restarts, and *losses* those without memory. *drawn* is the state of :class:`Chance`.
+    """
+
+    replica: BaseReplicatedValue
+    disk: DurableState
+    timers: frozenset[Timer] = frozenset()
+    reads: tuple[LocalRead, ...] = ()
+    life: int = 0
+    drawn: tuple[int, int] = (0, 0)
+    halted: bool = False
+    losses: int = 0
+
+    @property
+    def is_listening(self) -> bool:
+        """Whether it takes messages and calls: it has not halted, and no read is pending."""
+        return not (self.reads or self.halted)
+
+    def key(self, contents: Contents = WHOLE) -> Hashable:
+        """Return a hashable key that is equal for processes with equal content."""
+        return (
+            contents.of(self.replica),
+            contents.of(self.disk),
+            self.timers,
+            contents.of(self.reads),
+            self.life,
+            self.drawn,
+            self.halted,
+            self.losses,
+        )
+
+    def after(self, outbox: Outbox) -> "Process":
+        """Return the process after its driver performed *outbox*."""
+        timers = set(self.timers)
+        for timer, seconds in outbox.timers.items():
+            timers.discard(timer)
+            if seconds is not None and timer not in NEEDLESS:
+                timers.add(timer)
+        return self._replace(
+            disk=self.disk if outbox.save is None else outbox.save.state,
+            timers=frozenset(timers),
+            reads=outbox.reads + self.reads,
+            halted=self.halted or outbox.halt is not None,
+        )
+
+
+def copy_of(value: T) -> T:
+    """
+    Return a copy of *value* that shares only immutable objects.
+
+    Raises UncopiableError for an unknown type, rather than share it silently.
+    """
+    copy: T = _COPIES[type(value)](value)
+    return copy
+
+
+class _Copies(dict[type, Callable[[Any], Any]]):
+    """A cache of the copy function for each type."""
+
+    def __missing__(self, kind: type) -> Callable[[Any], Any]:
+        copy = self[kind] = _how_to_copy(kind)
+        return copy
+
+
+_COPIES = _Copies()
+
+
+def _how_to_copy(kind: type) -> Callable[[Any], Any]:
+    if kind is Outbox:
+        return lambda _: Outbox()  # Between two events it is empty.
+    if kind in (dict, Counter):
+        return lambda value: kind({k: copy_of(v) for k, v in value.items()}) if value else kind()
+    if kind is set:
+        return set
+    if kind in (list, tuple, deque):
+        return lambda value: kind(map(copy_of, value)) if value else kind()
+    if kind is frozenset or issubclass(kind, (*ATOMS, tuple)) or is_frozen(kind):
+        return _itself
+    if issubclass(kind, BaseReplicatedValue | PaxosInstance):
+        return _copy_of_attributes
+    raise UncopiableError(f"the explorer cannot copy a {kind.__name__}: {COPIED}")
+
+
+def _copy_of_attributes(value: Any) -> Any:
+    twin = object.__new__(type(value))
+    attributes = twin.__dict__ = vars(value).copy()
+    for name, item in vars(value).items():
+        # Most attributes are immutable and need no call.
+        if name not in SHARED and (copy := _COPIES[type(item)]) is not _itself:
+            attributes[name] = copy(item)
+    return twin
+
+
+def _itself(value: Any) -> Any:
+    return value

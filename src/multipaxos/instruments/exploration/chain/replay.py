@@ -1,0 +1,298 @@
+"""
+Replays a path through the chain model as a trace, for a viewer to draw and explain.
+
+A path omits echoes: deliveries whose only effect is a reply. The replay restores them.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from typing_extensions import override
+
+from composable_paxos import Accept, Accepted, PeerID, ProposalID
+from multipaxos.chain.effects import Answer, Timer
+from multipaxos.chain.events import EventKind
+from multipaxos.chain.links import Link, RequestID
+from multipaxos.chain.messages import Envelope
+from multipaxos.composition import quorums_in
+from multipaxos.instruments.exploration.chain.contents import WHOLE
+from multipaxos.instruments.exploration.chain.events import (
+    CLUSTER,
+    Call,
+    Event,
+    Fire,
+    Forget,
+    Look,
+    Played,
+    Receive,
+    Restart,
+)
+from multipaxos.instruments.exploration.chain.model import Action, ChainModel
+from multipaxos.instruments.exploration.chain.process import Process
+from multipaxos.instruments.invariants.model import ChainModel as LinksSoFar
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.machines.register import Register
+from multipaxos.trace import TraceEvent
+from multipaxos.trace.events import TraceObserver
+from multipaxos.trace.quorums import told_quorums
+
+
+class Network:
+    """Everything that was sent, in order, each message once."""
+
+    def __init__(self) -> None:
+        """Begin empty."""
+        self.sent: dict[object, Envelope] = {}
+
+    def take(self, envelopes: Iterable[Envelope]) -> list[object]:
+        """Add *envelopes*, and return the keys of the new ones."""
+        new = []
+        for envelope in envelopes:
+            key = WHOLE.of(envelope)
+            if key not in self.sent:
+                self.sent[key] = envelope
+                new.append(key)
+        return new
+
+
+def with_echoes(model: ChainModel, path: Sequence[Action]) -> list[Action]:
+    """Return the prologue and *path*, with the echoes that their steps depend on."""
+    told: list[tuple[Action, list[object] | None]] = []
+    network = Network()
+    processes: list[Process] = []
+    for n, server in enumerate(model.servers):
+        played = server.stage.start(model.disk(n))
+        processes.append(played.process)
+        network.take(played.sent)
+    told.extend(_echoes(model, processes, network))
+    for n, event in (*model.prologue, *path):
+        played = model.servers[n].stage.play(processes[n], event)
+        processes[n] = played.process
+        network.take(played.sent)
+        told.append(((n, event), None))
+        told.extend(_echoes(model, processes, network))
+    return _needed(told)
+
+
+def _needed(told: Sequence[tuple[Action, list[object] | None]]) -> list[Action]:
+    kept: list[Action] = []
+    delivered: set[object] = set()
+    for (n, event), answers in reversed(told):
+        if answers is None or not delivered.isdisjoint(answers):
+            kept.append((n, event))
+            if isinstance(event, Receive):
+                delivered.add(WHOLE.of(event.envelope))
+    return kept[::-1]
+
+
+def _echoes(
+    model: ChainModel, processes: Sequence[Process], network: Network
+) -> Iterator[tuple[Action, list[object]]]:
+    """Yield the deliveries that only send new messages, each with the keys of those messages."""
+    uids = model.bounds.uids
+    found = True
+    while found:
+        found = False
+        for envelope in tuple(network.sent.values()):
+            n = uids.index(envelope.receiver)
+            if not processes[n].is_listening:
+                continue
+            played = model.servers[n].stage.play(processes[n], Receive(envelope))
+            if played.process.key() != processes[n].key() or played.turns:
+                continue
+            new = network.take(played.sent)
+            if new:
+                found = True
+                yield (n, Receive(envelope)), new
+
+
+CLOCK = "steps"
+CLAIMS = {
+    EventKind.LEASE_BEGAN.value: None,
+    EventKind.FOREIGN_LEASE.value: Timer.FOREIGN_LEASE.value,
+}
+"""The events that claim a lease, each with the timer that ends it (None: the event names it)."""
+
+
+class Watcher(TraceObserver):
+    """Traces one server, numbering its messages through the shared *ids*."""
+
+    ids: dict[object, int]
+
+    @override
+    def traffic(self, envelope: Envelope) -> dict[str, object]:
+        number = self.ids.setdefault(WHOLE.of(envelope), len(self.ids) + 1)
+        return {"id": number, **super().traffic(envelope)}
+
+
+class ChainReplay:
+    """
+    Replays a path and records its trace.
+
+    State: the *events* so far, the current *step*, each server's process, who *accepted* what, the
+    *chosen* links, the resulting *chain*, and the messages that *arrived*.
+    """
+
+    def __init__(self, model: ChainModel, about: Mapping[str, object]) -> None:
+        """Begin with the header, which says what the run is *about*, and the servers' start."""
+        self.model = model
+        self.events: list[TraceEvent] = []
+        self.step = 0
+        self.arrived: set[object] = set()
+        self.accepted: dict[tuple[object, ...], set[PeerID]] = {}
+        self.asked: dict[tuple[int, ProposalID], Link] = {}
+        self.chosen: set[object] = set()
+        self.quorums = quorums_in(model.servers[0].stage.replica_class, model.bounds.founders)
+        self.chain = LinksSoFar(Register(), model.bounds.settings.sessions_max)
+        self.chain.add(model.founding)
+        ids: dict[object, int] = {}
+        self.everything = self._watcher("", ids)
+        self.watchers = [self._watcher(uid, ids) for uid in model.bounds.uids]
+        self.everything.header(
+            "exploration",
+            cluster=CLUSTER,
+            servers=model.bounds.uids,
+            clock=CLOCK,
+            about={**told_quorums(self.quorums), **about},
+        )
+        self.processes = []
+        for n, server in enumerate(model.servers):
+            played = server.stage.start(model.disk(n))
+            self.watchers[n].started(memory=True)
+            self._tell(n, played)
+            self.processes.append(played.process)
+
+    def write(self, event: TraceEvent) -> None:
+        """Record an *event* from one of the watchers."""
+        self.events.append(event)
+
+    def close(self) -> None:
+        """Do nothing: the events are in memory."""
+
+    def play(self, path: Sequence[Action]) -> None:
+        """Trace the steps of *path*, including the echoes that it omits."""
+        tuple(self.model.initial())  # plays the prologue
+        for n, event in with_echoes(self.model, path):
+            self.step += 1
+            self._tell_cause(n, event)
+            played = self.model.servers[n].stage.play(self.processes[n], event)
+            if isinstance(event, Forget):
+                watcher = self.watchers[n]
+                watcher.record("crashed", {})
+                watcher.record("wiped", {})
+                watcher.started(memory=False)
+            self._tell(n, played, is_restart=isinstance(event, Restart))
+            self.processes[n] = played.process
+        self.events = _with_ends(self.events, self.step + 1)
+
+    def _watcher(self, uid: PeerID, ids: dict[object, int]) -> Watcher:
+        watcher = Watcher(uid, lambda: float(self.step), [self])
+        watcher.ids = ids
+        return watcher
+
+    def _tell_cause(self, n: int, event: Event) -> None:
+        watcher = self.watchers[n]
+        match event:
+            case Receive(envelope):
+                key = WHOLE.of(envelope)
+                if key in self.arrived:
+                    watcher.duplicated(envelope)
+                self.arrived.add(key)
+                watcher.delivered(envelope)
+            case Fire(timer):
+                watcher.timer_fired(timer)
+            case Call(request_id, command):
+                watcher.called(request_id, command)
+            case Restart(during=during):
+                if during is not None:
+                    self._tell_cause(n, during)
+            case Look(runs):
+                lease = self.processes[n].reads[0].lease
+                if not runs and lease in self.processes[n].timers:
+                    watcher.timer_fired(lease)
+
+    def _tell(self, n: int, played: Played, *, is_restart: bool = False) -> None:
+        watcher = self.watchers[n]
+        for place, (_, outbox) in enumerate(played.outboxes):
+            if place == played.before_crash and is_restart:
+                watcher.record("crashed", {})
+                watcher.started(memory=True)
+            if outbox.early is not None:
+                self._tell_sent(watcher, outbox.early.send)
+                self._tell_answers(watcher, outbox.early.answers)
+            if outbox.save is not None:
+                watcher.saved(outbox)
+            for happening in outbox.events:
+                watcher.happened(happening)
+            self._tell_sent(watcher, outbox.send)
+            for timer, seconds in outbox.timers.items():
+                if seconds is not None:
+                    watcher.timer_set(timer, seconds)
+                elif timer in self._running(n):
+                    watcher.timer_cancelled(timer)
+            self._tell_answers(watcher, outbox.answers)
+
+    def _tell_sent(self, watcher: Watcher, envelopes: Iterable[Envelope]) -> None:
+        for envelope in envelopes:
+            watcher.sent(envelope)
+            self._count(envelope)
+
+    def _tell_answers(self, watcher: Watcher, answers: Iterable[Answer]) -> None:
+        for answer in answers:
+            watcher.answered(answer)
+            watcher.returned(answer.request_id, self._command(answer.request_id), answer.outcome)
+
+    def _running(self, n: int) -> frozenset[Timer]:
+        return self.processes[n].timers if n < len(self.processes) else frozenset()
+
+    def _command(self, request_id: RequestID) -> Any:
+        return next(call.command for _, call in self.model.calls if call.request_id == request_id)
+
+    def _count(self, envelope: Envelope) -> None:
+        message = envelope.message
+        if isinstance(message, Accept):
+            self.asked[envelope.instance, message.proposal_id] = message.value
+        if not isinstance(message, Accepted):
+            return
+        value = message.value or self.asked.get((envelope.instance, message.proposal_id))
+        under = (envelope.instance, message.proposal_id, WHOLE.of(value))
+        accepted_by = self.accepted.setdefault(under, set())
+        accepted_by.add(message.acceptor)
+        charter = self.chain.charter_before(envelope.instance)
+        quorums = self.model.checker.quorums.of(charter)
+        if quorums.chosen[quorums.bits_of(accepted_by)] and under not in self.chosen:
+            self.chosen.add(under)
+            if envelope.instance == self.chain.length and value is not None:
+                # A link that applies a request twice is the violation that this path ends with.
+                with suppress(InvariantViolation):
+                    self.chain.add(value)
+            self.everything.record(
+                "chosen",
+                {
+                    "instance": envelope.instance,
+                    "proposal_id": message.proposal_id,
+                    "value": value,
+                    "acceptors": tuple(sorted(accepted_by)),
+                },
+            )
+
+
+def _with_ends(events: Sequence[TraceEvent], end: int) -> list[TraceEvent]:
+    """Let each claim of a lease last as long as its timer runs in this run, or to its *end*."""
+    return [
+        event
+        if event.kind not in CLAIMS
+        else replace(event, fields={**event.fields, "until": _end_of(event, events[n + 1 :], end)})
+        for n, event in enumerate(events)
+    ]
+
+
+def _end_of(claim: TraceEvent, later: Iterable[TraceEvent], end: int) -> float:
+    timer = CLAIMS[claim.kind] or claim.fields["lease"]
+    for event in later:
+        ends = event.kind in ("timer fired", "timer cancelled") and event.fields["timer"] == timer
+        if event.server == claim.server and (ends or event.kind == "crashed"):
+            return event.seconds
+    return float(end)

@@ -1,0 +1,5 @@
+"""
+The model of one decision, made by the roles of :mod:`composable_paxos`.
+
+Reading order: bounds, server, model, network, states; vote_checks, checker; replay, case.
+"""

@@ -1,0 +1,139 @@
+"""
+Checks the messages and disks of the roles model against the invariants.
+
+The rules come from :mod:`multipaxos.instruments.invariants`, which normally sees votes as they are
+cast. A state here has no order of votes, so each rule is applied to all of them. Only the check of
+what a learner could resolve is specific to this module.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import combinations
+from typing import TypeAlias
+
+from composable_paxos import Accept, Accepted, PeerID, ProposalID, Quorums, Value
+from multipaxos.instruments.exploration.roles.learners import Belief, Learners
+from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, first_broken
+from multipaxos.instruments.invariants.names import AGREEMENT, RESOLVED_MEANS_CHOSEN
+from multipaxos.instruments.invariants.quorums import QuorumsInUse
+from multipaxos.instruments.invariants.records import ChosenLink, LinkRecord
+from multipaxos.instruments.invariants.safety import check_safe
+from multipaxos.instruments.invariants.votes import check_agreement, check_one_value
+
+View: TypeAlias = tuple[ProposalID, tuple[ProposalID, Value] | None]
+"""What the checks need of one server: its saved promise and its resolution."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Findings:
+    """
+    The verdict on some proposals and views.
+
+    *broken* is the first broken rule, and *chosen* lists the chosen proposals. *beliefs* are the
+    learners' wrong resolutions, if those broke the rule.
+    """
+
+    broken: Broken | None
+    chosen: Sequence[ChosenLink]
+    beliefs: tuple[Belief, ...] = ()
+
+
+class RoleChecker:
+    """Applies the rules *checked*, causes before their consequences."""
+
+    def __init__(self, uids: tuple[PeerID, ...], quorums: Quorums, checked: frozenset[str]) -> None:
+        """Judge servers *uids* that count with *quorums*."""
+        self.uids = uids
+        self.quorums = quorums
+        self.checked = checked
+        self.in_use = QuorumsInUse(uids, quorums)
+        self.apart = first_broken([self.in_use.check], checked)
+
+    def check(
+        self,
+        proposals: Sequence[Accept | Accepted],
+        views: tuple[View, ...],
+        learners: Learners | None,
+    ) -> Findings:
+        """
+        Return the verdict on a state with these *proposals* and *views*.
+
+        The resolutions come from *learners* if given, and otherwise from the views.
+        """
+        accepted = [message for message in proposals if isinstance(message, Accepted)]
+        chosen = choices(accepted, self.quorums)
+        broken = self.apart or first_broken(self._checks(proposals, chosen, views), self.checked)
+        if broken is not None:
+            return Findings(broken=broken, chosen=chosen)
+        if learners is not None:
+            beliefs = learners.beliefs(accepted)
+        else:
+            beliefs = [Belief(*view[1], ()) for view in views if view[1] is not None]
+        for broken, wrong in (*_unfounded(beliefs, chosen), *_at_odds(beliefs)):
+            if broken[0] in self.checked:
+                return Findings(broken=broken, chosen=chosen, beliefs=wrong)
+        return Findings(broken=None, chosen=chosen)
+
+    def _checks(
+        self,
+        proposals: Sequence[Accept | Accepted],
+        chosen: Sequence[ChosenLink],
+        views: tuple[View, ...],
+    ) -> Iterator[Callable[[], None]]:
+        record = LinkRecord(
+            promised={uid: view[0] for uid, view in zip(self.uids, views, strict=True)}
+        )
+        for message in proposals:
+            ballot = record.ballot(message.proposal_id)
+            if ballot.value is not None:
+                yield partial(
+                    check_one_value, LINK, message.proposal_id, ballot.value, message.value
+                )
+            ballot.value = message.value
+            if isinstance(message, Accepted):
+                ballot.accepted_by |= self.in_use.bits[message.acceptor]
+        for message in proposals:
+            if isinstance(message, Accept):
+                yield partial(check_safe, self.in_use, record, LINK, message.proposal_id)
+        for one, other in combinations(chosen, 2):
+            yield partial(check_agreement, one, other)
+
+
+def choices(accepted: Iterable[Accepted], quorums: Quorums) -> list[ChosenLink]:
+    """Return the proposals that a quorum has accepted, each with its acceptors."""
+    votes: dict[tuple[ProposalID, Value], set[PeerID]] = {}
+    for message in accepted:
+        votes.setdefault((message.proposal_id, message.value), set()).add(message.acceptor)
+    return [
+        ChosenLink(
+            link=LINK, proposal_id=proposal_id, value=value, acceptors=tuple(sorted(acceptors))
+        )
+        for (proposal_id, value), acceptors in sorted(votes.items(), key=lambda item: item[0][0])
+        if quorums.have_accepted(acceptors)
+    ]
+
+
+def _unfounded(
+    beliefs: Iterable[Belief], chosen: Sequence[ChosenLink]
+) -> Iterator[tuple[Broken, tuple[Belief, ...]]]:
+    known = {(choice.proposal_id, choice.value) for choice in chosen}
+    for belief in beliefs:
+        if (belief.proposal_id, belief.value) not in known:
+            text = (
+                f"a learner resolves {belief.value} as {belief.proposal_id}, "
+                "which no quorum has accepted"
+            )
+            yield (RESOLVED_MEANS_CHOSEN, text), (belief,)
+
+
+def _at_odds(
+    beliefs: Sequence[Belief],
+) -> Iterator[tuple[Broken, tuple[Belief, ...]]]:
+    for one, other in combinations(beliefs, 2):
+        if one.value != other.value:
+            text = (
+                f"one learner resolves {one.value} as {one.proposal_id}, "
+                f"another {other.value} as {other.proposal_id}"
+            )
+            yield (AGREEMENT, text), (one, other)

@@ -1,0 +1,294 @@
+"""
+The roles model: every order of events among a few servers that agree on one value.
+
+The servers are real :class:`composable_paxos.PaxosInstance` objects, which may have a planted bug.
+A client may ask a proposer for a value, a proposer may time out and begin another round, a message
+may arrive, and a server may crash and restart from its disk.
+
+**The network only grows.** Once sent, a message may reach each of its receivers at any time, in any
+order and any number of times. That covers loss (never delivered), delay, reordering and
+duplication. No message is forged or altered.
+
+**Messages to oneself** are delivered at once, as in the real
+:class:`~multipaxos.chain.position.ChainPosition`. Paxos allows any delay, including none.
+
+**Saving** happens at the end of each event, before anything is sent. A crash during an event
+therefore equals a crash before it. Being down equals receiving nothing for a while, so a crash and
+its restart are one step.
+
+**A refused round.** The proposer of :mod:`composable_paxos` begins a new round as soon as the
+current one cannot succeed. A real server backs off first, which equals a refusal that arrives
+later.
+
+There are two reductions. Tests compare the verdicts with and without them.
+
+**Separate learners** (*learners_apart*). Learning sends nothing, and neither proposer nor acceptor
+reads the learner's state. What a learner can resolve thus depends only on the set of acceptances
+sent. So the model delivers no acceptances to the servers. For each set that occurs, it plays all
+orders of delivery to one learner, once, and checks each resolution against what is chosen.
+
+**Values by first use** (*values_in_order*). Roles only compare values for equality, so renaming the
+values of a run gives another run. A client therefore asks for only the first of the values that
+occur in no server and no message.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+from typing_extensions import override
+
+from composable_paxos import Accept, Accepted, PaxosInstance, PeerID, Quorums
+from multipaxos.instruments.exploration.model import Model
+from multipaxos.instruments.exploration.roles.bounds import SERVERS, VALUES, RoleBounds
+from multipaxos.instruments.exploration.roles.checker import Findings, RoleChecker, View
+from multipaxos.instruments.exploration.roles.learners import Learners
+from multipaxos.instruments.exploration.roles.network import RoleNetwork, single_bits
+from multipaxos.instruments.exploration.roles.server import Begin, Event, RoleServer
+from multipaxos.instruments.exploration.roles.states import BITS, MASK, LocalStates
+from multipaxos.instruments.exploration.roles.vote_checks import LINK
+from multipaxos.instruments.invariants.names import NAMES
+from multipaxos.instruments.invariants.violation import InvariantViolation
+
+CRASH_BITS = 4
+CRASH_MASK = (1 << CRASH_BITS) - 1
+SLICE_BITS = 14
+SLICE_MASK = (1 << SLICE_BITS) - 1
+
+
+class RolesModel(Model[int, Event]):
+    """
+    Servers that agree on one value, within *bounds*.
+
+    A state is an int: the number of crashes so far, the number of each server's local state, and a
+    bit for each message that was sent. Local states and messages are numbered as they are met.
+    """
+
+    def __init__(
+        self,
+        bounds: RoleBounds | None = None,
+        *,
+        roles: type[PaxosInstance] = PaxosInstance,
+        quorums: Callable[[Sequence[PeerID]], Quorums] = Quorums.majority,
+        checked: Iterable[str] = NAMES,
+        learners_apart: bool = True,
+        values_in_order: bool = True,
+    ) -> None:
+        """Explore within *bounds*, and check the invariants *checked*."""
+        self.bounds = bounds or RoleBounds()
+        self.roles = roles
+        self.quorums_of = quorums
+        self.checked = frozenset(checked)
+        self.learners_apart = learners_apart
+        self.values_in_order = values_in_order
+        self.uids = tuple(SERVERS[: self.bounds.servers])
+        self.values = tuple(VALUES[: self.bounds.values])
+        self.quorums = quorums(self.uids)
+        lowest = CRASH_BITS + BITS * len(self.uids)
+        self.network = RoleNetwork(self.uids, lowest=1 << lowest)
+        self.locals = [self._local_states(position) for position in range(len(self.uids))]
+        self.learners = (
+            Learners(lambda: self.locals[0].server.initial().instance, self.quorums)
+            if learners_apart
+            else None
+        )
+        self.checker = RoleChecker(self.uids, self.quorums, self.checked)
+        self.verdicts: dict[tuple[int, tuple[View, ...]], Findings] = {}
+        self.sometimes = dict(self._expectations())
+
+    def new_server(self, uid: PeerID, *, learners_apart: bool) -> RoleServer:
+        """Return the player of events for server *uid*."""
+        return RoleServer(
+            uid,
+            quorums=self.quorums,
+            roles=self.roles,
+            rounds=self.bounds.rounds,
+            learners_apart=learners_apart,
+            checked=self.checked,
+        )
+
+    def _local_states(self, position: int) -> LocalStates:
+        server = self.new_server(self.uids[position], learners_apart=self.learners_apart)
+        shift = CRASH_BITS + BITS * position
+        states = LocalStates(server, self.network, position=position, shift=shift)
+        states.allow(
+            values=self.values,
+            proposes=position < self.bounds.proposers,
+            crashes=self.bounds.crashes > 0,
+        )
+        return states
+
+    @override
+    def __reduce__(self) -> tuple[object, ...]:
+        # A copy in another process does its own numbering.
+        arguments = {
+            "bounds": self.bounds,
+            "roles": self.roles,
+            "quorums": self.quorums_of,
+            "checked": self.checked,
+            "learners_apart": self.learners_apart,
+            "values_in_order": self.values_in_order,
+        }
+        return _new_model, (arguments,)
+
+    @override
+    def initial(self) -> Iterable[int]:
+        return [
+            sum(states.number_of(states.server.initial()) << states.shift for states in self.locals)
+        ]
+
+    @override
+    def successors(self, state: int) -> Iterable[tuple[Event, int]]:
+        found: list[tuple[Event, int]] = []
+        deliverable = self.network.deliverable
+        for states in self.locals:
+            entry = states.entries[state >> states.shift & MASK]
+            untried = state & deliverable[states.position] & ~entry.known
+            if untried:
+                states.try_messages(entry, untried)
+            effects = entry.effects
+            bits = state & entry.effective
+            while bits:
+                bit = bits & -bits
+                bits ^= bit
+                event, flipped, sent = effects[bit]
+                after = (state ^ flipped) | sent
+                # An answer that was sent before changes nothing.
+                if after != state:
+                    found.append((event, after))
+            for event, flipped, sent in (
+                states.try_own(entry) if entry.rounds is None else entry.rounds
+            ):
+                after = (state ^ flipped) | sent
+                if after != state and self._may_happen(event, state):
+                    found.append((event, after))
+            if entry.restart is not None and state & CRASH_MASK < self.bounds.crashes:
+                found.append((entry.restart[0], (state ^ entry.restart[1]) + 1))
+        return found
+
+    @override
+    def violation(self, state: int) -> InvariantViolation | None:
+        for states in self.locals:
+            if states.breaking and state >> states.shift & MASK in states.breaking:
+                broken = states.entry_in(state).local.broken
+                assert broken is not None
+                return InvariantViolation(broken[0], LINK, broken[1])
+        broken = self.verdict(state).broken
+        return None if broken is None else InvariantViolation(broken[0], LINK, broken[1])
+
+    def verdict(self, state: int) -> Findings:
+        """Return the verdict on the proposals and disks of *state*."""
+        views = tuple([states.entries[state >> states.shift & MASK].view for states in self.locals])
+        key = (state & self.network.proposals, views)
+        verdict = self.verdicts.get(key)
+        if verdict is None:
+            proposals = [
+                sent.message
+                for sent in self.network.messages_of(key[0])
+                if isinstance(sent.message, Accept | Accepted)
+            ]
+            verdict = self.checker.check(proposals, views, self.learners)
+            self.verdicts[key] = verdict
+        return verdict
+
+    def is_request_new(self, before: int, after: int) -> bool:
+        """Tell whether an Accept was sent on the way from the state *before* to *after*."""
+        return any(
+            isinstance(sent.message, Accept)
+            for sent in self.network.messages_of(after & ~before & self.network.proposals)
+        )
+
+    # -- the reduction of values -------------------------------------------------------------------
+
+    def _may_happen(self, event: Event, state: int) -> bool:
+        """Tell whether the reduction of values allows *event*."""
+        if not self.values_in_order or not isinstance(event, Begin):
+            return True
+        before = self.values[: self.values.index(event.value)]
+        if not before:
+            return True
+        used = self._values_used(state)
+        return event.value in used or used.issuperset(before)
+
+    def _values_used(self, state: int) -> set[str]:
+        used: set[str] = set()
+        for states in self.locals:
+            used |= states.entry_in(state).values
+        used.update(value for value, bits in self.network.carrying.items() if state & bits)
+        return used
+
+    # -- several processes -------------------------------------------------------------------------
+
+    @override
+    def fingerprint(self, state: int) -> int:
+        # The local states spread the work well enough without the messages.
+        fingerprint = state & CRASH_MASK
+        for states in self.locals:
+            entry = states.entries[state >> states.shift & MASK]
+            fingerprint ^= entry.fingerprint << states.position
+        return fingerprint
+
+    @override
+    def portable(self, states: Sequence[int]) -> Any:
+        # Send the states unchanged, with the meaning of their numbers and bits.
+        used = 0
+        for state in states:
+            used |= state
+        bits = single_bits(used & -self.network.lowest)
+        meanings = [
+            {
+                number: known.entries[number].packed()
+                for number in {state >> known.shift & MASK for state in states}
+            }
+            for known in self.locals
+        ]
+        return states, meanings, {bit: self.network.messages[bit] for bit in bits}
+
+    @override
+    def resident(self, portable: Any) -> list[int]:
+        states, meanings, messages = portable
+        numbers = [
+            (
+                known.shift,
+                {
+                    number: known.number_of_packed(packed) << known.shift
+                    for number, packed in theirs.items()
+                },
+            )
+            for known, theirs in zip(self.locals, meanings, strict=True)
+        ]
+        bits = {theirs: self.network.bit_of(sent) for theirs, sent in messages.items()}
+        # Translate the bits in slices, since many states have a slice in common.
+        used = sum(bits)
+        slices = [
+            (mask, {0: 0})
+            for mask in (SLICE_MASK << place for place in range(0, used.bit_length(), SLICE_BITS))
+            if mask & used
+        ]
+        sent_bits = -self.network.lowest
+        translated = []
+        for state in states:
+            new = state & CRASH_MASK
+            for mask, known_parts in slices:
+                part = state & mask & sent_bits
+                if part not in known_parts:
+                    known_parts[part] = sum(bits[bit] for bit in single_bits(part))
+                new |= known_parts[part]
+            for shift, ours in numbers:
+                new |= ours[state >> shift & MASK]
+            translated.append(new)
+        return translated
+
+    # -- what must happen, or the search shows less than it seems to -------------------------------
+
+    def _expectations(self) -> Iterator[tuple[str, Callable[[int], bool]]]:
+        network = self.network
+        yield "a value is chosen", lambda state: bool(self.verdict(state).chosen)
+        if self.bounds.proposers > 1:
+            yield "a proposal is refused", lambda state: bool(state & network.refusals)
+            yield "a promise reports an acceptance", lambda state: bool(state & network.reports)
+        if self.bounds.crashes:
+            yield "a server restarts", lambda state: bool(state & CRASH_MASK)
+
+
+def _new_model(arguments: dict[str, Any]) -> RolesModel:
+    return RolesModel(**arguments)

@@ -1,0 +1,262 @@
+"""
+One server of the roles model: the effect of an event on a real :class:`PaxosInstance`.
+
+The effect depends only on the local state. So the explorer runs the real roles once for each pair
+of local state and event, and caches the result.
+"""
+
+import zlib
+from collections import deque
+from collections.abc import Hashable, Iterator
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+from composable_paxos import (
+    Accept,
+    Accepted,
+    AcceptorState,
+    Message,
+    Nack,
+    PaxosInstance,
+    PeerID,
+    Prepare,
+    Promise,
+    Quorums,
+    Resolution,
+)
+from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.exploration.roles.copies import canonical, copy_of, frozen
+from multipaxos.instruments.exploration.roles.vote_checks import LINK, Broken, broken_by
+
+Reply: TypeAlias = Prepare | Promise | Accept | Accepted | Nack | Resolution | None
+
+
+@dataclass(frozen=True, slots=True)
+class Sent:
+    """A *message* to *receivers*. It stays in the network, and can be delivered at any time."""
+
+    sender: PeerID
+    receivers: tuple[PeerID, ...]
+    message: Message
+
+    @property
+    def envelope(self) -> Envelope:
+        """The message as it travels to the first of the receivers."""
+        return Envelope(
+            cluster="",
+            sender=self.sender,
+            receiver=self.receivers[0],
+            chain_id="",
+            instance=LINK,
+            message=self.message,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Begin:
+    """A client asks *server* for *value*, which starts its first round."""
+
+    server: PeerID
+    value: str
+
+
+@dataclass(frozen=True, slots=True)
+class Timeout:
+    """*server* times out and begins another round."""
+
+    server: PeerID
+
+
+@dataclass(frozen=True, slots=True)
+class Repeat:
+    """*server* retransmits the request of its round, also to itself."""
+
+    server: PeerID
+
+
+@dataclass(frozen=True, slots=True)
+class Deliver:
+    """*sent* reaches *server*, for the first time or again."""
+
+    server: PeerID
+    sent: Sent
+
+
+@dataclass(frozen=True, slots=True)
+class Restart:
+    """*server* crashes and comes back with what it had saved."""
+
+    server: PeerID
+
+
+Event: TypeAlias = Begin | Timeout | Repeat | Deliver | Restart
+
+
+@dataclass(frozen=True, slots=True)
+class Local:
+    """
+    The local state of a server: the content of its roles, and the number of rounds begun.
+
+    *instance* never changes, because events run on copies. *broken* records a violation by the step
+    into this state, which the state alone would not show.
+    """
+
+    rounds: int
+    content: Hashable
+    broken: Broken | None
+    instance: PaxosInstance = field(compare=False)
+
+    @property
+    def saved(self) -> AcceptorState:
+        """What is on the disk: each event saves before anything leaves."""
+        return self.instance.state
+
+    def fingerprint(self) -> int:
+        """Return a number that is the same in each process."""
+        return zlib.crc32(canonical((self.rounds, self.content)).encode())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoleTransition:
+    """
+    The result of an event: the state *after* it, and what was *sent*.
+
+    *handled* serves the trace. It lists each message that a role received, including the server's
+    own, with the reply.
+    """
+
+    after: Local
+    sent: tuple[Sent, ...]
+    handled: tuple[tuple[Message, Reply], ...] = ()
+
+
+class RoleServer:
+    """
+    Plays events on one server, as the driver and the chain would.
+
+    As in :meth:`multipaxos.chain.replicated_value.BaseReplicatedValue.take_outbox`, the server
+    first receives its own messages, then saves, then sends. With *learners_apart*, acceptances are
+    not delivered.
+    """
+
+    def __init__(
+        self,
+        uid: PeerID,
+        *,
+        quorums: Quorums,
+        roles: type[PaxosInstance],
+        rounds: int,
+        learners_apart: bool,
+        checked: frozenset[str],
+    ) -> None:
+        self.uid = uid
+        self.quorums = quorums
+        self.roles = roles
+        self.rounds = rounds
+        self.learners_apart = learners_apart
+        self.checked = checked
+        self.others = tuple(sorted(quorums.acceptors - {uid}))
+
+    def initial(self) -> Local:
+        """Return the server as it starts for the first time."""
+        instance = self.roles(self.uid, self.quorums, AcceptorState())
+        return Local(0, frozen(instance), None, instance)
+
+    def play(self, before: Local, event: Event) -> RoleTransition | None:
+        """Return what *event* leads to; None if it cannot happen, or changes nothing."""
+        if isinstance(event, Restart):
+            return self._restart(before)
+        run = _Run(self, before)
+        try:
+            run.play(event)
+        except AssertionError as error:
+            return run.end(error)
+        return None if run.rounds > self.rounds else run.end()
+
+    def _restart(self, before: Local) -> RoleTransition | None:
+        instance = self.roles(self.uid, self.quorums, before.saved)
+        content = frozen(instance)
+        if content == before.content:
+            return None
+        broken = broken_by(before.saved, instance.state, (), checked=self.checked, uid=self.uid)
+        return RoleTransition(after=Local(before.rounds, content, broken, instance), sent=())
+
+
+class _Run:
+    """One event on a copy: carries messages between the server's own roles until none is left."""
+
+    def __init__(self, server: RoleServer, before: Local) -> None:
+        self.server = server
+        self.before = before
+        self.rounds = before.rounds
+        self.instance = copy_of(before.instance)
+        self.sent: list[Sent] = []
+        self.handled: list[tuple[Message, Reply]] = []
+        self.to_self: deque[Message] = deque()
+
+    def play(self, event: Event) -> None:
+        match event:
+            case Begin(value=value):
+                if self.instance.wish is None:
+                    self._send(self.instance.propose_value(value))
+                    self._begin_round(self.instance.prepare())
+            case Timeout():
+                if self.instance.wish is not None:
+                    self._begin_round(self.instance.prepare())
+            case Repeat():
+                self._send(self.instance.request_in_flight())
+            case Deliver(sent=sent):
+                self._receive(sent.message)
+            case Restart():
+                raise AssertionError("a restart plays nothing")
+        # A server that refuses its own rounds would begin one after the other for ever.
+        while self.to_self and self.rounds <= self.server.rounds:
+            self._receive(self.to_self.popleft())
+
+    def end(self, assertion: AssertionError | None = None) -> RoleTransition | None:
+        server, before, state = self.server, self.before, self.instance.state
+        broken = broken_by(
+            before.saved,
+            state,
+            [sent.envelope for sent in self.sent],
+            checked=server.checked,
+            uid=server.uid,
+            assertion=assertion,
+        )
+        after = Local(self.rounds, frozen(self.instance), broken, self.instance)
+        if after.content == before.content and not self.sent and broken is None:
+            return None
+        return RoleTransition(after=after, sent=tuple(self.sent), handled=tuple(self.handled))
+
+    def _begin_round(self, request: Prepare | Accept) -> None:
+        self.rounds += 1
+        self._send(request)
+
+    def _receive(self, message: Message) -> None:
+        if isinstance(message, Accepted) and self.server.learners_apart:
+            return
+        reply = self.instance.receive(message)
+        self.handled.append((message, reply))
+        if isinstance(message, Nack) and reply is not None:
+            self.rounds += 1
+        self._send(reply)
+
+    def _send(self, message: Reply) -> None:
+        match message:
+            case None | Resolution():
+                return
+            case Promise() | Nack():
+                self._send_to((message.proposal_id.uid,), message)
+            case _:
+                self._send_to(tuple(self._all()), message)
+
+    def _all(self) -> Iterator[PeerID]:
+        yield from sorted(self.server.quorums.acceptors)
+
+    def _send_to(self, receivers: tuple[PeerID, ...], message: Message) -> None:
+        uid = self.server.uid
+        if uid in receivers:
+            self.to_self.append(message)
+        others = tuple(receiver for receiver in receivers if receiver != uid)
+        if others:
+            self.sent.append(Sent(uid, others, message))

@@ -1,0 +1,171 @@
+"""The numbered local states of one server of the roles model, and the effects of events on them."""
+
+import pickle
+from collections.abc import Iterator, Sequence
+from typing import TypeAlias
+
+from composable_paxos import AcceptorState
+from multipaxos.instruments.exploration.roles.bounds import BoundsError
+from multipaxos.instruments.exploration.roles.checker import View
+from multipaxos.instruments.exploration.roles.network import RoleNetwork, single_bits
+from multipaxos.instruments.exploration.roles.server import (
+    Begin,
+    Deliver,
+    Event,
+    Local,
+    Repeat,
+    Restart,
+    RoleServer,
+    Timeout,
+)
+
+BITS = 20
+MASK = (1 << BITS) - 1
+
+Effect: TypeAlias = tuple[Event, int, int]
+"""An event, the bits of the global state that it flips, and the bits of what it sends."""
+
+
+class Entry:
+    """
+    One local state of one server, with its cached effects.
+
+    *known* is the bit set of the messages tried on it, and *effective* of those that have
+    *effects*. *rounds* are the effects of beginning or repeating a round, and *restart* that of a
+    crash. Both are None until they are computed.
+    """
+
+    __slots__ = (
+        "_fingerprint",
+        "effective",
+        "effects",
+        "known",
+        "local",
+        "number",
+        "pickled",
+        "restart",
+        "rounds",
+        "values",
+        "view",
+    )
+
+    def __init__(self, number: int, local: Local, values: Sequence[str]) -> None:
+        """Note which of *values* occur in *local*."""
+        self.number = number
+        self.local = local
+        self.known = 0
+        self.effective = 0
+        self.effects: dict[int, Effect] = {}
+        self.rounds: list[Effect] | None = None
+        self.restart: Effect | None = None
+        resolution = local.instance.resolution
+        self.view: View = (
+            local.saved.promised_id,
+            None if resolution is None else (resolution.proposal_id, resolution.value),
+        )
+        self.values = frozenset(values).intersection(_parts(local.content))
+        self._fingerprint: int | None = None
+        self.pickled = b""
+
+    @property
+    def fingerprint(self) -> int:
+        """A hash that is the same in every process. Only parallel searches need it."""
+        if self._fingerprint is None:
+            self._fingerprint = self.local.fingerprint()
+        return self._fingerprint
+
+    def packed(self) -> bytes:
+        """Return the local state for another process."""
+        if not self.pickled:
+            self.pickled = pickle.dumps(self.local, protocol=5)
+        return self.pickled
+
+
+class LocalStates:
+    """
+    The known local states of *server*. A global state holds the number of one at bit *shift*.
+
+    State: the *entries*, the number of each, and the numbers of those *breaking* an invariant.
+    """
+
+    def __init__(
+        self, server: RoleServer, network: RoleNetwork, *, position: int, shift: int
+    ) -> None:
+        """Begin empty. *position* is the server's index in the *network*."""
+        self.server = server
+        self.network = network
+        self.position = position
+        self.shift = shift
+        self.own_events: tuple[Event, ...] = ()
+        self.values: Sequence[str] = ()
+        self.crashes = False
+        self.entries: list[Entry] = []
+        self.breaking: set[int] = set()
+        self._numbers: dict[Local, int] = {}
+        self._unpacked: dict[bytes, int] = {}
+
+    def allow(self, *, values: Sequence[str], proposes: bool, crashes: bool) -> None:
+        """Set the events that need no message. *values* lists all values of the model."""
+        uid = self.server.uid
+        self.values = values
+        self.crashes = crashes
+        if proposes:
+            self.own_events = (*(Begin(uid, value) for value in values), Timeout(uid), Repeat(uid))
+
+    def number_of(self, local: Local) -> int:
+        """Return the number of *local*, assigning one if it is new."""
+        number = self._numbers.get(local)
+        if number is None:
+            number = self._numbers[local] = len(self.entries)
+            if number > MASK:
+                raise BoundsError(f"a single server has more than {MASK} states")
+            self.entries.append(Entry(number, local, self.values))
+            if local.broken is not None:
+                self.breaking.add(number)
+        return number
+
+    def number_of_packed(self, packed: bytes) -> int:
+        """Return the number of a local state that another process packed."""
+        number = self._unpacked.get(packed)
+        if number is None:
+            local = pickle.loads(packed)  # noqa: S301 - written by our own processes
+            number = self._unpacked[packed] = self.number_of(local)
+        return number
+
+    def entry_in(self, state: int) -> Entry:
+        """Return the server's entry in the global *state*."""
+        return self.entries[state >> self.shift & MASK]
+
+    def try_messages(self, entry: Entry, untried: int) -> None:
+        """Work out what each of the messages *untried* does to the server of *entry*."""
+        entry.known |= untried
+        for bit in single_bits(untried):
+            effect = self._effect(entry, Deliver(self.server.uid, self.network.messages[bit]))
+            if effect is not None:
+                entry.effects[bit] = effect
+                entry.effective |= bit
+
+    def try_own(self, entry: Entry) -> list[Effect]:
+        """Work out what may happen to the server of *entry* without a message."""
+        effects = [self._effect(entry, event) for event in self.own_events]
+        entry.rounds = [effect for effect in effects if effect is not None]
+        if self.crashes:
+            entry.restart = self._effect(entry, Restart(self.server.uid))
+        return entry.rounds
+
+    def _effect(self, entry: Entry, event: Event) -> Effect | None:
+        step = self.server.play(entry.local, event)
+        if step is None:
+            return None
+        flipped = entry.number ^ self.number_of(step.after)
+        return event, flipped << self.shift, self.network.bits_of(step.sent)
+
+
+def _parts(content: object) -> Iterator[object]:
+    if isinstance(content, tuple | frozenset):
+        for part in content:
+            yield from _parts(part)
+    elif isinstance(content, AcceptorState):
+        yield content.accepted_value
+    else:
+        yield content

@@ -1,0 +1,1 @@
+"""The rules of the protocol by topic, each beside the functions that explain its events."""

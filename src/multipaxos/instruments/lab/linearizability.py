@@ -1,0 +1,72 @@
+"""
+Check linearizability (I11) for a played script.
+
+With manual delivery no virtual time passes, so all calls would seem to overlap. The order of events
+in the trace is used instead of their times.
+"""
+
+import math
+from contextlib import suppress
+from dataclasses import replace
+
+from multipaxos.instruments.invariants.linearizability import (
+    Operation,
+    UndecidedError,
+    check_linearizable,
+)
+from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.clients import history_of
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+
+CALLS_MAX = 60
+"""Maximum calls to check; the search could take too long for more."""
+
+
+def check_calls(cluster: SimulatedCluster) -> None:
+    """Raise InvariantViolation unless the clients' history is linearizable."""
+    if _are_few_enough(cluster):
+        with suppress(UndecidedError):  # checked_invariants leaves it out.
+            check_linearizable(_in_order_of_events(cluster), cluster.machine)
+
+
+def checked_invariants(cluster: SimulatedCluster) -> list[str]:
+    """Return the names of the invariants that are checked for a run on *cluster*."""
+    # A finite run cannot show liveness.
+    left_out = {PROGRESS} if _is_decided(cluster) else {PROGRESS, LINEARIZABLE}
+    return [name for name in NAMES if name not in left_out]
+
+
+def _are_few_enough(cluster: SimulatedCluster) -> bool:
+    return len(cluster.calls) <= CALLS_MAX
+
+
+def _is_decided(cluster: SimulatedCluster) -> bool:
+    if not _are_few_enough(cluster):
+        return False
+    try:
+        check_linearizable(_in_order_of_events(cluster), cluster.machine)
+    except UndecidedError:
+        return False
+    except InvariantViolation:
+        return True
+    return True
+
+
+def _in_order_of_events(cluster: SimulatedCluster) -> list[Operation]:
+    """Return the clients' history, with trace indexes as times."""
+    called: dict[object, float] = {}
+    returned: dict[object, float] = {}
+    for place, event in enumerate(cluster.trace.events):
+        if event.kind == "called":
+            called.setdefault(event.fields["request"], place)
+        elif event.kind == "returned":
+            returned.setdefault(event.fields["request"], place)
+    return [
+        replace(
+            operation,
+            called_at=called[operation.name],
+            returned_at=returned.get(operation.name, math.inf),
+        )
+        for operation in history_of(cluster)
+    ]

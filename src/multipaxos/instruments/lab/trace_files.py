@@ -1,0 +1,210 @@
+"""Read, merge and check trace files, including those of real servers."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from multipaxos.instruments.diagram.reading import with_choices
+from multipaxos.instruments.invariants.conformance import Verdict
+from multipaxos.instruments.invariants.conformance.source import (
+    checked,
+    read_source,
+    sizes_at_once,
+)
+from multipaxos.instruments.invariants.conformance.verdict import check_sources
+from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.lab.explain.state import CHOICES_MAX
+from multipaxos.instruments.words.values import joined, name
+from multipaxos.text_file import TextFileError, read_lines
+from multipaxos.trace import TraceError, TraceEvent
+from multipaxos.trace.quorums import QuorumsByLink, quorums_of
+
+EVENTS_MAX = 200_000
+LENGTH_MAX = 256 * 2**20
+
+TOO_LONG = (
+    "more than a page can show. Give a shorter trace: of fewer servers, or of a run that was "
+    "stopped earlier. `multipaxos diagram TRACE --from SECONDS --until SECONDS` draws a part of a "
+    "long one, and `multipaxos conform` judges all of it."
+)
+
+
+class CheckedTrace(NamedTuple):
+    """
+    The *events* of one run, its *title*, and the names of the invariants that were *judged*.
+
+    *remarks* are sentences that say what limits the judgement.
+    """
+
+    events: list[TraceEvent]
+    title: str
+    judged: tuple[str, ...]
+    remarks: tuple[str, ...]
+
+
+def read_and_check(paths: Sequence[Path]) -> CheckedTrace:
+    """
+    Merge the traces at *paths* and check them.
+
+    They must come from one cluster: one file per server, or one for all. A ``violated`` event is
+    inserted after an event that breaks a rule. If the engine did not record the instants of choice,
+    they are derived from the votes; if the votes are missing too, a choice is inserted before the
+    first server that counted them. A partial last line, left by a killed process, is dropped with a
+    remark.
+
+    Raises TraceError for an invalid or overlong trace, and BadTracesError for traces that do not
+    belong together.
+    """
+    try:
+        return _read_and_check(paths)
+    except OSError as error:
+        # An I/O error during a read carries no file name.
+        where = error.filename or ", ".join(map(str, paths))
+        raise TraceError(f"{where} cannot be read: {error.strerror}.") from error
+
+
+def _read_and_check(paths: Sequence[Path]) -> CheckedTrace:
+    sources = [read_source(path, lines) for path, lines in _read_lines(paths)]
+    header = sources[0].lines[0].event.fields
+    events = [line.event for line in sources[0].lines]
+    if header["engine"] == "exploration":
+        if sources[0].is_cut:
+            raise TraceError(f"{paths[0]} is cut off: the last state of the exploration is missing")
+        # Its states were judged while they were explored.
+        events = _with_its_end(list(with_choices(events)))
+        return CheckedTrace(events, _title(paths, header), (), ())
+    verdict = check_sources(checked(sources))
+    if verdict.undecided is not None:
+        verdict.remarks.append(f"{LINEARIZABLE}: {verdict.undecided}.")
+    if len(paths) == 1 and header["engine"] != "server":
+        events = _with_violation(events, verdict)
+    else:
+        events = list(_with_known_choices(_with_violation(verdict.merged, verdict)))
+    return CheckedTrace(events, _title(paths, header), verdict.judged, tuple(verdict.remarks))
+
+
+def with_findings(events: Sequence[TraceEvent], violation: InvariantViolation) -> list[TraceEvent]:
+    """Add the instants of choice to an exploration's *events*, and the *violation* it found."""
+    shown = list(with_choices(events))
+    if any(event.kind == "violated" and event.fields["name"] == violation.name for event in shown):
+        return shown
+    return [*shown, _told(violation, seconds=shown[-1].seconds)]
+
+
+def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
+    """Append the violation that the exploration found in its last state."""
+    about: Any = events[0].fields["about"]
+    broken = about.get("broken")
+    if broken not in NAMES or any(event.kind == "violated" for event in events):
+        return events
+    explanation = "the last step breaks it, and no shorter explored run does"
+    violation = InvariantViolation(broken, None, explanation)
+    return [*events, _told(violation, seconds=events[-1].seconds)]
+
+
+def _told(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
+    return TraceEvent(
+        seconds=seconds,
+        server="",
+        kind="violated",
+        fields={
+            "name": violation.name,
+            "link": violation.link,
+            "explanation": violation.explanation,
+            "text": str(violation),
+        },
+    )
+
+
+def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
+    """Yield the lines of each trace. Raise TraceError if there are too many to show."""
+    events = characters = 0
+    sizes = sizes_at_once(paths)
+    for path in paths:
+        lines = []
+        try:
+            for line in read_lines(path, length_max=LENGTH_MAX, size=sizes.get(path)):
+                lines.append(line)
+                events += 1
+                characters += len(line)
+                if events > EVENTS_MAX:
+                    raise TraceError(f"There are more than {EVENTS_MAX:,} events: {TOO_LONG}")
+                if characters > LENGTH_MAX:
+                    raise TraceError(f"There are more than {LENGTH_MAX:,} characters: {TOO_LONG}")
+        except TextFileError as error:
+            raise TraceError(f"{path}, {error}") from error
+        yield path, lines
+
+
+def _title(paths: Sequence[Path], header: Mapping[str, Any]) -> str:
+    if header["engine"] == "server":
+        return f"Cluster {name(header['cluster'])}: {joined(header['servers'])}"
+    return f"Trace {name(paths[0].name)}"
+
+
+def _with_violation(events: Sequence[TraceEvent], verdict: Verdict) -> list[TraceEvent]:
+    """Add the violation of *verdict* to *events*, and the choices that follow it."""
+    violation = verdict.violation
+    told = any(event.kind == "violated" for event in events)
+    if violation is None or told:
+        return list(events)
+    place = min(verdict.violated_at, len(events))
+    broken = _told(violation, seconds=events[place - 1].seconds)
+    return list(_with_later_choices([*events[:place], broken, *events[place:]]))
+
+
+def _with_later_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
+    """Yield *events*, adding the choices after the violation at which checking stopped."""
+    told = {_proposal(event) for event in events if event.kind == "chosen"}
+    values: dict[object, list[object]] = {}
+    votes: dict[object, dict[str, None]] = {}
+    quorums = QuorumsByLink(events, quorums_of(events[0].fields))
+    for event in events:
+        yield event
+        if event.kind not in ("chosen", "accepted"):
+            continue
+        fields: Any = event.fields
+        held, value = values.setdefault(fields["instance"], []), fields["value"]
+        acceptors = votes.setdefault(_proposal(event), {})
+        acceptors[event.server] = None
+        if event.kind == "chosen":
+            held.append(value)
+        elif (
+            quorums.of(fields["instance"]).have_accepted(acceptors)
+            and _proposal(event) not in told
+            and _is_new(value, held)
+        ):
+            # A second value for one link is the disaster that the reader should see.
+            held.append(value)
+            yield _choice(event, value=value, acceptors=sorted(acceptors))
+
+
+def _is_new(value: object, held: Sequence[object]) -> bool:
+    return len(held) < CHOICES_MAX and value not in held
+
+
+def _proposal(event: TraceEvent) -> tuple[object, object]:
+    return event.fields["instance"], event.fields["proposal_id"]
+
+
+def _choice(event: TraceEvent, *, value: object, acceptors: object) -> TraceEvent:
+    """Return a choice of *value* with the time and proposal number of *event*."""
+    fields = {
+        "instance": event.fields["instance"],
+        "proposal_id": event.fields["proposal_id"],
+        "value": value,
+        "acceptors": acceptors,
+    }
+    return TraceEvent(seconds=event.seconds, server=event.server, kind="chosen", fields=fields)
+
+
+def _with_known_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
+    """Yield *events*, with a choice where a server counted votes that the traces do not show."""
+    known = {event.fields["instance"] for event in events if event.kind == "chosen"}
+    for event in events:
+        link = event.fields.get("instance")
+        if event.kind == "resolved" and event.fields["acceptors"] and link not in known:
+            known.add(link)
+            yield _choice(event, value=event.fields["link"], acceptors=event.fields["acceptors"])
+        yield event
