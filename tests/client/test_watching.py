@@ -26,9 +26,9 @@ from multipaxos.client.watching import (
     Watching,
     newest_link,
 )
+from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, CommandForm, StateMachine
-from multipaxos.runtime.node.change_log import END_OF_LINK
 
 
 class Scene:

@@ -22,6 +22,7 @@ from multipaxos.chain.links import (
 from multipaxos.chain.messages import Answered, CatchUp, Envelope, Forward
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
+from multipaxos.configuration.limits import CLUSTER_LENGTH_MAX
 from multipaxos.machines.charter import UID_LENGTH_MAX
 from multipaxos.machines.register import Register
 from multipaxos.runtime.codec import (
@@ -91,7 +92,7 @@ def messages_with(value: str) -> list[Any]:
 def enveloped(message: Any) -> Envelope:
     """Return *message* in the longest envelope."""
     return Envelope(
-        cluster="c" * wire.CLUSTER_LENGTH_MAX,
+        cluster="c" * CLUSTER_LENGTH_MAX,
         chain_id=LONG_NAME,
         instance=HIGHEST,
         sender=LONG_UID,

@@ -14,7 +14,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         "Members: <machines.charter.MEMBERS_MAX>.",
         (
             "Characters in a server's uid: <machines.charter.UID_LENGTH_MAX>; in a cluster name: "
-            "<runtime.codec.wire.CLUSTER_LENGTH_MAX>; in a host name: "
+            "<configuration.limits.CLUSTER_LENGTH_MAX>; in a host name: "
             "<configuration.address.HOST_LENGTH_MAX> (<machines.charter.ADDRESS_LENGTH_MAX> "
             "with the "
             "port)."

@@ -5,11 +5,11 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.chain.effects import Applied, Changes
+from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Change, Command, State
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.change_log import (
-    END_OF_LINK,
     ChangeLog,
     ChangesMissingError,
     PlacedChange,

@@ -4,8 +4,7 @@ from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.node.coalescing import READS_MAX, Coalescer
-from multipaxos.runtime.redis.port.replies import results_of
+from multipaxos.runtime.node.coalescing import READS_MAX, Coalescer, results_of
 
 TWO: dict[int, Command] = {1: ("SET", "a", "1"), 2: ("INCR", "b")}
 
@@ -23,15 +22,15 @@ def joined(*commands: Command) -> list[Command]:
 def test_clients_share_an_id_and_its_outcome() -> None:
     """The id is used again, with the next number, once its request has an outcome."""
     told: list[tuple[dict[int, Command], Outcome]] = []
-    joint = Coalescer[int](Dictionary(), lambda asked, end: told.append((asked, end)))
+    coalescer = Coalescer[int](Dictionary(), lambda asked, end: told.append((asked, end)))
     outcome = Chosen(link=5, result=(True, 8))
-    ((name, command, _),) = joint.join(TWO)
+    ((name, command, _),) = coalescer.join(TWO)
 
     assert command == ("PIPELINE", "3", "SET", "a", "1", "2", "INCR", "b")
-    assert not joint.answer(RequestID("other", 1), outcome)
-    assert joint.answer(name, outcome)
+    assert not coalescer.answer(RequestID("other", 1), outcome)
+    assert coalescer.answer(name, outcome)
     assert told == [(TWO, outcome)]
-    assert next(joint.join(TWO))[0] == RequestID(name.client, name.sequence + 1)
+    assert next(coalescer.join(TWO))[0] == RequestID(name.client, name.sequence + 1)
 
 
 def test_each_client_gets_its_own_result() -> None:
@@ -61,21 +60,21 @@ def test_coalescer_requests_stay_short() -> None:
 
 def test_a_coalescer_request_is_withdrawn_when_all_have_given_up() -> None:
     """While one of them still waits, it goes on."""
-    joint = silent()
+    coalescer = silent()
     withdrawn: list[RequestID] = []
-    ((name, _, _),) = joint.join(TWO)
+    ((name, _, _),) = coalescer.join(TWO)
 
-    assert joint.leave(1, withdrawn.append) == TWO[1]
+    assert coalescer.leave(1, withdrawn.append) == TWO[1]
     assert withdrawn == []
-    assert joint.leave(2, withdrawn.append) == TWO[2]
+    assert coalescer.leave(2, withdrawn.append) == TWO[2]
     assert withdrawn == [name]
 
 
 def test_those_that_find_no_room_wait_on() -> None:
     """The oldest go first."""
-    joint = silent()
-    joint.waits.update(TWO)
+    coalescer = silent()
+    coalescer.waits.update(TWO)
 
-    assert joint.pop(-1) == {}
-    assert joint.pop(1) == {1: TWO[1]}
-    assert joint.waits == {2: TWO[2]}
+    assert coalescer.pop(-1) == {}
+    assert coalescer.pop(1) == {1: TWO[1]}
+    assert coalescer.waits == {2: TWO[2]}

@@ -1,4 +1,4 @@
-"""Requests on their way to the protocol: jointly, or each by itself at a plain server."""
+"""Requests on their way to the protocol: coalesced, or each by itself at a plain server."""
 
 from dataclasses import replace
 from functools import partial

@@ -8,9 +8,9 @@ from hiredis import Reader
 from twisted.internet.task import Clock
 
 from multipaxos.chain.effects import Changes
+from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.runtime.node import change_log
 from multipaxos.runtime.node.change_log import (
-    END_OF_LINK,
     ChangeLog,
     ChangesMissingError,
     Position,

@@ -12,15 +12,15 @@ from multipaxos.client.pool import Pool, S
 from multipaxos.client.servers import Identity, Servers, check_name
 from multipaxos.client.steps import Endpoint
 from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.config import Config, load_config
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.text_file import user_path
 
 if TYPE_CHECKING:
     from multipaxos.client.tls import RenewedContext
-    from multipaxos.configuration.config import Config
 
 File: TypeAlias = Path | str | None
-Where: TypeAlias = "str | Sequence[str] | Path | Config"
+Where: TypeAlias = str | Sequence[str] | Path | Config
 """The servers' addresses, their configuration, or the path of its file."""
 
 
@@ -84,18 +84,14 @@ def find_cluster(
     )
 
 
-def _config_at(where: Where, *, reads_password: bool) -> "Config | None":
+def _config_at(where: Where, *, reads_password: bool) -> Config | None:
     """Return the configuration that *where* is or names; None if it holds addresses."""
     # A URL's password may end in .toml, and no error must show it.
     is_name = isinstance(where, str) and where.lower().endswith(".toml") and "://" not in where
-    if isinstance(where, Sequence) and not is_name:
-        return None
-    from multipaxos.configuration.config import Config, load_config  # noqa: PLC0415 - it loads slowly
-
-    if not isinstance(where, str | Path):
+    if not (is_name or isinstance(where, Path)):
         return where if isinstance(where, Config) else None
     try:
-        return load_config(where, reads_password=reads_password)
+        return load_config(str(where), reads_password=reads_password)
     except ConfigError as error:
         raise BadArgumentError(str(error)) from error
 

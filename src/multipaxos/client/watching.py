@@ -23,9 +23,9 @@ from multipaxos.client.servers import REST_SECONDS_MAX
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Close, Elsewhere, Endpoint, Pause, Receive, Steps
 from multipaxos.client.wire import outcome_of, pack, text_or_none
+from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import as_given
-from multipaxos.runtime.node.change_log import END_OF_LINK
 
 SUBSCRIBE_SECONDS_MAX = 2.0
 """If a server takes longer to start, the watch tries the next one."""

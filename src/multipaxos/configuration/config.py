@@ -36,6 +36,12 @@ from pathlib import Path
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.keys import HISTORY_MAX, keys_under
+from multipaxos.configuration.limits import (
+    VALUE_BYTES_DEFAULT,
+    VALUE_BYTES_MAX,
+    is_cluster_name,
+    is_uid,
+)
 from multipaxos.configuration.password import read_password
 from multipaxos.configuration.tls_files import TlsFiles, read_tls
 from multipaxos.configuration.toml_values import (
@@ -44,12 +50,6 @@ from multipaxos.configuration.toml_values import (
     read_seconds,
     read_table,
     refuse_unknown,
-)
-from multipaxos.runtime.codec import (
-    VALUE_BYTES_DEFAULT,
-    VALUE_BYTES_MAX,
-    is_cluster_name,
-    is_uid,
 )
 from multipaxos.text_file import TextFileError, read_text, user_path
 

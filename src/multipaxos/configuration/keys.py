@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from multipaxos.runtime.codec import VALUE_BYTES_DEFAULT
+from multipaxos.configuration.limits import VALUE_BYTES_DEFAULT
 
 HISTORY_MAX = 10_000
 

@@ -32,9 +32,15 @@ import re
 
 import msgspec
 
-from multipaxos.chain.fields import CLIENT_PATTERN, UID_PATTERN
+from multipaxos.chain.fields import CLIENT_PATTERN
 from multipaxos.chain.links import DurableState, Snapshot
 from multipaxos.chain.messages import Envelope
+from multipaxos.configuration.limits import (
+    VALUE_BYTES_DEFAULT,
+    VALUE_BYTES_MAX,
+    is_cluster_name,
+    is_uid,
+)
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.runtime.codec import envelopes, parts, wire
 from multipaxos.runtime.codec.envelopes import encode_envelope
@@ -67,11 +73,6 @@ __all__ = [
     "is_uid",
     "value_bytes",
 ]
-
-VALUE_BYTES_MAX = 64 * 2**20
-"""The highest configurable limit on the :func:`value_bytes` of a client's value."""
-VALUE_BYTES_DEFAULT = 2 * 2**20
-"""The default limit; a larger value is refused."""
 
 
 class _State(wire.Part):
@@ -126,16 +127,6 @@ def value_bytes(value: str) -> int:
         return len(msgspec.json.encode(value))
     except UnicodeEncodeError as error:
         raise MalformedDatagramError(str(error)) from error
-
-
-def is_uid(text: str) -> bool:
-    """Return whether *text* can name a server: 1 to 16 letters, digits, ``_-``."""
-    return re.search(UID_PATTERN, text) is not None
-
-
-def is_cluster_name(text: str) -> bool:
-    """Return whether *text* can name a cluster: 1 to 32 letters, digits, ``_-.``."""
-    return re.search(wire.CLUSTER_PATTERN, text) is not None
 
 
 def is_client_id(text: str) -> bool:

@@ -12,14 +12,13 @@ from msgspec import Meta, Raw, Struct
 
 from multipaxos.chain.fields import CLIENT_PATTERN, INTEGER_MAX, NUMBER_MAX, UID_PATTERN
 from multipaxos.chain.messages import DIGEST_MAX
+from multipaxos.configuration.limits import CLUSTER_PATTERN
 from multipaxos.machines.charter import ADDRESS_LENGTH_MAX, MEMBERS_MAX, UID_LENGTH_MAX
 
 LEASE_SECONDS_MAX = 3600.0
 SERVERS_MAX = MEMBERS_MAX
-CLUSTER_LENGTH_MAX = 32
 NAME_LENGTH_MAX = 32
 
-CLUSTER_PATTERN = rf"\A[A-Za-z0-9_.-]{{1,{CLUSTER_LENGTH_MAX}}}\Z"
 NAME_PATTERN = rf"\A[A-Za-z0-9_.:-]{{1,{NAME_LENGTH_MAX}}}\Z"
 
 Uid: TypeAlias = Annotated[str, Meta(pattern=UID_PATTERN)]

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from immutables import Map
 
 from multipaxos.chain.effects import Applied, Changes
+from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import State, changes_of
 
@@ -23,9 +24,6 @@ CHARACTERS_MAX = 16 * 2**20
 """The approximate limit on their total size."""
 WORDS_PER_CHANGE = 8
 """A long command, such as MSET or a pipeline, counts as one change for this many words."""
-
-END_OF_LINK = 2**53 - 1
-"""A *place* that sorts after all changes of a link."""
 
 
 class Position(NamedTuple):

@@ -53,9 +53,13 @@ class Coalescer(Generic[K]):
             client, number = (
                 self._free_ids.pop() if self._free_ids else (f"joint-{secrets.token_hex(8)}", 0)
             )
-            joint, each = RequestID(client, number + 1), tuple(group.values())
-            self._under_way[joint] = group, set()
-            yield joint, each[0] if len(each) == 1 else pipelines.pack(each, reads=are_reads), None
+            request_id, each = RequestID(client, number + 1), tuple(group.values())
+            self._under_way[request_id] = group, set()
+            yield (
+                request_id,
+                each[0] if len(each) == 1 else pipelines.pack(each, reads=are_reads),
+                None,
+            )
 
     def answer(self, request_id: RequestID, outcome: Outcome) -> bool:
         """Tell the *outcome* of a coalesced request; return False if *request_id* is not one."""
@@ -72,13 +76,13 @@ class Coalescer(Generic[K]):
 
         A coalesced request that nobody waits for any more is given to *withdraw*.
         """
-        for joint, (commands, gone) in self._under_way.items():
+        for request_id, (commands, gone) in self._under_way.items():
             if key in commands:
                 gone.add(key)
                 if len(gone) == len(commands):
                     # Its id is never used again: it may be proposed already.
-                    del self._under_way[joint]
-                    withdraw(joint)
+                    del self._under_way[request_id]
+                    withdraw(request_id)
                 return commands[key]
         return self.waits.pop(key, None)
 

@@ -151,9 +151,9 @@ class Requests:
             commands = source.pop(replica.queue_max - taken)
             # When memory is short, a deletion must not be refused with another client's write.
             groups = [commands] if room > 0 else [dict([item]) for item in commands.items()]
-            for joint in chain.from_iterable(map(source.join, groups)):
-                self._trace_call(*joint[:2])
-                gathered.append(joint)
+            for request in chain.from_iterable(map(source.join, groups)):
+                self._trace_call(*request[:2])
+                gathered.append(request)
             if source.waits:
                 self._plan(ROOM_SECONDS)
         if self.is_held is not None:

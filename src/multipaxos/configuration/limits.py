@@ -1,0 +1,26 @@
+"""The names and sizes that configurations, servers and clients must agree on."""
+
+import re
+
+from multipaxos.chain.fields import UID_PATTERN
+
+CLUSTER_LENGTH_MAX = 32
+CLUSTER_PATTERN = rf"\A[A-Za-z0-9_.-]{{1,{CLUSTER_LENGTH_MAX}}}\Z"
+
+VALUE_BYTES_MAX = 64 * 2**20
+"""The highest configurable limit on the size of a client's value, as JSON."""
+VALUE_BYTES_DEFAULT = 2 * 2**20
+"""The default limit; a larger value is refused."""
+
+END_OF_LINK = 2**53 - 1
+"""In the position of a watch, the index that comes after all changes of a link."""
+
+
+def is_uid(text: str) -> bool:
+    """Return whether *text* can name a server: 1 to 16 letters, digits, ``_-``."""
+    return re.search(UID_PATTERN, text) is not None
+
+
+def is_cluster_name(text: str) -> bool:
+    """Return whether *text* can name a cluster: 1 to 32 letters, digits, ``_-.``."""
+    return re.search(CLUSTER_PATTERN, text) is not None
