@@ -104,11 +104,39 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<runtime.redis.commands.redis_commands.NAME_BYTES_MAX>; "
             "in a client id: <chain.fields.CLIENT_LENGTH_MAX>."
         ),
+        (
+            "Subscriptions per connection: "
+            "<runtime.redis.commands.subscriptions.SUBSCRIPTIONS_MAX>, each with "
+            "<runtime.redis.commands.subscriptions.NAME_CHARACTERS_MAX> characters."
+        ),
         "A sequence or link number: <chain.fields.INTEGER_MAX>.",
         (
             "A reply to `multipaxos history`: "
             "<runtime.redis.commands.own_commands.HISTORY_COUNT_MAX> "
             "links, <runtime.node.status.HISTORY_BYTES_MAX> bytes."
+        ),
+    ],
+    "Scripts": [
+        "A script's source: as much as a value.",
+        "Its running time: <runtime.redis.commands.script_messages.SECONDS_MAX> s.",
+        (
+            "Lua's memory, with garbage that is not yet collected: "
+            "<runtime.redis.commands.script_messages.MEMORY_BYTES_MAX> bytes."
+        ),
+        (
+            "What it reads, writes and returns: "
+            "<runtime.redis.commands.script_messages.DATA_BYTES_MAX> bytes. Each key that it "
+            "reads or writes counts <runtime.redis.scripting.workspace.OVERHEAD_BYTES> bytes more."
+        ),
+        (
+            "The store in which it may call `KEYS`, `SCAN`, `RANDOMKEY` or `DBSIZE`: "
+            "<runtime.redis.commands.script_messages.LISTED_KEYS_MAX> keys, with "
+            "<runtime.redis.commands.script_messages.LISTED_CHARACTERS_MAX> characters."
+        ),
+        "The script cache: <runtime.redis.commands.script_sources.CACHED_BYTES_MAX> bytes.",
+        (
+            "The delay of a write whose key scripts compete for: "
+            "<runtime.redis.scripting.turns.HOLD_SECONDS_MAX> s."
         ),
     ],
     "The client library": [
@@ -167,13 +195,13 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A run: <instruments.lab.play.EVENTS_MAX> events, computed in "
             "<instruments.lab.play.PLAY_SECONDS_MAX> s. I11 is checked for up to "
-            "<instruments.lab.judging.CALLS_MAX> requests."
+            "<instruments.lab.linearizability.CALLS_MAX> requests."
         ),
-        "A trace: <instruments.lab.explain.traces.EVENTS_MAX> events.",
+        "A trace: <instruments.lab.trace_files.EVENTS_MAX> events.",
         (
             "A live cluster: <instruments.lab.live.stream.KEPT_MAX> events kept, "
             "<instruments.lab.live.cluster.TOLD_MAX> sent at a time; "
-            "<instruments.lab.live.wishes.VALUE_LENGTH_MAX> characters in a proposed value."
+            "<instruments.lab.live.requests.VALUE_LENGTH_MAX> characters in a proposed value."
         ),
         (
             "Injected faults: <runtime.peers.faults.DELAY_SECONDS_MAX> s of delay, "
@@ -198,9 +226,11 @@ INTERNAL = frozenset(
         "BACKUP_SECONDS_MAX",
         "BATCH_CHARACTERS_MAX",
         "BIRTH_LENGTH_MAX",
+        "COMPILED_BYTES_MAX",
         "DECIDED_LINKS_MAX",
         "DIGESTS_MAX",
         "DIGEST_MAX",
+        "DIGITS_MAX",
         "END_SECONDS_MAX",
         "ESCAPE_BYTES_MAX",
         "FILE_BYTES_MAX",
@@ -210,6 +240,7 @@ INTERNAL = frozenset(
         "FRAME_BYTES_MAX",
         "GAP_SECONDS_MAX",
         "GATHERED_MAX",
+        "GROWTH_BYTES_MAX",
         "HANDSHAKE_SECONDS_MAX",
         "HEADER_BYTES_MAX",
         "IDLE_SECONDS_MAX",
@@ -230,6 +261,7 @@ INTERNAL = frozenset(
         "READS_MAX",
         "REASON_LENGTH_MAX",
         "RELEASE_DIGITS_MAX",
+        "REMEMBERED_BYTES_MAX",
         "REREAD_BYTES_MAX",
         "REST_SECONDS_MAX",
         "SCAN_STEPS_MAX",
