@@ -87,12 +87,12 @@ def check_shown(_block: Block, _directory: Path) -> None:
 def check_layers(block: Block, _directory: Path) -> None:
     """Compare the layers with those that import-linter enforces, the highest first."""
     pyproject = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
-    _, found, rest = pyproject.partition('id = "layers"')
+    _, found, rest = pyproject.partition(f'id = "{block.kind.removeprefix("text ")}"')
     assert found, "pyproject.toml has no contract of that id"
     enforced = re.findall(r'"([^"]+)"', rest.partition("layers = [")[2].partition("]")[0])
     boxes = [line.split("|")[1:-1] for line in block.text.splitlines() if line.startswith("|")]
-    shown = [" : ".join(name.strip() for name in layer) for layer in boxes]
-    assert shown == [layer.replace("multipaxos.", "") for layer in enforced]
+    shown = [" | ".join(name.strip() for name in layer) for layer in boxes]
+    assert shown == enforced
 
 
 def check_scenario(block: Block, _directory: Path) -> None:
@@ -143,6 +143,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text picture": check_shown,
     "text stack": check_shown,
     "text layers": check_layers,
+    "text runtime-layers": check_layers,
     "text scenario": check_scenario,
     "console": check_here,
     "console live": check_live,

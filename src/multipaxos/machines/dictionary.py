@@ -40,12 +40,14 @@ from multipaxos.machines.strings import (
 
 KEY_CHARACTERS_MAX = 4096
 
-_NEW_IN_THIRD = {"FINGERPRINT": FINGERPRINT, "GETPREFIX": GETPREFIX}
+NEW_IN_THIRD = frozenset({"FINGERPRINT", "GETPREFIX"})
+"""The commands that a chain gets only once all its members run the third version."""
 
 _TIMED: Mapping[str, ExpiryCommand] = {
     **EXPIRY_COMMANDS,
     "EVALSHA": EVALSHA,
-    **_NEW_IN_THIRD,
+    "FINGERPRINT": FINGERPRINT,
+    "GETPREFIX": GETPREFIX,
 }
 """Commands that set or read a key's time to live."""
 
@@ -236,11 +238,11 @@ class Dictionary(FirstDictionary):
 
 
 class SecondDictionary(Dictionary):
-    """The dictionary of the second release: it lacks two reads, and takes only durations."""
+    """The dictionary of the second release: it lacks NEW_IN_THIRD, and takes only durations."""
 
     version = 2
     earlier: ClassVar = FirstDictionary
-    forms: ClassVar = {name: form for name, form in FORMS.items() if name not in _NEW_IN_THIRD}
+    forms: ClassVar = {name: form for name, form in FORMS.items() if name not in NEW_IN_THIRD}
 
 
 Dictionary.earlier = SecondDictionary
