@@ -1,5 +1,6 @@
 """Each import contract refuses an import that it is meant to refuse."""
 
+import abc
 import copy
 import tomllib
 from pathlib import Path
@@ -42,6 +43,12 @@ def graph() -> grimp.ImportGraph:
     return grimp.build_graph(
         *SETTINGS["root_packages"], include_external_packages=True, cache_dir=None
     )
+
+
+@pytest.fixture(autouse=True)
+def readable_base_class(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Parts of Twisted leave an attribute on ABC that raises, and import-linter reads them all."""
+    monkeypatch.setattr(abc.ABC, "__provides__", None, raising=False)
 
 
 def is_kept(name: str, graph: grimp.ImportGraph) -> bool:

@@ -98,11 +98,11 @@ class AsyncValue(AsyncMethods):
     If a task is cancelled during a call, the outcome is unknown.
     """
 
-    def __init__(self, pool: Pool[AsyncShell], *, timeout_seconds: float) -> None:
+    def __init__(self, lanes: Pool[AsyncShell], *, timeout_seconds: float) -> None:
         """Start without a connection. Use :func:`connect_async`."""
         self.timeout_seconds = timeout_seconds
-        self._pool = pool
-        self._coalescer = AsyncCoalescer(pool)
+        self._pool = lanes
+        self._coalescer = AsyncCoalescer(lanes)
 
     # -- anything ----------------------------------------------------------------------------------
 
@@ -204,7 +204,7 @@ class AsyncWatch(AsyncIterator[Change]):
 
     def __init__(
         self,
-        pool: Pool[AsyncShell],
+        lanes: Pool[AsyncShell],
         *,
         key: Text | None,
         prefix: Text | None = None,
@@ -212,8 +212,8 @@ class AsyncWatch(AsyncIterator[Change]):
         timeout_seconds: float,
     ) -> None:
         """Start without a connection. Use :meth:`AsyncValue.watch`."""
-        self._pool = pool
-        self._slot: Slot[AsyncShell] = pool.make()
+        self._pool = lanes
+        self._slot: Slot[AsyncShell] = lanes.make()
         self._key = key
         self._prefix = prefix
         self._from_link = from_link

@@ -107,11 +107,11 @@ class Value(BlockingMethods):
     State: the slots for its requests.
     """
 
-    def __init__(self, pool: Pool[BlockingShell], *, timeout_seconds: float) -> None:
+    def __init__(self, lanes: Pool[BlockingShell], *, timeout_seconds: float) -> None:
         """Start without a connection. Use :func:`connect`."""
         self.timeout_seconds = timeout_seconds
-        self._pool = pool
-        self._coalescer = ThreadCoalescer(pool)
+        self._pool = lanes
+        self._coalescer = ThreadCoalescer(lanes)
 
     @override
     def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
@@ -236,17 +236,17 @@ class Watch(Iterator[Change]):
 
     def __init__(
         self,
-        pool: Pool[BlockingShell],
+        lanes: Pool[BlockingShell],
         *,
         link: int,
         key: Text | None,
         prefix: Text | None = None,
     ) -> None:
         """Start after *link*. Use :meth:`Value.watch`."""
-        self._pool = pool
-        self._slot: Slot[BlockingShell] = pool.make()
+        self._pool = lanes
+        self._slot: Slot[BlockingShell] = lanes.make()
         self._watching = Watching(
-            self._slot.session, pool.make_session(), link=link, key=key, prefix=prefix
+            self._slot.session, lanes.make_session(), link=link, key=key, prefix=prefix
         )
 
     @override

@@ -1,7 +1,7 @@
 """What all connections of the client port share."""
 
 import typing
-from abc import ABC, abstractmethod
+from abc import ABCMeta, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sized
 from typing import Any, TypeAlias
@@ -55,7 +55,7 @@ class IoWorkers(typing.Protocol):
         """Stop serving."""
 
 
-class PortContext(ABC):
+class PortContext(metaclass=ABCMeta):  # Not ABC: zope.interface would alter that class.
     """
     The client port, as its connections see it. :class:`ClientPort` adds the connections.
 
