@@ -4,7 +4,7 @@ The network between simulated servers, with every fault that UDP has.
 Faults are drawn from a seed, so they are reproducible.
 """
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
 from random import Random
@@ -140,9 +140,8 @@ class SimulatedNetwork(Generic[E]):
         weather: Weather,
         deliver: Callable[[E], bool],
         postal: Postal[E],
-        kind_of: Callable[[Any], Hashable] = type,
     ) -> None:
-        """Carry messages in *weather*, whose hindrances go by the *kind_of* a message."""
+        """Carry messages in *weather*."""
         self.weather = weather
         self.wires = Wires()
         self.in_flight = 0
@@ -151,10 +150,9 @@ class SimulatedNetwork(Generic[E]):
         self._seed = seed
         self._deliver = deliver
         self._postal = postal
-        self._kind_of = kind_of
         self._chances: dict[Wire, Chance] = {}
         self._stopped_until: dict[Wire, float] = {}
-        self._spells: dict[Hashable, tuple[float, bool]] = {}
+        self._spells: dict[type, tuple[float, bool]] = {}
         self._spell_chance = Random(f"{seed}/jams").random
 
     @property
@@ -195,8 +193,7 @@ class SimulatedNetwork(Generic[E]):
             self._post(envelope, wire, self._chances.get(wire) or self._new_chances(wire))
             return
         self.in_flight += 1
-        jam_seconds = self._jam_seconds(self._kind_of(envelope.message))
-        arrives_at = self._time.now + delay_seconds + jam_seconds
+        arrives_at = self._time.now + delay_seconds + self._jam_seconds(type(envelope.message))
         self._time.call_at(arrives_at, partial(self._arrive, envelope, wire))
 
     def send(self, envelope: E) -> None:
@@ -224,7 +221,7 @@ class SimulatedNetwork(Generic[E]):
         ]
 
     def _send_eventfully(self, envelope: E, wire: Wire, chance: Chance) -> None:
-        weather = self._weather.hindrances.get(self._kind_of(envelope.message), self._weather)
+        weather = self._weather.hindrances.get(type(envelope.message), self._weather)
         if weather.loss and chance() < weather.loss:
             self._postal.dropped(envelope, LostBecause.LOSS)
             return
@@ -236,20 +233,20 @@ class SimulatedNetwork(Generic[E]):
     def _post(self, envelope: E, wire: Wire, chance: Chance) -> None:
         weather, time = self._weather, self._time
         arrives_at = time.now + self._draw_delay(chance)
-        own = weather.hindrances.get(self._kind_of(envelope.message), weather)
+        own = weather.hindrances.get(type(envelope.message), weather)
         if own.detour:
             luck = chance()
             if luck < own.detour:
                 # The draw is still uniform below the threshold, so reuse it for the length.
                 arrives_at += own.detour_seconds_max * (luck / own.detour)
         if own is not weather:
-            arrives_at += self._jam_seconds(self._kind_of(envelope.message))
+            arrives_at += self._jam_seconds(type(envelope.message))
         if weather.law is DelayLaw.BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)
         self.in_flight += 1
         time.call_at(arrives_at, partial(self._arrive, envelope, wire))
 
-    def _jam_seconds(self, kind: Hashable) -> float:
+    def _jam_seconds(self, kind: type) -> float:
         """Return for how much longer all messages of this *kind* are held up."""
         own, now = self._weather.hindrances.get(kind), self._time.now
         if own is None or not own.jam:

@@ -8,7 +8,6 @@ on every machine; logarithms and powers are not.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any
 
 
 class DelayLaw(StrEnum):
@@ -59,7 +58,7 @@ class Weather:
     detour_seconds_max: float = 0.0
     burst: float = 0.0
     burst_seconds_max: float = 0.0
-    hindrances: Mapping[Any, Hindrance] = field(default_factory=dict, hash=False)
+    hindrances: Mapping[type, Hindrance] = field(default_factory=dict, hash=False)
 
 
 NONE = Weather(delay_seconds_min=0.001, delay_seconds_max=0.001)
