@@ -9,7 +9,7 @@ import pytest
 from tests.attack.mistakes import MISTAKES, Mistake
 from tests.attack.support import HASTY, TIMEOUT_SECONDS, attacked, script, server, solution
 
-from multipaxos.instruments.attack.campaign import Saved, from_file, to_file
+from multipaxos.instruments.attack.campaign import Saved, from_file, setups, to_file
 from multipaxos.instruments.attack.picture import scene_of
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import Violation
@@ -99,6 +99,21 @@ def test_a_seed_repeats_its_run(tmp_path: Path) -> None:
         first, other, again = (play(program, Setup(workload="log", seed=seed)) for seed in "aba")
 
     assert first.events == again.events != other.events
+
+
+def test_the_steps_of_a_run_replay_it_exactly(tmp_path: Path) -> None:
+    """Otherwise a deterministic node would be blamed. This one saves and sends as it starts."""
+    start = 'self.is_decided = False; self.save("up", 1); self.broadcast({"type": "hello"})'
+    edits = {"self.is_decided = False": start, "(Node):": "(Node):\n    on_hello = lambda *_: None"}
+    command = solution(tmp_path, "one_value.py", Mistake(3, 1, edits))
+
+    with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
+        for setup in setups(Setup(workload="consensus"), 20):
+            run = play(program, setup)
+            again = replay(program, setup, run.steps[: run.calm_from], settles=True)
+
+            assert again.steps == run.steps
+            assert [e.message for e in again.events] == [e.message for e in run.events]
 
 
 def test_a_value_that_nobody_proposed_breaks_validity(tmp_path: Path) -> None:

@@ -47,10 +47,14 @@ def test_a_bad_message_is_explained(
 ) -> None:
     """The milestones have no services, or a student could leave the work to them."""
     monkeypatch.setattr(scheduler, "IN_FLIGHT_MAX", 50)
-    monkeypatch.setattr(scheduler, "STEPS_MAX", 500)
+    monkeypatch.setattr(scheduler, "STEPS_MAX", 100)
     command = server(tmp_path, f"    def on_propose(self, client, body): {deed}")
 
-    assert said in str(attacked(command, 1, shrinks=False).last.violation)
+    violation = attacked(command, 1).last.violation
+
+    assert violation is not None
+    assert said in violation.sentence
+    assert violation.rule != "Determinism"
 
 
 def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(

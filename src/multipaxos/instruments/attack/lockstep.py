@@ -106,7 +106,7 @@ class LockstepCluster(Cluster):
     def _feed(self, node: Node, message: Message) -> None:
         outputs = self._exchange(node, message)
         cut = None
-        if self.steps:
+        if self.steps:  # The first start of a node is no step, so nothing can interrupt it.
             step = self.steps[-1]
             cut = self.choose_cut(node.name, outputs) if step.cut is None else step.cut
             if cut != step.cut:
@@ -115,7 +115,7 @@ class LockstepCluster(Cluster):
             self._carry_out(node, output)
         if cut is not None:
             self._interrupt(node, outputs[cut:])
-        self.after_event(node.name, outputs[:cut])
+        self.after_event(node.name, outputs[:cut] if self.steps else ())
 
     def _exchange(self, node: Node, message: Message) -> list[Message]:
         """Hand over *message*, and return what the node prints until it is done."""

@@ -6,7 +6,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from multipaxos.instruments.attack.cluster import Cluster, Packet
-from multipaxos.instruments.attack.protocol import PROGRESS, Violation
+from multipaxos.instruments.attack.protocol import PROGRESS, STUCK, Violation
 from multipaxos.instruments.attack.steps import Action, Step
 from multipaxos.instruments.simulation.clock import Gate, VirtualTime
 from multipaxos.instruments.simulation.network import SimulatedNetwork
@@ -58,7 +58,7 @@ class Scheduler:
         """Put *packet* on the network."""
         if self.network.in_flight > IN_FLIGHT_MAX:
             sentence = f"the nodes flood the network: {IN_FLIGHT_MAX:,} messages are in flight."
-            raise Violation(PROGRESS, sentence)
+            raise Violation(STUCK, sentence)
         if packet.message.src in self.cluster.nodes:
             self.network.send(packet)
         else:
