@@ -51,11 +51,9 @@ def test_what_protects_the_others_cannot_be_left_out(name: str) -> None:
     with pytest.raises(UnknownStrategyError) as caught:
         strategy_names(master=True, without=(name,))
 
-    assert str(caught.value) == (
-        f"'{name}' cannot be left out; these can: express, expiry, vouching, recovery, upgrade, "
-        "strangers, reads, master, detours, forwarding, replay, parts, comparison, sync, "
-        "resolution, batching, courtesy, brevity, group-commit"
-    )
+    cause, _, others = str(caught.value).partition("; these can: ")
+    assert cause == f"'{name}' cannot be left out"
+    assert set(others.split(", ")) == set(USUAL) - {"rejoin", "lease"}
 
 
 PLAIN = ("expiry", "strangers", "rejoin", "forwarding", "lease", "sync", "resolution")
@@ -108,11 +106,8 @@ def test_an_unknown_strategy_is_refused_with_the_list_of_those_there_are() -> No
         compose(("resolution", "batch"))
 
     assert str(caught.value) == (
-        "there is no strategy 'batch'; the strategies are "
-        "fixed-order, flexible-quorums, express, expiry, vouching, recovery, upgrade, strangers, "
-        "rejoin, reads, master, detours, forwarding, lease, replay, parts, comparison, sync, "
-        "resolution, batching, courtesy, brevity, group-commit, thrifty. Write your own as "
-        "package.module:Class"
+        f"there is no strategy 'batch'; the strategies are {', '.join(STRATEGIES)}. "
+        "Write your own as package.module:Class"
     )
 
 

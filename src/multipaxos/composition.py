@@ -3,11 +3,12 @@
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from functools import lru_cache
-from inspect import getmodule
+from inspect import getdoc, getmodule
 from random import Random
 from typing import cast
 
 from composable_paxos import PeerID, Quorums
+from multipaxos.chain.effects import Timer
 from multipaxos.chain.fields import fault_in_class, fault_in_message, is_frozen_dataclass
 from multipaxos.chain.messages import SHARED, snake_name
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -100,7 +101,16 @@ FORMER = ("early", "abstention")
 """Removed strategies, whose names are still accepted in a list of strategies to leave out."""
 
 
-def _declared_by(mixin: type) -> Iterator[type]:
+def timers_of(mixin: type) -> dict[Timer, str]:
+    """Return the timers that *mixin* has methods for, each with its method's docstring."""
+    return {
+        Timer(name.removeprefix("timeout_").replace("_", " ")): getdoc(method) or ""
+        for name, method in vars(mixin).items()
+        if name.startswith("timeout_")
+    }
+
+
+def messages_of(mixin: type) -> Iterator[type]:
     """
     Yield the messages of *mixin*: the frozen dataclasses in its module that it has a method for.
 
@@ -115,9 +125,11 @@ def _declared_by(mixin: type) -> Iterator[type]:
 
 
 MESSAGES: Mapping[str, type] = {
-    kind.__name__: kind for kind in (*SHARED, *(kind for m in ORDER for kind in _declared_by(m)))
+    kind.__name__: kind for kind in (*SHARED, *(kind for m in ORDER for kind in messages_of(m)))
 }
 """The built-in messages by name. Every server can decode them, with or without their strategy."""
+TIMERS: Mapping[Timer, str] = {timer: doc for m in ORDER for timer, doc in timers_of(m).items()}
+"""The built-in timers, and what happens when each fires."""
 
 
 class UnknownStrategyError(MultipaxosError, ValueError):
@@ -166,7 +178,7 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
 @lru_cache
 def _fault_in_messages(found: type) -> str:
     """Return what is wrong with the messages that *found* declares; empty if nothing is."""
-    for kind in _declared_by(found):
+    for kind in messages_of(found):
         name, method = kind.__name__, f"receive_{snake_name(kind)}"
         if MESSAGES.get(name) is kind:
             continue
@@ -185,7 +197,7 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
     A misspelt hook would never be called, and nobody would notice.
     """
     hooks = {name for mixin in ORDER for name in dir(mixin) if not name.startswith("_")}
-    hooks |= {f"receive_{snake_name(kind)}" for kind in _declared_by(found)}
+    hooks |= {f"receive_{snake_name(kind)}" for kind in messages_of(found)}
     taken = {name: mixin for mixin in ORDER for name in vars(mixin) if _is_private(name)}
     for name in filter(_is_private, vars(found)):
         if name in taken:
@@ -331,7 +343,7 @@ def own_messages(replica: BaseReplicatedValue) -> tuple[type, ...]:
 def _own_messages(replica_class: type) -> tuple[type, ...]:
     found: dict[str, type] = {}
     for layer in replica_class.__mro__:
-        for kind in _declared_by(layer):
+        for kind in messages_of(layer):
             if (
                 kind.__name__ not in MESSAGES
                 and found.setdefault(snake_name(kind), kind) is not kind

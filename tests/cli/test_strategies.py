@@ -175,7 +175,7 @@ def test_traces_are_held_against_them(trace: Path, options: tuple[str, ...], sen
 @pytest.mark.parametrize(
     "options, sentence",
     [
-        (("--with", "luck"), "There is no strategy 'luck'; the strategies are fixed-order"),
+        (("--with", "luck"), "There is no strategy 'luck'; the strategies are "),
         (("--with", "no.such:Thing"), "Cannot import no.such: No module named 'no'"),
         (("--with", f"{OWN}:Broken"), "No server can be made with these strategies: TypeError"),
         (("--without", "luck"), 'There is no strategy "luck". You can leave out: express'),

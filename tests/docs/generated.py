@@ -17,10 +17,18 @@ from tests.docs.documents import ROOT, read
 from tests.runtime.watched import Watched
 
 from multipaxos.chain.effects import Timer
+from multipaxos.chain.messages import SHARED
 from multipaxos.chain.settings import Settings
-from multipaxos.chain.strategy import Strategy
 from multipaxos.cli.renamed import RenamedOption
-from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, ON_REQUEST, STRATEGIES
+from multipaxos.composition import (
+    INDISPENSABLE,
+    MASTER_ONLY,
+    ON_REQUEST,
+    STRATEGIES,
+    TIMERS,
+    messages_of,
+    timers_of,
+)
 from multipaxos.configuration.keys import KEYS
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
@@ -247,21 +255,21 @@ def settings() -> str:
 
 
 def strategies() -> str:
-    """List the strategies, outermost first, with their timers."""
-    assert {t for mixin in STRATEGIES.values() for t in _timers_of(mixin)} == {
-        t.value for t in Timer
-    }
+    """List the strategies, outermost first, with their timers and their own messages."""
+    assert set(Timer) <= TIMERS.keys()
     return _table(
-        ("strategy", "purpose", "enabled", "timers"),
+        ("strategy", "purpose", "enabled", "timers", "own messages"),
         [
-            (f"`{name}`", _first_line(mixin), _who_has(name), _names(_timers_of(mixin)))
+            (
+                f"`{name}`",
+                _first_line(mixin),
+                _who_has(name),
+                _names(list(timers_of(mixin))),
+                _names([kind.__name__ for kind in messages_of(mixin) if kind not in SHARED]),
+            )
             for name, mixin in STRATEGIES.items()
         ],
     )
-
-
-def _timers_of(mixin: type) -> list[str]:
-    return [t.value for t in Timer if f"timeout_{t.value.replace(' ', '_')}" in vars(mixin)]
 
 
 def _who_has(name: str) -> str:
@@ -298,11 +306,11 @@ def hooks() -> str:
         for mixin in STRATEGIES.values()
         if mixin is not Express  # It takes whole events, and extends nothing.
         for name, value in vars(mixin).items()
-        if not name.startswith(("_", "timeout_")) and type(value) not in (int, Strategy)
-    } | {"may_propose", "receive_from_ahead"}  # Only strategies of users' own extend these.
+        if getattr(value, "__override__", False)
+    } | {"may_propose", "receive_from_ahead"}  # Only users' strategies extend these.
     on_base = dict.fromkeys(name for layer in reversed(SpeedHooks.__mro__) for name in vars(layer))
     assert extended <= on_base.keys(), "a hook exists on the base"
-    names = [name for name in on_base if name in extended]
+    names = [name for name in on_base if name in extended and name[0] != "_"]
     assert set(_MAIN_HOOKS) <= set(names)
     receiving = [name for name in names if re.match(r"receive_(?!from_)", name)]
     others = [name for name in names if name not in (*_MAIN_HOOKS, *receiving)]

@@ -17,11 +17,11 @@ from tests.docs.wire import links, messages
 from composable_paxos import LOWEST
 from multipaxos.chain.events import Reason
 from multipaxos.chain.links import DurableState
+from multipaxos.chain.messages import SHARED
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
 from multipaxos.composition import (
     MASTER_ONLY,
-    MESSAGES,
     NOT_PLAIN,
     ON_REQUEST,
     compose,
@@ -138,7 +138,7 @@ def test_the_values_of_labels_are_described() -> None:
 # ------------------------------------------------------------------------ messages, links and state
 
 
-def test_every_message_has_a_valid_example() -> None:
+def test_every_shared_message_has_a_valid_example() -> None:
     """Decoding and encoding it again gives the same fields with the same values."""
     shown = set()
     for text in messages().values():
@@ -146,7 +146,7 @@ def test_every_message_has_a_valid_example() -> None:
         assert json.loads(codec.encode_envelope(envelope)) == json.loads(text)
         shown.add(type(envelope.message).__name__)
 
-    assert shown == set(MESSAGES)
+    assert shown >= {kind.__name__ for kind in SHARED}
 
 
 def test_every_link_has_a_valid_example() -> None:

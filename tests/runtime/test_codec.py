@@ -192,7 +192,7 @@ def test_every_message_has_the_documented_form(message: Any, type_: str, fields:
 
 
 def test_every_type_of_message_is_tested() -> None:
-    """A strategy's own message is generated from its fields, and has its example in the manual."""
+    """A strategy's own message needs no entry in either: it is generated from its fields."""
     tags = set(map(snake_name, MESSAGES.values()))
 
     assert {type_ for _, type_, _ in ON_THE_WIRE} >= set(map(snake_name, SHARED))

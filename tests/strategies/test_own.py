@@ -36,7 +36,8 @@ def test_such_a_timer_can_be_cancelled() -> None:
 
 def test_a_timer_is_known_by_its_name() -> None:
     """Also after it was copied; and ours are no others than before."""
-    assert Timer("later") == LATER == "later"
+    assert Timer("later") is LATER
+    assert LATER == "later"
     assert copy.deepcopy(LATER) == pickle.loads(pickle.dumps(LATER)) == LATER  # noqa: S301 - our own
     assert LATER not in tuple(Timer)
     assert Timer("sync") is Timer.SYNC
@@ -69,3 +70,11 @@ def test_a_server_refuses_to_send_an_accept_under_a_foreign_number() -> None:
 
     with pytest.raises(StrategyError, match=r"a foreign proposal, 2\.B"):
         Hand(compose(())).value.send_accept(accept)
+
+
+def test_a_timer_without_a_method_is_refused_when_it_fires() -> None:
+    """A misspelt name would otherwise go unnoticed."""
+    hand = Hand(compose(strategy_names(master=True)))
+
+    with pytest.raises(StrategyError, match="the timer 'pre-vote' has no method timeout_pre_vote"):
+        hand.timeout(Timer("pre-vote"))

@@ -29,6 +29,7 @@ from multipaxos.runtime.codec import MalformedDatagramError, envelopes
 from multipaxos.speed.parts import FetchPart
 from multipaxos.trace import parse_message, plain
 from multipaxos.trace.text import describe_message
+from multipaxos.trace.unplain import UsersMessage
 
 PRE_VOTING = "tests.strategies.pre_vote:PreVoting"
 UPDATE = Update(request_id=RequestID("c", 7), command=("SET", "x"), since=1)
@@ -104,7 +105,7 @@ def test_every_allowed_type_is_sent_traced_and_shown(hint: Any, value: Any, show
     traced = json.loads(json.dumps(plain(message)))
 
     assert envelopes.decode_envelope(text, (type(message),)) == carry(message)
-    assert parse_message(traced)
+    assert parse_message(traced) == UsersMessage("Note", {"item": traced["item"]})
     assert describe_message(traced) == f"Note  item {shown}"
 
 

@@ -19,10 +19,11 @@ from multipaxos.machines.state_machine import Change, Command, State, StateMachi
 
 class Timer(StrEnum):
     """
-    The timers. Setting one that runs restarts it.
+    A timer, by name. Setting one that runs restarts it.
 
-    Each belongs to one strategy, which has a method ``timeout_NAME``. A strategy of your own may
-    name others: ``Timer("patience")``.
+    A strategy declares a timer by having a method for it: ``Timer("pre vote")`` calls
+    ``timeout_pre_vote``. A new timer needs no member here; the members are those that earlier
+    releases made public.
     """
 
     RETRANSMIT = "retransmit"
@@ -56,7 +57,16 @@ class Timer(StrEnum):
     def _missing_(cls, value: object) -> "Timer":
         timer = str.__new__(cls, value)
         timer._name_ = timer._value_ = str(value)
-        return timer
+        # As with the members, there is one object for each name.
+        return _OTHER_TIMERS.setdefault(str(value), timer)
+
+
+_OTHER_TIMERS: dict[str, Timer] = {}
+
+
+def timer_method(timer: Timer) -> str:
+    """Return the name of the method that is called when *timer* fires."""
+    return f"timeout_{timer.replace(' ', '_').replace('-', '_')}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

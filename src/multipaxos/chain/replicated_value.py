@@ -25,7 +25,7 @@ from composable_paxos import (
     Resolution,
 )
 from multipaxos.chain.catch_up_hooks import CatchUpHooks
-from multipaxos.chain.effects import Applied, Changes, Outbox, Timer
+from multipaxos.chain.effects import Applied, Changes, Outbox, Timer, timer_method
 from multipaxos.chain.events import EventKind, Reason, Refusal, literally
 from multipaxos.chain.joining_hooks import JoiningHooks
 from multipaxos.chain.leader_hooks import LeaderHooks
@@ -110,10 +110,12 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
             self.note_refusal(message, refusal, sender=envelope.sender)
 
     def timeout(self, timer: Timer) -> None:
-        """Handle the end of *timer*: its strategy has a method such as ``timeout_catch_up``."""
-        handle = getattr(self, f"timeout_{timer.replace(' ', '_')}", None)
+        """Pass the end of *timer* to the method of its name, such as ``timeout_catch_up``."""
+        handle = getattr(self, timer_method(timer), None)
         if handle is not None:
             handle()
+        elif timer not in tuple(Timer) and not _has_own_timeout(type(self)):
+            raise StrategyError(f"the timer '{timer}' has no method {timer_method(timer)}")
 
     def take_outbox(self) -> Outbox:
         """
@@ -361,3 +363,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
 
     def instance_began(self, *, learned: Link | None) -> None:
         """Handle the beginning of an instance. Does nothing by default."""
+
+
+def _has_own_timeout(server: type) -> bool:
+    """Tell whether a user's strategy overrides ``timeout``, and so may take any timer."""
+    layers = (layer for layer in server.__mro__ if "timeout" in vars(layer))
+    return any(not layer.__module__.startswith("multipaxos.") for layer in layers)

@@ -63,12 +63,12 @@ class CommandForm:
     The syntax of a command.
 
     *usage* shows its name and arguments: ``CAS key [expected] new``; *returns* and *does* describe
-    it for readers. It takes *arguments_min* to *arguments_max* arguments (None: no limit). A
-    command that *reads* never changes the state. Every *key_step*-th argument from *first_key* to
+    it for readers. It takes *arguments_min* to *arguments_max* arguments (None: no limit). If
+    *reads* is true, it never changes the state. Every *key_step*-th argument from *first_key* to
     *last_key* is a key; a negative *last_key* counts from the end, and a *first_key* of None means
     no keys. Arguments count from 0, not from 1 as in Redis' command table. A command that names
-    keys touches only those. If it *tells time*, its result depends on the time as well as on the
-    state.
+    keys touches only those. If *tells_time* is true, its result depends on the time as well as on
+    the state.
     """
 
     usage: str

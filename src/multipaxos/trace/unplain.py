@@ -50,7 +50,7 @@ def parse_message(message: object) -> Message | ChainMessage:
             return unplain(message, MESSAGES[name])  # type: ignore[no-any-return]
         case {"type": str(name), **named} if name.isidentifier():
             _check_records(named.values())
-            return UsersMessage(name, named)
+            return UsersMessage(name, {str(key): item for key, item in named.items()})
         case _:
             raise ValueError(f"{_shown(message)} is not a message")
 

@@ -85,11 +85,12 @@ def encode_envelope(envelope: Envelope) -> bytes:
         "receiver": envelope.receiver,
         "decided": envelope.decided_by,
     }
-    message, kind = envelope.message, type(envelope.message)
+    message = envelope.message
     if isinstance(message, paxos.Message):
         return encode(_paxos_to_wire(message, head), _decoder(()))
     if isinstance(message, messages.Answered | messages.WhereAreYou | messages.IAmAt):
         return encode(_chain_to_wire(message, head), _decoder(()))
+    kind: type = type(message)
     if _built_in().get(kind.__name__) is not kind and (fault := fault_in_message(message)):
         raise MalformedDatagramError(fault)
     derived = format_of(kind)
