@@ -81,12 +81,12 @@ def test_a_member_that_lost_its_memory_is_named_in_its_new_life() -> None:
     ],
     ids=["late", "no member", "no birth", "no name", "too long"],
 )
-def test_who_is_not_expected_so_is_not_named(words: tuple[str, ...]) -> None:
+def test_an_unexpected_server_is_not_admitted(words: tuple[str, ...]) -> None:
     """A late or repeated wish changes nothing."""
     assert do(CHARTER, *words) == (CHARTER, False)
 
 
-def test_whom_it_replaces_a_new_member_ousts_when_it_comes() -> None:
+def test_a_new_member_replaces_the_old_one_when_it_is_admitted() -> None:
     """So there are never fewer members than before."""
     expected = done(CHARTER, "MEMBERS", "REPLACE", "0", "B", "D", PEER, CLIENT)
     there = done(expected, "NAME", "D", "birth-of-D", "", number=6)
@@ -137,7 +137,7 @@ def test_a_rule_is_set() -> None:
         ((), "syntax error"),
     ],
 )
-def test_what_cannot_be_done_changes_nothing(words: tuple[str, ...], why: str) -> None:
+def test_an_invalid_change_leaves_the_charter_unchanged(words: tuple[str, ...], why: str) -> None:
     """The result says why."""
     assert why in why_not(CHARTER, *words)
 
@@ -149,14 +149,14 @@ def test_a_chain_never_goes_back_to_an_earlier_version() -> None:
     assert "never goes back" in why_not(second, "RULES", "SET", "5", "machine_version", "1")
 
 
-def test_two_members_have_no_address_in_common() -> None:
+def test_two_members_cannot_share_an_address() -> None:
     """One of them would get the other's messages."""
     assert "address of another member" in why_not(
         add_d(), "MEMBERS", "ADD", "5", "E", PEER, "10.0.0.5:7001"
     )
 
 
-def test_there_are_so_many_members_at_most() -> None:
+def test_the_number_of_members_is_limited() -> None:
     """Votes of more servers would take longer, and protect no better."""
     charter = CHARTER
     for number in range(len(CHARTER.members), MEMBERS_MAX):
@@ -167,14 +167,14 @@ def test_there_are_so_many_members_at_most() -> None:
     assert "at most 9 members" in why_not(charter, *words)
 
 
-def test_somebody_must_be_left_to_vote() -> None:
+def test_the_last_voter_cannot_be_removed() -> None:
     """Who is expected does not count."""
     alone = Charter(members=(Member(uid="A", birth="a"), Member(uid="B")), rules=RULES, since=0)
 
     assert "A is the last member" in why_not(alone, "MEMBERS", "REMOVE", "0", "A")
 
 
-def test_sizes_must_suit_the_members_that_are_expected() -> None:
+def test_quorum_sizes_must_suit_the_expected_members() -> None:
     """Else the newcomer could never be named."""
     sized = done(CHARTER, "RULES", "SET", "0", "accept_size", "2")
     sized = done(sized, "RULES", "SET", "5", "promise_size", "2", number=6)
@@ -197,13 +197,13 @@ def test_a_chain_of_an_older_version_learns_its_members_once() -> None:
     assert (again, second) == (begun, False)
 
 
-def test_before_that_nothing_can_be_changed() -> None:
+def test_a_chain_without_a_charter_refuses_changes() -> None:
     """The reason says what is to be done."""
     assert "start all servers with this version" in why_not(None, "MEMBERS", "REMOVE", "0", "B")
 
 
 @pytest.mark.parametrize("words", [("BEGIN",), ("BEGIN", "A:"), ("BEGIN", "x=1", "A:a")])
-def test_a_beginning_without_members_is_none(words: tuple[str, ...]) -> None:
+def test_a_first_charter_needs_members(words: tuple[str, ...]) -> None:
     """Somebody must vote."""
     assert why_not(None, *words).startswith("ERR ")
 
@@ -226,7 +226,7 @@ def update(number: int, *command: str, client: str = "operator", since: int = 1)
     return Update(request_id=request(number, client), command=command, since=since)
 
 
-def test_a_change_is_an_update_like_others() -> None:
+def test_a_change_of_members_is_an_ordinary_update() -> None:
     """It is applied once, and its result is remembered."""
     before = Snapshot(charter=CHARTER)
     command: Command = ("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "B")
@@ -268,7 +268,7 @@ def test_the_chain_remembers_as_many_clients_as_its_rule_says() -> None:
     assert third.snapshot.forgotten_before == 3
 
 
-def test_a_master_that_is_removed_is_master_no_more() -> None:
+def test_a_removed_master_stops_being_master() -> None:
     """The next link may be anybody's."""
     master = NewMaster(uid="B", lease_seconds=1.0, bid="b")
     before = Snapshot(charter=CHARTER, master=master)
@@ -292,7 +292,7 @@ def test_a_master_that_is_removed_is_master_no_more() -> None:
     assert gone.snapshot.master is None
 
 
-def test_a_server_says_how_it_is_named() -> None:
+def test_the_name_command_admits_its_server() -> None:
     """The command that it sends is the one that names it."""
     after, result = amend(CHARTER, 5, name_command("B", "second", "birth-of-B"))
 

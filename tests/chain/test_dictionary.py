@@ -107,7 +107,7 @@ def test_a_command_without_the_right_form_is_refused(command: str, fault: str) -
     assert MACHINE.refusal(tuple(command.split())) == fault
 
 
-def test_a_text_is_measured_and_cut_in_bytes() -> None:
+def test_string_lengths_and_ranges_count_bytes() -> None:
     """Whatever its characters are; and two halves of one make a whole again."""
     half, other_half = map(text_of, (b"\xc3", b"\xa9"))
     state, _ = MACHINE.apply(Map(), ("SET", "k", half))
@@ -120,7 +120,7 @@ def test_a_text_is_measured_and_cut_in_bytes() -> None:
     assert MACHINE.apply(state, ("SETRANGE", "k", "1", half))[0]["k"] == text_of(b"\xc3\xc3")
 
 
-def test_the_first_version_appends_as_it_did() -> None:
+def test_append_in_version_1_keeps_its_old_behaviour() -> None:
     """Servers of the first release, which may be beside this one, make no whole of halves."""
     halves = text_of(b"\xc3") + text_of(b"\xa9")
 
@@ -129,7 +129,7 @@ def test_the_first_version_appends_as_it_did() -> None:
     assert state["k"] == halves
 
 
-def test_no_append_makes_a_text_longer_than_it_may_be() -> None:
+def test_append_refuses_to_exceed_the_size_limit() -> None:
     """What is appended may be short; it is the whole text that has to fit a message."""
     state: Map[str, str] = Map()
     append = MACHINE.bounded(("APPEND", "k", "x" * 40), 100)
@@ -149,7 +149,7 @@ def test_no_append_makes_a_text_longer_than_it_may_be() -> None:
 @given(
     held=generators.texts, suffix=st.text(alphabet='x"\\\n\x01\x7fé😀'), spare=st.integers(-9, 9)
 )
-def test_a_text_is_measured_as_it_travels(held: str, suffix: str, spare: int) -> None:
+def test_the_size_limit_counts_the_encoded_text(held: str, suffix: str, spare: int) -> None:
     """The bound is the same one that a value has when it is set: its bytes as JSON."""
     size = value_bytes(held + suffix)
     state, result = MACHINE.apply(texts(k=held), ("APPEND", "k", suffix, str(size + spare)))
@@ -167,12 +167,12 @@ def test_a_text_is_measured_as_it_travels(held: str, suffix: str, spare: int) ->
         ("SET k v", "SET k v"),
     ],
 )
-def test_a_bound_of_its_own_can_only_be_lower(command: str, bounded: str) -> None:
+def test_a_client_can_only_lower_the_size_limit(command: str, bounded: str) -> None:
     """Who appends may say how long the text may become, but not that it may be too long."""
     assert MACHINE.bounded(tuple(command.split()), 100) == tuple(bounded.split())
 
 
-def test_an_append_without_a_bound_does_what_it_did() -> None:
+def test_append_without_a_limit_keeps_its_old_behaviour() -> None:
     """A chain that was begun before there were bounds comes to the same state as ever."""
     assert MACHINE.apply(texts(k="v"), ("APPEND", "k", "w")) == (texts(k="vw"), 2)
     assert MACHINE.apply(texts(k="v"), ("APPEND", "k", "w", "x")) == (texts(k="v"), NO_INTEGER)
@@ -220,7 +220,7 @@ def test_a_pattern_finds_the_keys_that_it_would_find_in_redis(
 
 @pytest.mark.uncounted
 @given(st.text(alphabet=r"ab*?[]^-\!", max_size=8), st.text(alphabet="ab*[]^-\\", max_size=6))
-def test_any_text_is_a_pattern(pattern: str, key: str) -> None:
+def test_any_text_is_a_valid_pattern(pattern: str, key: str) -> None:
     """No pattern is an error: Redis knows none either."""
     _, found = MACHINE.apply(Map({key: "v"}), ("KEYS", pattern))
 
@@ -288,7 +288,7 @@ def test_no_command_changes_the_state_it_is_given() -> None:
     assert state == texts(a="1", b="2")
 
 
-def test_reads_are_told_from_writes() -> None:
+def test_is_read_distinguishes_reads_from_writes() -> None:
     """What reads may be answered by a master alone; what writes never."""
     reads = {name for name in MACHINE.forms if MACHINE.is_read((name,))}
 
@@ -299,7 +299,7 @@ def test_reads_are_told_from_writes() -> None:
     }
 
 
-def test_its_summary_counts_the_keys() -> None:
+def test_the_summary_counts_the_keys() -> None:
     """A status shows no whole dictionary."""
     assert MACHINE.summary(texts(a="1")) == "1 key"
     assert MACHINE.summary(MACHINE.initial()) == "0 keys"

@@ -82,7 +82,7 @@ def test_a_state_that_is_not_kept_by_key_counts_as_a_whole(one: State, other: St
     assert len(digests) == 2
 
 
-def test_entries_that_are_no_texts_are_written_down() -> None:
+def test_the_digest_covers_entries_that_are_not_strings() -> None:
     """A machine of somebody's own may keep anything by key."""
     commands = [("SET", "a", "x")]
 

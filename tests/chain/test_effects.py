@@ -52,7 +52,7 @@ def test_nothing_is_saved_at_a_start_from_the_disk() -> None:
     assert Hand().start() == Outbox()
 
 
-def test_a_promise_is_saved_with_the_event_that_gives_it() -> None:
+def test_a_promise_is_saved_in_the_event_that_makes_it() -> None:
     """The reply and the state that it reveals leave in one outbox."""
     outbox = Hand().receive(Prepare(proposal_id=ProposalID(2, "B")))
 
@@ -70,7 +70,7 @@ def test_a_server_without_memory_saves_its_birth_before_it_tells_anybody() -> No
     assert hand.write("x").save is None
 
 
-def test_a_server_that_comes_back_with_its_birth_alone_has_no_memory() -> None:
+def test_a_state_with_only_a_birth_counts_as_memoryless() -> None:
     """It has not voted, so it takes nothing for granted; but it is the same life."""
     first = Hand(memoryless=True)
     again = Hand(state=first.state)
@@ -112,7 +112,7 @@ def test_a_server_resumes_where_it_was() -> None:
 # ----------------------------------------------------------------------------------------- messages
 
 
-def test_messages_to_others_carry_where_they_come_from() -> None:
+def test_an_envelope_names_its_sender_and_link() -> None:
     """The envelope names cluster, chain, link, sender and receiver."""
     hand = Hand(state=stored(instance=4))
 
@@ -130,7 +130,7 @@ def test_messages_to_others_carry_where_they_come_from() -> None:
     )
 
 
-def test_a_message_to_oneself_never_travels() -> None:
+def test_a_message_to_oneself_stays_off_the_network() -> None:
     """A server hears itself at once: its own vote is saved with what it tells the others."""
     hand = Hand()
 
@@ -155,7 +155,7 @@ def test_a_message_to_oneself_about_a_closed_link_is_dropped() -> None:
     assert sent(outbox) == []
 
 
-def test_an_outbox_is_taken_once() -> None:
+def test_taking_the_outbox_empties_it() -> None:
     """Its effects are forgotten: they happen once."""
     hand = Hand(state=stored(votes_from=0))
     hand.receive(Prepare(proposal_id=ProposalID(2, "B")))
@@ -204,7 +204,7 @@ def test_a_client_is_answered_once_for_each_time_it_asked() -> None:
     assert hand.value.take_outbox().answers == ()
 
 
-def test_a_halt_comes_with_its_sentence() -> None:
+def test_a_halt_carries_its_reason() -> None:
     """The driver stops the server and says why."""
     hand = Hand()
 
@@ -213,7 +213,7 @@ def test_a_halt_comes_with_its_sentence() -> None:
     assert hand.value.take_outbox().halt == "Move the file away."
 
 
-def test_every_note_names_its_link() -> None:
+def test_every_trace_event_names_its_link() -> None:
     """A viewer knows which link a fact is about."""
     hand = Hand(state=stored(instance=4))
 
@@ -224,7 +224,7 @@ def test_every_note_names_its_link() -> None:
     )
 
 
-def test_a_refusal_is_told_with_message_and_sender() -> None:
+def test_a_refusal_event_names_the_message_and_its_sender() -> None:
     """A viewer sees which message of whom was refused, and why."""
     message = Prepare(proposal_id=ProposalID(1, "C"))
 
@@ -241,7 +241,7 @@ def test_a_refusal_is_told_with_message_and_sender() -> None:
     }
 
 
-def test_where_nobody_watches_nothing_is_noted() -> None:
+def test_an_unwatched_server_records_no_events() -> None:
     """Notes are for the trace and the metrics; nothing else depends on them."""
     machine = FirstRegister()
     watched, unwatched = Hand(machine=machine), Hand(machine=machine)

@@ -66,13 +66,13 @@ def test_messages_of_another_chain_are_refused_and_their_sender_is_told() -> Non
     assert outbox.save is None
 
 
-def test_the_news_of_another_chain_is_not_answered_with_the_same_news() -> None:
+def test_other_chain_is_not_answered_with_other_chain() -> None:
     """Two servers of two chains would tell each other for ever."""
     assert Hand().receive(OtherChain(), chain_id="chain-2") == Outbox()
 
 
 @pytest.mark.parametrize("own", [None, FOUNDING])
-def test_an_unnamed_chain_is_no_other_chain(own: object) -> None:
+def test_an_empty_chain_id_matches_any_chain(own: object) -> None:
     """Before link 0 is known, nobody can say that the chains differ."""
     hand = Hand(state=stored(founding=FOUNDING if own else None, instance=0))
 
@@ -116,7 +116,7 @@ def test_a_server_without_memory_votes_on_link_0() -> None:
 
 @pytest.mark.parametrize("message", [WhereAreYou(birth="b"), I_AM_AT], ids=type)
 @pytest.mark.parametrize("memoryless", [True, False])
-def test_questions_of_servers_without_memory_pass_every_check(
+def test_where_are_you_and_its_reply_pass_every_check(
     message: ChainMessage, memoryless: bool
 ) -> None:
     """They come before the asker knows of any chain. The passive server has nothing to say."""
@@ -129,7 +129,7 @@ def test_questions_of_servers_without_memory_pass_every_check(
 @pytest.mark.parametrize(
     "message", [m for m in ADDRESSED_TO_A_MEMORY if type(m) in SHARED and type(m) is not Forward]
 )
-def test_the_passive_server_leaves_these_to_strategies(message: ChainMessage) -> None:
+def test_the_passive_server_ignores_messages_for_strategies(message: ChainMessage) -> None:
     """Each is a hook: here it does nothing."""
     assert Hand().receive(message) == Outbox()
 
@@ -184,7 +184,7 @@ def test_a_late_acceptance_does_not_count_for_another_link() -> None:
     assert hand.state.instance == 1
 
 
-def test_the_passive_server_knows_nothing_of_others() -> None:
+def test_the_joining_hooks_do_nothing_by_default() -> None:
     """Neither their votes nor where they are; strategies do."""
     value = Hand().value
 

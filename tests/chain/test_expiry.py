@@ -145,7 +145,7 @@ def test_a_command_does_what_redis_does(
         (f"EVALSHA {EXTEND} 1 k v 9223372036854775807 0", "ERR syntax error"),
     ],
 )
-def test_nonsense_is_refused_in_redis_words(command: str, fault: str) -> None:
+def test_invalid_arguments_get_the_errors_of_redis(command: str, fault: str) -> None:
     """Before it is proposed."""
     assert Dictionary().refusal(tuple(command.split())) == fault
 
@@ -163,7 +163,7 @@ def test_nonsense_is_refused_in_redis_words(command: str, fault: str) -> None:
         ("SET EXAT 15", "SET EXAT 15"),
     ],
 )
-def test_moments_become_spans_at_the_server_that_is_asked(command: str, dated: str) -> None:
+def test_the_receiving_server_turns_absolute_times_into_durations(command: str, dated: str) -> None:
     """The chain knows no time of day: servers may differ in that, and people set it."""
     assert with_duration(Dictionary().dated(tuple(command.split()), 5000)) == tuple(dated.split())
 
@@ -232,7 +232,7 @@ def test_version_2_refuses_what_version_3_added(kind: str, command: str) -> None
     assert machine.of_version(2).refusal(words) is not None
 
 
-def test_whoever_watches_is_told_texts() -> None:
+def test_watchers_get_values_without_their_expiry_times() -> None:
     """And that a key is gone once a link removes it."""
     machine = Dictionary().at(NOW)
     for before, command, told in (
@@ -245,7 +245,7 @@ def test_whoever_watches_is_told_texts() -> None:
         assert machine.changes(Map(before), after, words) == told
 
 
-def test_the_text_without_a_key_can_end_as_well() -> None:
+def test_the_value_without_a_key_can_expire() -> None:
     """It is that of the empty key."""
     machine = find_machine("register").at(NOW)
 
@@ -256,7 +256,7 @@ def test_the_text_without_a_key_can_end_as_well() -> None:
     assert list(machine.ends(state)) == [(NOW + 10 * SECOND, "")]
 
 
-def test_a_machine_without_time_is_the_same_at_any() -> None:
+def test_a_machine_that_keeps_no_time_ignores_it() -> None:
     """Nothing ends there, and no command needs the time of day."""
     machine = find_machine("dictionary").of_version(1)
 
@@ -265,7 +265,7 @@ def test_a_machine_without_time_is_the_same_at_any() -> None:
     assert machine.dated(("GET", "a"), 5) == ("GET", "a")
 
 
-def test_the_register_dates_and_bounds_as_the_dictionary_does() -> None:
+def test_the_register_applies_expiry_and_size_limits_like_the_dictionary() -> None:
     """What names a key is done by that."""
     machine = Register()
 

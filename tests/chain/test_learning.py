@@ -48,7 +48,7 @@ def test_a_quorum_of_acceptances_closes_the_link() -> None:
     assert outbox.save.state.acceptor == AcceptorState()
 
 
-def test_a_resolution_is_told_with_its_quorum() -> None:
+def test_the_resolved_event_lists_the_quorum() -> None:
     """A viewer can draw which acceptors decided what, under which number."""
     (event,) = events(Hand().decide(VALUE), EventKind.RESOLVED)
 
@@ -114,7 +114,7 @@ def test_votes_belong_to_one_instance() -> None:
     assert hand.state.acceptor == AcceptorState(promised_id=B2)
 
 
-def test_clients_beyond_the_settings_bound_are_forgotten() -> None:
+def test_clients_beyond_sessions_max_are_forgotten() -> None:
     """The chain remembers *sessions_max* clients, as the settings say."""
     hand = Hand(settings=Settings(sessions_max=2))
 
@@ -132,7 +132,7 @@ def caught_up(hand: Hand, instance: int, snapshot: Snapshot) -> Outbox:
     return hand.value.take_outbox()
 
 
-def test_a_catch_up_takes_over_everything() -> None:
+def test_a_catch_up_replaces_the_whole_state() -> None:
     """Instance, value, sessions, master and chain come as one, with a fresh vote."""
     hand = Hand(state=stored(founding=None, instance=0))
     hand.receive(Prepare(proposal_id=B2))
@@ -168,7 +168,7 @@ def test_clients_whose_updates_are_in_the_skipped_links_are_answered() -> None:
     assert list(hand.value.queue) == [request(1, "three")]
 
 
-def test_what_is_not_in_the_skipped_links_is_proposed_next() -> None:
+def test_updates_missing_from_the_skipped_links_are_proposed_next() -> None:
     """A catch-up drops no client's update."""
     hand = Hand()
     hand.write("x")
@@ -178,7 +178,7 @@ def test_what_is_not_in_the_skipped_links_is_proposed_next() -> None:
     assert hand.value.paxos.wish == link_of(write("x"))
 
 
-def test_reads_go_on_waiting_through_a_catch_up() -> None:
+def test_reads_stay_queued_through_a_catch_up() -> None:
     """Their result is in no session, even where a write of that number is."""
     hand = Hand()
     hand.submit(request(1, "one"), ("GET",))
@@ -200,7 +200,7 @@ def test_a_chain_never_goes_back(instance: int) -> None:
         hand.value.install(instance, FOUNDING, Snapshot())
 
 
-def test_a_founding_that_is_no_first_news_leaves_the_rest_alone() -> None:
+def test_only_a_founding_link_names_the_chain() -> None:
     """A link is told from link 0 by its kind only: no other kind names the chain."""
     hand = Hand()
 

@@ -75,7 +75,7 @@ def test_a_new_master_is_named_and_the_value_stays() -> None:
     assert outcomes == ()
 
 
-def test_the_newest_new_master_counts() -> None:
+def test_the_latest_master_link_wins() -> None:
     """A renewal or another election replaces the master that was named before."""
     newer = NewMaster(uid="C", lease_seconds=3.0, bid="b")
 
@@ -90,7 +90,7 @@ def test_other_links_change_nothing(link: Link) -> None:
     assert applied(before, 3, link) == (before, ())
 
 
-def test_links_that_are_replayed_make_the_same_but_for_the_reads() -> None:
+def test_replaying_links_gives_the_same_state() -> None:
     """Nobody waits for the results of these any more."""
     links: tuple[Link, ...] = (link_of(write("x")), MASTER_B, link_of(read(), write("y", 2)))
 
@@ -117,7 +117,7 @@ def test_a_request_that_two_links_hold_is_applied_once() -> None:
     assert outcomes == ((request(client="one"), Chosen(link=1, result=True)),)
 
 
-def test_a_request_that_stands_twice_in_a_link_is_applied_once() -> None:
+def test_a_request_that_appears_twice_in_a_link_is_applied_once() -> None:
     """Two copies of one request in one link count as one."""
     snapshot, outcomes = applied(
         Snapshot(),
@@ -181,7 +181,7 @@ def test_snapshots_are_never_changed_in_place() -> None:
 # --------------------------------------------------------------------------------------- forgetting
 
 
-def test_the_client_that_used_the_chain_longest_ago_is_forgotten() -> None:
+def test_the_least_recently_used_session_is_evicted() -> None:
     """Of more clients than *sessions_max* the chain remembers those that wrote last."""
     snapshot = after(
         link_of(write("1", 1, "one")),
@@ -195,7 +195,7 @@ def test_the_client_that_used_the_chain_longest_ago_is_forgotten() -> None:
     assert snapshot.forgotten_before == 3
 
 
-def test_nobody_is_forgotten_while_there_is_room() -> None:
+def test_no_session_is_evicted_below_the_limit() -> None:
     """As many clients as *sessions_max* are all remembered."""
     snapshot = after(link_of(write("1", 1, "one")), link_of(write("2", 1, "two")), sessions_max=2)
 
@@ -234,7 +234,7 @@ def test_a_request_that_is_newer_than_all_that_was_forgotten_is_applied() -> Non
     assert snapshot.value == "3"
 
 
-def test_what_was_forgotten_never_becomes_less() -> None:
+def test_forgotten_before_never_decreases() -> None:
     """Later forgetting moves the mark up only."""
     before = Snapshot(
         sessions={"old": Session(sequence=1, link=2, result=True)}, forgotten_before=9
@@ -253,7 +253,7 @@ def so_far(snapshot: Snapshot, update: Update) -> Outcome | None:
     return outcome_so_far(update, snapshot.sessions, snapshot.forgotten_before)
 
 
-def test_what_is_not_in_the_chain_has_no_outcome() -> None:
+def test_a_request_that_is_not_in_the_chain_has_no_outcome() -> None:
     """A client that was never seen, or a request after its newest one."""
     snapshot = after(link_of(write("x", 1)))
 
@@ -261,7 +261,7 @@ def test_what_is_not_in_the_chain_has_no_outcome() -> None:
     assert so_far(snapshot, write("y", 2)) is None
 
 
-def test_what_is_in_the_chain_has_its_first_outcome() -> None:
+def test_a_request_in_the_chain_keeps_its_first_outcome() -> None:
     """The newest request of a client is answered from memory."""
     snapshot = after(link_of(write("x", 1)), Nothing())
 
@@ -271,7 +271,7 @@ def test_what_is_in_the_chain_has_its_first_outcome() -> None:
 # ------------------------------------------------------------------------------------------ changes
 
 
-def test_the_changes_of_a_link_are_told_one_by_one() -> None:
+def test_a_link_reports_each_of_its_changes() -> None:
     """Who watches sees each new value of a link, and none for what changed nothing."""
     link = link_of(
         write("x", client="one"),
@@ -308,7 +308,7 @@ def test_a_large_result_is_not_remembered() -> None:
     assert again.outcomes == ((request(), Chosen(link=1, result=TOO_LARGE)),)
 
 
-def test_a_command_that_means_nothing_here_is_answered_and_changes_nothing() -> None:
+def test_an_unknown_command_is_answered_and_changes_nothing() -> None:
     """A link is chosen for good: no server may stop at it for ever, and all agree on its result."""
     odd = (("SING", "la"), ("SET",), ("CAS", "a", "b", "c"))
     link = link_of(
@@ -339,7 +339,7 @@ class Listing(Register):
 
 
 @pytest.mark.parametrize("length, remembered", [(500, ("x",) * 500), (600, TOO_LARGE)])
-def test_a_list_is_as_large_as_what_is_in_it(length: int, remembered: Result) -> None:
+def test_the_size_of_a_list_result_is_that_of_its_items(length: int, remembered: Result) -> None:
     """A result of many small parts is not small."""
     update = Update(request_id=request(), command=("LIST", str(length)), since=0)
 
@@ -372,7 +372,7 @@ def test_the_results_of_a_pipeline_are_remembered_together() -> None:
         (None, 100, TOO_LARGE),
     ],
 )
-def test_a_long_result_in_a_pipeline_costs_the_others_nothing(
+def test_a_long_result_in_a_pipeline_does_not_displace_the_others(
     charter: Charter | None, others: int, remembered: Result
 ) -> None:
     """Who shares a request loses only what is long; a chain of the first release forgets all."""

@@ -55,7 +55,7 @@ def pipeline(*commands: Command, reads: bool = False) -> Command:
         [("GET", str(n)) for n in range(500)],
     ],
 )
-def test_what_is_packed_can_be_unpacked(commands: Sequence[Command]) -> None:
+def test_unpack_reverses_pack(commands: Sequence[Command]) -> None:
     """Whatever words there are in it, numbers and names of commands among them."""
     packed = pack(commands, reads=False)
 
@@ -76,7 +76,7 @@ def test_what_is_packed_can_be_unpacked(commands: Sequence[Command]) -> None:
         ("PIPELINE",),
     ],
 )
-def test_what_is_no_pipeline_fails_and_changes_nothing(command: Command) -> None:
+def test_a_malformed_pipeline_fails_and_changes_nothing(command: Command) -> None:
     """A server of another version may have proposed it: it must not stop anybody."""
     state = Map({"a": "1"})
 
@@ -85,7 +85,7 @@ def test_what_is_no_pipeline_fails_and_changes_nothing(command: Command) -> None
     assert commands_of(command) in ((command,), ())
 
 
-def test_commands_are_done_one_after_the_other() -> None:
+def test_commands_are_applied_in_order() -> None:
     """Each sees what those before it did; the result holds theirs, in order."""
     command = pipeline(
         ("SET", "a", "1"), ("INCR", "a"), ("GET", "a"), ("SET", "b", "x"), ("DEL", "a", "c")
@@ -97,7 +97,7 @@ def test_commands_are_done_one_after_the_other() -> None:
     assert result == (True, 2, "2", True, 1)
 
 
-def test_one_that_fails_keeps_no_other_from_being_done() -> None:
+def test_a_failing_command_does_not_stop_the_others() -> None:
     """As if each had come alone."""
     command = pipeline(("SET", "a", "x"), ("INCR", "a"), ("FLY",), ("SET",), ("SET", "a", "y"))
 
@@ -108,7 +108,7 @@ def test_one_that_fails_keeps_no_other_from_being_done() -> None:
     assert [type(each) for each in result] == [bool, Failure, Failure, Failure, bool]
 
 
-def test_a_pipeline_in_a_pipeline_is_no_command() -> None:
+def test_a_nested_pipeline_is_refused() -> None:
     """They do not nest: what a link may cost would know no bound."""
     inside = pipeline(("SET", "a", "1"))
 
@@ -119,7 +119,7 @@ def test_a_pipeline_in_a_pipeline_is_no_command() -> None:
     assert isinstance(result[0], Failure)
 
 
-def test_reads_are_a_read_and_change_nothing() -> None:
+def test_a_pipeline_of_reads_is_a_read() -> None:
     """What is no read among them is not done, and none of them is: somebody lied."""
     state = Map({"a": "1"})
     reads = pipeline(("GET", "a"), ("GET", "b"), reads=True)
@@ -154,7 +154,7 @@ def test_each_command_of_a_pipeline_has_changes_of_its_own() -> None:
     assert changes_of(twice, state, Dictionary()) == (("a", "2"), ("a", "3"))
 
 
-def test_single_commands_are_those_of_the_machine() -> None:
+def test_single_commands_go_straight_to_the_machine() -> None:
     """Nothing is different for them."""
     machine = Pipelining(Register())
     plain = Register()
@@ -202,7 +202,7 @@ def test_results_of_a_pipeline_can_be_read_back_however_deep_they_are() -> None:
     assert result_from_plain(result_to_plain(result)) == result
 
 
-def test_the_keys_of_many_commands_are_those_of_all_in_their_pipelines() -> None:
+def test_keys_of_all_includes_the_keys_inside_pipelines() -> None:
     """Whoever saves what changed looks for all of them at once."""
     machine = Pipelining(Dictionary())
     pipeline = pack([("SET", "a", "1"), ("DEL", "b", "c")], reads=False)
@@ -213,14 +213,14 @@ def test_the_keys_of_many_commands_are_those_of_all_in_their_pipelines() -> None
     assert StateMachine.keys_of_all(machine, commands) == ("a", "b", "c", "d", "e")
 
 
-def test_a_command_gets_the_bound_of_its_machine() -> None:
+def test_each_command_gets_the_size_limit_of_its_machine() -> None:
     """Before it is packed."""
     append = ("APPEND", "k", "v")
 
     assert DICTIONARY.bounded(append, 7) == Dictionary().bounded(append, 7) == (*append, "7")
 
 
-def test_a_transaction_is_done_if_nothing_changed() -> None:
+def test_a_transaction_runs_if_the_watched_keys_are_unchanged() -> None:
     """All of it, or nothing."""
     machine = Pipelining(Dictionary())
     transaction = pack_transaction({"a": "1", "b": None}, [("INCR", "a"), ("GET", "a")])
@@ -234,7 +234,7 @@ def test_a_transaction_is_done_if_nothing_changed() -> None:
     assert machine.keys(clearing) == ()
 
 
-def test_each_command_of_a_transaction_is_made_ready() -> None:
+def test_each_command_of_a_transaction_gets_its_time_and_size_limit() -> None:
     """With its bound, and with a span of time where it names a moment."""
     machine = Pipelining(Dictionary())
     asked = pack_transaction({"a": "1"}, [("APPEND", "a", "x"), ("EXPIREAT", "a", "9")])
@@ -277,7 +277,7 @@ def test_different_results_have_different_fingerprints() -> None:
     assert len({*map(fingerprint, [*results, Failure(""), Failure("1")])}) == len(results) + 2
 
 
-def test_too_much_is_not_fingerprinted() -> None:
+def test_an_oversized_value_is_not_fingerprinted() -> None:
     """The server would do nothing else for too long."""
     state = Map({"a": "x" * 2**20})
 
@@ -303,7 +303,7 @@ def test_a_malformed_transaction_is_refused(command: Command) -> None:
     assert machine.refusal(command) is not None
 
 
-def test_the_first_release_knows_no_bound_of_append() -> None:
+def test_the_first_release_does_not_limit_append() -> None:
     """Its servers would refuse what ours do, in a pipeline as well."""
     bound: Command = ("APPEND", "k", "v", "100")
     others: list[Command] = [("SET", "k", "v"), ("GET", "k")]

@@ -59,7 +59,7 @@ def test_an_update_waits_for_its_link() -> None:
     assert hand.value.paxos.wish == link_of(write("x"))
 
 
-def test_what_nobody_waits_for_any_more_is_not_proposed() -> None:
+def test_a_withdrawn_update_is_not_proposed() -> None:
     """But for the link in progress: that may be chosen, and is fought for until it is decided."""
     hand = Hand()
     hand.write("x", client="one")
@@ -73,7 +73,7 @@ def test_what_nobody_waits_for_any_more_is_not_proposed() -> None:
     assert hand.value.paxos.wish is None
 
 
-def test_an_update_says_where_the_chain_was_when_it_came_in() -> None:
+def test_an_update_records_the_link_at_its_arrival() -> None:
     """That is how the chain can tell later that it cannot be in an earlier link."""
     hand = Hand(state=stored(instance=7))
 
@@ -92,7 +92,7 @@ def test_a_request_that_is_in_the_chain_is_answered_at_once() -> None:
     assert hand.value.queue == {}
 
 
-def test_a_request_that_a_later_one_has_overtaken_is_answered_unknown() -> None:
+def test_a_superseded_request_has_an_unknown_outcome() -> None:
     """The chain does not remember whether it holds it: nobody promises anything."""
     hand = Hand(state=stored(instance=5, snapshot=IN_LINK_4))
 
@@ -102,7 +102,7 @@ def test_a_request_that_a_later_one_has_overtaken_is_answered_unknown() -> None:
     assert hand.value.queue == {}
 
 
-def test_a_server_says_that_it_did_not_propose_what_the_chain_may_have_forgotten() -> None:
+def test_a_request_too_old_to_check_is_not_proposed() -> None:
     """A client that asked nobody before then knows that its request is not done."""
     hand = Hand(state=stored(instance=9, snapshot=Snapshot(forgotten_before=8)))
 
@@ -112,7 +112,7 @@ def test_a_server_says_that_it_did_not_propose_what_the_chain_may_have_forgotten
     assert hand.value.queue == {}
 
 
-def test_what_waited_when_the_chain_forgot_it_may_have_been_done() -> None:
+def test_a_queued_request_that_is_forgotten_has_an_unknown_outcome() -> None:
     """Another server may have proposed it meanwhile: here that is not known."""
     hand = Hand()
     hand.write("x")
@@ -122,7 +122,7 @@ def test_what_waited_when_the_chain_forgot_it_may_have_been_done() -> None:
     assert outcomes(hand.value.take_outbox()) == [FORGOTTEN]
 
 
-def test_a_read_is_never_answered_from_memory() -> None:
+def test_a_repeated_read_is_not_answered_from_its_session() -> None:
     """The chain does not remember reads: whatever their number, they go into the next link."""
     hand = Hand(state=stored(instance=5, snapshot=IN_LINK_4))
 
@@ -143,7 +143,7 @@ def test_the_oldest_update_comes_first() -> None:
     assert hand.value.paxos.wish == link_of(write("y", client="two"))
 
 
-def test_an_update_whose_link_was_taken_goes_into_the_next() -> None:
+def test_an_update_that_lost_its_link_goes_into_the_next() -> None:
     """Another's value is chosen: ours is not lost, and its client goes on waiting."""
     hand = Hand()
     hand.write("mine", client="one")
@@ -167,7 +167,7 @@ def test_a_server_with_a_full_queue_says_that_it_is_busy() -> None:
     assert request(client="three") not in hand.value.queue
 
 
-def test_a_retry_of_what_waits_already_finds_room_in_a_full_queue() -> None:
+def test_a_retry_of_a_queued_update_fits_a_full_queue() -> None:
     """It waits already: it takes no more room, and refusing it would be a lie."""
     hand = Hand(settings=Settings(queue_max=1))
     hand.write("1", client="one")
@@ -177,7 +177,7 @@ def test_a_retry_of_what_waits_already_finds_room_in_a_full_queue() -> None:
     assert outcomes(outbox) == []
 
 
-def test_room_is_made_by_each_link() -> None:
+def test_each_link_makes_room_in_the_queue() -> None:
     """What is in the chain waits no more."""
     hand = Hand(settings=Settings(queue_max=1))
     hand.write("1", client="one")
@@ -188,7 +188,7 @@ def test_room_is_made_by_each_link() -> None:
     assert list(hand.value.queue) == [request(client="two")]
 
 
-def test_an_update_of_another_servers_client_is_queued_like_an_own_one() -> None:
+def test_a_forwarded_update_is_queued_like_a_local_one() -> None:
     """It is proposed here; the answer is the other server's affair."""
     hand = Hand()
 
@@ -239,7 +239,7 @@ def test_a_read_under_a_lease_is_answered_when_it_is_released() -> None:
     assert outcomes(outbox) == [Chosen(link=4, result="x")]
 
 
-def test_a_read_of_another_servers_client_is_answered_there() -> None:
+def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
     """The result travels back to where the client waits."""
     local_read = LocalRead(
         update=read(),
@@ -253,7 +253,7 @@ def test_a_read_of_another_servers_client_is_answered_there() -> None:
     assert sent(outbox) == [("C", Answered(request_id=read().request_id, link=4, result="x"))]
 
 
-def test_only_a_result_travels_back() -> None:
+def test_only_a_chosen_outcome_is_sent_back() -> None:
     """What is not chosen is no answer to a read."""
     local_read = LocalRead(
         update=read(),
@@ -265,7 +265,7 @@ def test_only_a_result_travels_back() -> None:
     assert Hand().release(local_read) == Outbox()
 
 
-def test_a_read_whose_lease_ended_is_taken_anew() -> None:
+def test_a_read_whose_lease_ended_is_queued_again() -> None:
     """Its value cannot be vouched for: it goes through the chain."""
     hand = Hand()
 
@@ -295,7 +295,7 @@ def test_a_round_goes_from_promises_to_a_link() -> None:
     assert outcomes(resolved) == [Chosen(link=1, result=True)]
 
 
-def test_promises_that_are_no_quorum_yet_change_nothing() -> None:
+def test_promises_short_of_a_quorum_change_nothing() -> None:
     """In a cluster of five, the own promise and one more are not enough."""
     hand = Hand(servers="ABCDE")
     hand.write("x")
@@ -346,7 +346,7 @@ def test_nothing_is_proposed_without_memory() -> None:
     assert list(hand.value.queue) == [request()]
 
 
-def test_what_waited_for_memory_is_proposed_when_it_is_there() -> None:
+def test_queued_updates_are_proposed_once_the_server_has_joined() -> None:
     """Joining takes up what came in before."""
     hand = Hand()
     hand.value.take_update(write("x"), origin="A")
@@ -356,7 +356,7 @@ def test_what_waited_for_memory_is_proposed_when_it_is_there() -> None:
     assert isinstance(hand.value.paxos.wish, Updates)
 
 
-def test_what_waited_for_a_foreign_lease_is_proposed_when_that_ends() -> None:
+def test_queued_updates_are_proposed_when_a_foreign_lease_ends() -> None:
     """The hook by which a strategy tells that rivals need not be respected any more."""
     hand = Hand()
     hand.value.queue[request()] = write("x")
@@ -366,7 +366,7 @@ def test_what_waited_for_a_foreign_lease_is_proposed_when_that_ends() -> None:
     assert hand.value.paxos.wish == link_of(write("x"))
 
 
-def test_nothing_is_proposed_on_links_that_are_sat_out() -> None:
+def test_nothing_is_proposed_below_votes_from() -> None:
     """Numbers used there before may be forgotten; the update waits for a link with a vote."""
     hand = Hand(state=stored(votes_from=2))
     hand.write("x", client="one")
@@ -379,7 +379,7 @@ def test_nothing_is_proposed_on_links_that_are_sat_out() -> None:
     assert hand.value.paxos.wish == link_of(write("x", client="one"))
 
 
-def test_the_first_wish_of_an_instance_stays() -> None:
+def test_the_proposed_value_stays_for_the_whole_instance() -> None:
     """A second update does not change what a round may have promised to stand for."""
     hand = Hand()
 
@@ -400,6 +400,6 @@ def test_a_command_is_proposed_as_the_client_gave_it() -> None:
 
 
 @pytest.mark.parametrize("timer", list(Timer))
-def test_the_passive_server_knows_no_timers(timer: Timer) -> None:
+def test_the_passive_server_ignores_built_in_timers(timer: Timer) -> None:
     """Time is the strategies' concern."""
     assert Hand().timeout(timer) == Outbox()

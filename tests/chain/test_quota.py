@@ -77,7 +77,7 @@ def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> No
     ["GET k", "DEL k", "FLUSHALL", "SET k 34 EX 5", "INCR k", "EXPIREAT k 9 NOW 1", "SET big x"],
 )
 @pytest.mark.parametrize("state", [FULL, FULL.set("more", "x" * MIB)], ids=["at", "above"])
-def test_what_does_not_grow_the_state_goes_on(command: str, state: State) -> None:
+def test_commands_that_do_not_grow_the_state_still_run(command: str, state: State) -> None:
     """Also in a chain that had more data before it got its quota."""
     words = tuple(command.split())
     effect, result = apply(state, words)
@@ -109,7 +109,7 @@ def test_a_transaction_is_refused_as_a_whole() -> None:
 
 
 @pytest.mark.parametrize("words", [("SETRANGE", "2000000", "x"), ("INCRBYFLOAT", "1e4900")])
-def test_a_transaction_that_would_build_far_too_much_is_not_tried(words: Command) -> None:
+def test_a_transaction_far_beyond_the_quota_is_not_attempted(words: Command) -> None:
     """These would take 40 GB and 100 MB."""
     commands = [(words[0], str(number), *words[1:]) for number in range(20_000)]
 
@@ -138,9 +138,7 @@ commands = st.one_of(
     st.sampled_from(["dictionary", "register"]),
     st.lists(st.lists(commands, min_size=1, max_size=3), max_size=6),
 )
-def test_the_size_does_not_depend_on_the_way_to_a_state(
-    kind: str, pipelines: list[list[Command]]
-) -> None:
+def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Command]]) -> None:
     """A server that has just loaded it refuses the same writes as one that applied all links."""
     machine = find_machine(kind)
     state = machine.initial()
@@ -167,7 +165,7 @@ class Log(StateMachine):
         return (*state, Map({"text": command[1], "seen": None})), True
 
 
-def test_a_machine_of_ones_own_has_a_quota_too() -> None:
+def test_a_custom_machine_has_a_quota_too() -> None:
     """Its whole state is measured."""
     machine, add = Pipelining(Log()), ("ADD", "x" * (MIB // 2))
 

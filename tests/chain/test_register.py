@@ -41,7 +41,7 @@ def applied(machine: StateMachine, commands: list[Command]) -> list[object]:
 
 
 @given(st.lists(st.one_of(BARE, KEYED)))
-def test_it_is_a_register_beside_a_dictionary(commands: list[Command]) -> None:
+def test_the_register_also_holds_values_by_key(commands: list[Command]) -> None:
     """No command with a key has to do with the text without one."""
     by_key = [command for command in commands if len(MACHINE.keys(command)[0])]
     bare = [command for command in commands if command not in by_key]
@@ -57,7 +57,7 @@ def test_it_is_a_register_beside_a_dictionary(commands: list[Command]) -> None:
 
 
 @given(st.lists(st.one_of(BARE, KEYED)))
-def test_commands_that_came_together_do_what_each_does(commands: list[Command]) -> None:
+def test_apply_all_equals_applying_each_command(commands: list[Command]) -> None:
     """A pipeline has a quicker way, to the same state."""
     state, results = MACHINE.initial(), []
     for command in commands:
@@ -67,7 +67,7 @@ def test_commands_that_came_together_do_what_each_does(commands: list[Command]) 
     assert MACHINE.apply_all(MACHINE.initial(), commands) == (state, tuple(results))
 
 
-def test_one_text_alone_is_kept_as_ever() -> None:
+def test_a_lone_value_is_stored_as_a_plain_string() -> None:
     """A state file shows it as it is; only keys make a map of it."""
     one, _ = MACHINE.apply(None, ("SET", "hello"))
     two, _ = MACHINE.apply(one, ("SET", "greeting", "hi"))
@@ -92,7 +92,7 @@ def test_a_command_without_the_right_form_is_refused(command: Command, fault: st
     assert MACHINE.refusal(command) == fault
 
 
-def test_who_watches_is_told_of_both() -> None:
+def test_watchers_see_changes_with_and_without_a_key() -> None:
     """A change of the text without a key names none."""
     for before, command, changes in (
         (None, ("SET", "x"), ((None, "x"),)),
@@ -115,7 +115,7 @@ def _updates(*commands: Command) -> list[Update]:
     "machine, before, keyed",
     [(Register(), "hello", ("SET", "a", "1")), (Dictionary(), Map(b="2"), ("SETNX", "a", "1"))],
 )
-def test_an_old_chain_changes_over_when_it_learns_its_members(
+def test_an_old_chain_upgrades_its_machine_with_its_first_charter(
     machine: StateMachine, before: object, keyed: Command
 ) -> None:
     """By then all servers are of this release, and until then none does what others cannot."""
@@ -135,7 +135,7 @@ def test_an_old_chain_changes_over_when_it_learns_its_members(
     assert MACHINE.apply(hand.value.snapshot.value, ("GET", "a"))[1] == "1"
 
 
-def test_a_machine_made_of_a_built_in_one_has_versions_of_its_own() -> None:
+def test_a_subclass_of_a_built_in_machine_has_its_own_versions() -> None:
     """Its chain began with the first, which does its own commands."""
 
     class Mine(Dictionary):
@@ -146,7 +146,7 @@ def test_a_machine_made_of_a_built_in_one_has_versions_of_its_own() -> None:
     assert Mine.earlier is None
 
 
-def test_the_first_dictionary_knows_only_what_it_did() -> None:
+def test_dictionary_version_1_knows_only_its_own_commands() -> None:
     """A server of the first release would not understand the rest."""
     first = Dictionary().of_version(1)
 

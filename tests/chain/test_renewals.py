@@ -31,14 +31,14 @@ def test_a_lease_and_its_renewals_become_one_link() -> None:
     ],
     ids=["another master", "another lease", "a gap", "a gap before several", "no lease"],
 )
-def test_what_is_no_renewal_stays(after: DecidedLink) -> None:
+def test_links_other_than_renewals_are_not_merged(after: DecidedLink) -> None:
     """It says something that the link before does not."""
     assert join_all([lease(3), after]) == [lease(3), after]
     assert join_all([after, lease(after.number + 2)]) == [after, lease(after.number + 2)]
 
 
 @pytest.mark.parametrize("bid", ["4f1c88aa01d2e6b7", "renewals:", "renewals:x", None])
-def test_a_bid_that_a_server_drew_stands_for_itself(bid: str | None) -> None:
+def test_an_ordinary_bid_counts_no_renewals(bid: str | None) -> None:
     """As what has none, and what nobody writes."""
     assert renewals_in(bid) == 0
 

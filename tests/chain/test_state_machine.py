@@ -43,7 +43,7 @@ class Divider(StateMachine):
         return quotient, quotient
 
 
-def test_what_a_machine_has_no_answer_to_is_a_failure_on_every_server() -> None:
+def test_an_exception_in_apply_becomes_a_failure_result() -> None:
     """A chosen command cannot be taken back; a server that stopped at it would stop for ever."""
     state, result = apply_safely(GuardedMachine(Divider()), 100, ("BY", "0"))
 
@@ -52,7 +52,7 @@ def test_what_a_machine_has_no_answer_to_is_a_failure_on_every_server() -> None:
 
 
 @pytest.mark.parametrize("error", [MemoryError, RecursionError])
-def test_what_depends_on_the_server_is_no_result(
+def test_a_memory_error_stops_the_server_instead_of_becoming_a_result(
     error: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Servers must not disagree on a result because one of them lacks memory: that one stops."""
@@ -73,7 +73,7 @@ def test_a_machine_without_keys_changes_as_a_whole() -> None:
 @pytest.mark.parametrize(
     "state, summary", [(None, None), ("x", "x"), (7, "7"), (("a", "b"), "('a', 'b')")]
 )
-def test_a_state_can_be_shown_in_short(state: State, summary: str | None) -> None:
+def test_a_state_has_a_short_summary(state: State, summary: str | None) -> None:
     """For a table of servers."""
     assert Divider().summary(state) == summary
 
@@ -105,7 +105,7 @@ def test_a_form_says_which_arguments_are_keys(form: CommandForm, keys: tuple[str
         (("a", None, (1, Failure("E"))), ["a", None, [1, {"error": "E"}]]),
     ],
 )
-def test_a_result_comes_back_from_json(result: Result, plain: Any) -> None:
+def test_a_result_round_trips_through_json(result: Result, plain: Any) -> None:
     """Each kind keeps its kind: OK as a text is not OK as a success."""
     assert result_to_plain(result) == plain
     assert result_from_plain(plain) == result
@@ -115,13 +115,13 @@ NO_RESULTS: tuple[object, ...] = (1.5, {}, {"error": 7}, {"error": "x", "more": 
 
 
 @pytest.mark.parametrize("plain", NO_RESULTS)
-def test_anything_else_is_no_result(plain: object) -> None:
+def test_other_json_values_are_not_valid_results(plain: object) -> None:
     """It is refused with a sentence."""
     with pytest.raises(ValueError, match="is not a valid result"):
         result_from_plain(plain)
 
 
-def test_a_state_comes_back_from_json() -> None:
+def test_a_state_round_trips_through_json() -> None:
     """Lists and objects become what cannot be changed in place."""
     plain = {"a": [1, {"b": None}], "c": "x"}
 
@@ -184,7 +184,7 @@ for _ in range(70):
         *("\ud800", Map({"\ud800": 1}), Map({1: 2}), Map({"a": [1]}), (1, {2}), DEEP_TUPLE),
     ],
 )
-def test_a_state_that_cannot_be_kept_changes_nothing(
+def test_an_unstorable_state_changes_nothing(
     state: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It could be neither saved nor sent; a server that tried would stop, and so would all."""
@@ -196,7 +196,7 @@ def test_a_state_that_cannot_be_kept_changes_nothing(
 @pytest.mark.parametrize(
     "state", [None, True, 2**63 - 1, -(2**63), 1.5, "x", (1, ("y",)), Map({"a": Map({"b": ()})})]
 )
-def test_a_state_that_can_be_kept_is_taken(state: object, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_storable_state_is_accepted(state: object, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that JSON can write."""
     monkeypatch.setattr(Returning, "state", state)
 
@@ -213,7 +213,7 @@ def test_a_state_that_can_be_kept_is_taken(state: object, monkeypatch: pytest.Mo
         (None, ("BY", "1")),
     ],
 )
-def test_a_machine_may_bound_what_a_command_makes(
+def test_a_machine_may_limit_the_size_that_a_command_produces(
     answer: object, proposed: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It adds to the command how large a value may become; what is no command is not proposed."""
@@ -226,7 +226,7 @@ def test_a_machine_may_bound_what_a_command_makes(
 @pytest.mark.parametrize(
     "result", [1.5, [1.5], {"a": 1}, b"x", 2**63, "\ud800", Failure("\ud800"), (1, {2}), DEEP_TUPLE]
 )
-def test_a_result_that_cannot_be_told_changes_nothing(
+def test_an_unsendable_result_changes_nothing(
     result: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its client is told an error, on every server the same."""
@@ -249,7 +249,7 @@ class Colour(StrEnum):
 
 
 @pytest.mark.parametrize("state", [Named(1), Colour.RED, (Named(1),)])
-def test_what_would_come_back_as_something_else_is_not_kept(
+def test_a_state_that_would_not_round_trip_is_refused(
     state: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A server that was restarted would differ from the others."""
@@ -274,7 +274,7 @@ class Failing(Divider):
         raise LookupError
 
 
-def test_a_machine_that_fails_at_other_questions_stops_nobody() -> None:
+def test_an_exception_in_another_method_does_not_stop_the_server() -> None:
     """Each has an answer that is good enough."""
     guarded = GuardedMachine(Failing())
 
@@ -288,7 +288,7 @@ def test_a_machine_that_fails_at_other_questions_stops_nobody() -> None:
 
 
 @pytest.mark.parametrize("changes", [7, [1], [("k",)], [(1, 2)], [("k", {1})], [("\ud800", 1)]])
-def test_changes_that_make_no_sense_are_told_as_one(
+def test_invalid_changes_are_reported_as_one_whole_change(
     changes: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Who watches is told the state as a whole."""
@@ -312,7 +312,7 @@ def test_a_guarded_machine_does_what_the_machine_does() -> None:
 
 
 @pytest.mark.parametrize("error", [MemoryError, RecursionError])
-def test_what_depends_on_the_server_is_no_answer_either(
+def test_a_memory_error_in_another_method_also_stops_the_server(
     error: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It stops that server, and no other."""
@@ -326,7 +326,7 @@ def test_what_depends_on_the_server_is_no_answer_either(
         GuardedMachine(Divider()).summary(1)
 
 
-def test_a_first_state_that_cannot_be_kept_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unstorable_initial_state_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Before anything runs."""
     monkeypatch.setattr(Divider, "initial", lambda _: {1})
 
@@ -361,7 +361,7 @@ class Shelves(StateMachine):
     ],
     ids=str,
 )
-def test_a_keyed_machine_that_changes_what_was_not_named_changes_nothing(
+def test_a_keyed_machine_may_not_change_other_keys(
     after: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A storage would not save it; a server that was restarted would differ from the others."""
@@ -377,7 +377,7 @@ def test_a_keyed_machine_that_changes_what_was_not_named_changes_nothing(
 @pytest.mark.parametrize(
     "after", [Map({"a": "1", "b": 1}), Map({"a": "1", "b": 1, "k": "v"}), Map({"b": 1, "a": "1"})]
 )
-def test_a_keyed_machine_that_changes_what_was_named_is_in_order(
+def test_a_keyed_machine_may_change_the_keys_it_names(
     after: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether it changes the state that it was given, or makes one anew."""
@@ -405,7 +405,7 @@ def test_the_first_state_of_a_keyed_machine_is_a_map(monkeypatch: pytest.MonkeyP
         *((Map({"a": 1}), Map({"a": 1.0})), (Map({"a": 1}), Map({"b": 1})), ((1,), (1, 2))),
     ],
 )
-def test_states_that_are_written_differently_are_not_the_same(one: State, other: State) -> None:
+def test_states_with_different_encodings_differ(one: State, other: State) -> None:
     """Though Python takes many of them for equal."""
     assert not is_same(one, other)
     assert is_same(one, one)
@@ -416,7 +416,7 @@ def test_states_that_are_written_differently_are_not_the_same(one: State, other:
     "make",
     [lambda: "ab" * 9, lambda: (1, "a" * 9), lambda: Map({"a": (0.5,)}), lambda: int("9" * 9)],
 )
-def test_states_that_are_written_alike_are_the_same(make: Callable[[], State]) -> None:
+def test_states_with_equal_encodings_are_the_same(make: Callable[[], State]) -> None:
     """Wherever they lie in memory."""
     assert is_same(make(), make())
 
@@ -445,7 +445,7 @@ class Unpaired(Divider):
 
 
 @pytest.mark.parametrize("returned", [None, "ab", (1,), (1, 2, 3), [1, 2], SystemExit])
-def test_what_is_no_pair_changes_nothing(returned: object, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_apply_must_return_a_pair(returned: object, monkeypatch: pytest.MonkeyPatch) -> None:
     """Not even a text of two letters, which Python would take apart."""
     monkeypatch.setattr(Unpaired, "returned", returned)
 

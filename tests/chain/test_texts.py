@@ -18,7 +18,7 @@ DATA = st.one_of(st.binary(), st.lists(PIECES).map(b"".join))
 @given(DATA)
 @example("\U0010ff80".encode())
 @example(b"\xed\xa0\x80")
-def test_no_bytes_are_lost(data: bytes) -> None:
+def test_any_bytes_round_trip_through_text(data: bytes) -> None:
     """Nor on any of the ways on which texts travel and are kept."""
     text = text_of(data)
 
@@ -29,14 +29,14 @@ def test_no_bytes_are_lost(data: bytes) -> None:
 
 
 @given(DATA, DATA)
-def test_different_bytes_are_different_texts(one: bytes, other: bytes) -> None:
+def test_different_bytes_give_different_texts(one: bytes, other: bytes) -> None:
     """So whoever compares texts compares what was sent."""
     assert (text_of(one) == text_of(other)) is (one == other)
 
 
 @given(st.text())
 @pytest.mark.uncounted
-def test_text_stands_for_itself(text: str) -> None:
+def test_valid_utf_8_is_unchanged(text: str) -> None:
     """All but the 128 characters that nobody uses."""
     plain = "".join(character for character in text if character < "\U0010ff80")
 
@@ -44,7 +44,7 @@ def test_text_stands_for_itself(text: str) -> None:
 
 
 @given(DATA)
-def test_python_has_them_as_it_has_file_names(data: bytes) -> None:
+def test_undecodable_bytes_round_trip_as_surrogates(data: bytes) -> None:
     """What cannot be decoded is a lone surrogate, and comes back."""
     given_text = data.decode(errors="surrogateescape")
 

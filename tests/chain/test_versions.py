@@ -74,7 +74,7 @@ def server(machine: StateMachine) -> Hand:
 SWITCH = update(1, "MULTIPAXOS", "RULES", "SET", "0", "machine_version", "2")
 
 
-def test_all_servers_change_over_at_the_same_link() -> None:
+def test_all_servers_switch_versions_at_the_same_link() -> None:
     """Until then a program with both versions goes by the first."""
     hand = server(CounterByTen())
 
@@ -88,7 +88,7 @@ def test_all_servers_change_over_at_the_same_link() -> None:
     assert hand.value.machine.version == 2
 
 
-def test_replay_goes_by_the_version_in_force() -> None:
+def test_replay_uses_the_version_in_force() -> None:
     """A read that only the next version knows is a failed write until then, and has a session."""
 
     class Peeking(CounterByTen):
@@ -123,7 +123,7 @@ def test_a_program_without_the_version_in_force_does_not_start() -> None:
         server(OnlyTheNewest())
 
 
-def test_a_chain_of_an_older_version_goes_by_the_first() -> None:
+def test_a_chain_without_rules_uses_version_1() -> None:
     """There were no others then."""
     hand = Hand(
         state=stored(founding=FOUNDING, snapshot=Snapshot(value=3)),
@@ -149,7 +149,7 @@ class Broken(CounterByTen):
         return {state}
 
 
-def test_an_upgraded_state_must_be_one() -> None:
+def test_an_upgraded_state_must_be_valid() -> None:
     """It is saved and sent like any other."""
     with pytest.raises(ValueError, match="the upgraded state of a counter cannot be saved"):
         GuardedMachine(Broken()).upgraded(3)

@@ -47,7 +47,7 @@ def test_an_acceptance_goes_to_all_learners() -> None:
 @pytest.mark.parametrize(
     "message", [Prepare(proposal_id=B2), Accept(proposal_id=B2, value=VALUE)], ids=type
 )
-def test_what_is_below_the_promise_is_refused_aloud(message: Prepare | Accept) -> None:
+def test_a_proposal_below_the_promise_gets_a_nack(message: Prepare | Accept) -> None:
     """The proposer is told what was promised instead, and the trace too."""
     hand = Hand()
     hand.receive(Prepare(proposal_id=C2), sender="C")
@@ -65,7 +65,7 @@ def test_what_is_below_the_promise_is_refused_aloud(message: Prepare | Accept) -
 @pytest.mark.parametrize(
     "message", [Prepare(proposal_id=B2), Accept(proposal_id=B2, value=VALUE)], ids=type
 )
-def test_a_server_that_sits_a_link_out_votes_on_nothing(message: Prepare | Accept) -> None:
+def test_a_server_does_not_vote_below_votes_from(message: Prepare | Accept) -> None:
     """It may have forgotten a vote there: it neither answers nor changes, and tells the trace."""
     hand = Hand(state=stored(votes_from=2))
 
@@ -76,14 +76,14 @@ def test_a_server_that_sits_a_link_out_votes_on_nothing(message: Prepare | Accep
     assert refusals(outbox) == ["no votes below link 2: some may have been forgotten"]
 
 
-def test_a_server_votes_from_the_first_link_on_that_it_need_not_sit_out() -> None:
+def test_a_server_votes_from_votes_from_on() -> None:
     """On the link *votes_from* itself it votes."""
     hand = Hand(state=stored(votes_from=2, instance=2))
 
     assert [type(m) for _, m in sent(hand.receive(Prepare(proposal_id=B2)))] == [Promise]
 
 
-def test_a_server_that_sits_a_link_out_learns_it() -> None:
+def test_a_server_learns_links_that_it_may_not_vote_on() -> None:
     """To count the others' acceptances is no vote."""
     hand = Hand(state=stored(votes_from=3))
 

@@ -57,14 +57,14 @@ def read(command: Command, order: ScanOrder | None = None) -> Result:
     ],
     ids=str,
 )
-def test_a_read_in_steps_finds_what_it_finds_in_one_go(command: Command) -> None:
+def test_a_stepwise_read_equals_a_read_at_once(command: Command) -> None:
     """Cursors, order, and keys whose time is over included."""
     assert is_walk(DICTIONARY, command)
 
     assert read(command) == DICTIONARY.at(NOW).apply(STATE, command)[1]
 
 
-def test_a_scan_finds_all_that_was_there_throughout() -> None:
+def test_a_scan_finds_every_key_that_existed_throughout() -> None:
     """Keys come and go between its parts, and the order is made while that happens."""
     first, *others = KEYS[:10]
     order = ScanOrder(STATE.delete(first))
@@ -88,7 +88,7 @@ def test_a_scan_finds_all_that_was_there_throughout() -> None:
     )
 
 
-def test_an_order_is_outgrown() -> None:
+def test_a_scan_order_is_rebuilt_when_the_state_outgrows_it() -> None:
     """It is not kept up for ever: what came and went would stay in it."""
     order = ScanOrder(Map())
     order.add(KEYS[:KEYS_TOGETHER])
@@ -99,7 +99,7 @@ def test_an_order_is_outgrown() -> None:
     assert order.is_outgrown
 
 
-def test_what_cannot_be_read_is_an_error() -> None:
+def test_an_invalid_stepwise_read_returns_an_error() -> None:
     """As it is in one go: a chain may keep an older version of the dictionary."""
     older = DICTIONARY.of_version(1)
     steps = walk(older, Map(), ("RANDOMKEY",), time=0, order=ScanOrder(Map()))
@@ -110,12 +110,12 @@ def test_what_cannot_be_read_is_an_error() -> None:
 @pytest.mark.parametrize(
     "command", [("GET", "KEYS"), ("DBSIZE",), ("SET", "a", "SCAN"), ("READS", "1", "DBSIZE")]
 )
-def test_other_commands_are_done_in_one_go(command: Command) -> None:
+def test_other_commands_run_in_one_step(command: Command) -> None:
     """They look at the keys that they name."""
     assert not is_walk(DICTIONARY, command)
 
 
-def test_commands_of_other_machines_are_their_own() -> None:
+def test_commands_of_custom_machines_are_not_split_into_steps() -> None:
     """A register knows no keys."""
     assert not is_walk(find_machine("register"), ("KEYS", "*"))
 

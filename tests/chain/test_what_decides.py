@@ -46,7 +46,7 @@ def snapshot_with(settings: Settings) -> Snapshot:
     return hand.value.snapshot
 
 
-def test_no_setting_of_a_server_decides() -> None:
+def test_no_server_setting_affects_the_state() -> None:
     """Two servers that are configured differently in everything have the same state."""
     usual, strange = snapshot_with(Settings()), snapshot_with(other_than(Settings()))
 
@@ -74,9 +74,7 @@ def test_no_setting_of_a_server_decides() -> None:
         (charter, "MEMBERS_MAX", 9),
     ],
 )
-def test_the_programs_own_numbers_belong_to_its_version(
-    module: object, name: str, value: int
-) -> None:
+def test_constants_that_affect_the_state_are_pinned(module: object, name: str, value: int) -> None:
     """
     Servers are started anew one by one: with another number, they would differ meanwhile.
 

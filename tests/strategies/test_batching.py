@@ -30,7 +30,7 @@ def batch_of(hand: Hand) -> Updates:
     return wish
 
 
-def test_all_that_waits_shares_the_next_link() -> None:
+def test_all_queued_updates_go_into_the_next_link() -> None:
     """The oldest first: whoever asked earlier is not applied later."""
     hand = waiting("a", "b", "c")
 
@@ -39,7 +39,7 @@ def test_all_that_waits_shares_the_next_link() -> None:
     assert batch == link_of(*(write(v, client=f"client-{n}") for n, v in enumerate("abc")))
 
 
-def test_a_lone_update_waits_for_nobody() -> None:
+def test_a_lone_update_is_proposed_at_once() -> None:
     """Where nothing is under way, what comes in is proposed at once, alone."""
     hand = Hand(BATCHING)
     hand.start()
@@ -49,14 +49,14 @@ def test_a_lone_update_waits_for_nobody() -> None:
     assert hand.value.paxos.wish == link_of(write("x"))
 
 
-def test_a_link_under_way_takes_nobody_in() -> None:
+def test_a_link_in_flight_takes_no_more_updates() -> None:
     """Its value may be accepted somewhere: a number stands for one value."""
     hand = waiting("a")
 
     assert hand.value.paxos.wish == link_of(write("first", client="first"))
 
 
-def test_what_came_in_together_shares_a_link() -> None:
+def test_updates_that_arrive_together_share_a_link() -> None:
     """Also where nothing was under way."""
     hand = Hand(BATCHING)
     hand.start()
@@ -91,7 +91,7 @@ def test_short_updates_are_bounded_as_well() -> None:
     assert [update.request_id for update in batch.updates] == queued[: len(batch.updates)]
 
 
-def test_a_link_has_a_bound_of_characters() -> None:
+def test_a_link_is_limited_in_characters() -> None:
     """So that a request to accept mostly is one datagram."""
     third = "x" * (DATAGRAM_CHARACTERS // 3)
     hand = waiting(third, third, third, third)
@@ -99,7 +99,7 @@ def test_a_link_has_a_bound_of_characters() -> None:
     assert len(batch_of(hand).updates) == 2
 
 
-def test_a_value_beyond_the_bound_goes_alone() -> None:
+def test_an_oversized_update_gets_its_own_link() -> None:
     """It must get through; whoever waits behind it comes next."""
     hand = waiting("x" * (DATAGRAM_CHARACTERS + 1), "small")
 

@@ -97,7 +97,7 @@ def test_all_servers_begin_with_the_backup_of_one(uid: str, strategies: tuple[st
         assert replica.chain_id.startswith("old.")
 
 
-def test_two_servers_with_backups_found_nothing() -> None:
+def test_two_servers_with_backups_found_no_chain() -> None:
     """Which of them counts, nobody could say; each waits, and tells why."""
     cluster = new_cluster({"A": backup_of("one"), "C": backup_of("other")})
     cluster.start()
@@ -109,7 +109,7 @@ def test_two_servers_with_backups_found_nothing() -> None:
     assert "founds no chain, for C was given a backup, too: leave one of them" in told
 
 
-def test_a_backup_harms_no_cluster_that_has_a_chain() -> None:
+def test_a_backup_does_not_replace_an_existing_chain() -> None:
     """Whoever lost its state and is given a backup stops, and says what to do."""
     cluster = new_cluster({})
     cluster.start()
@@ -132,7 +132,7 @@ def test_a_backup_harms_no_cluster_that_has_a_chain() -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_crashes_and_losses_on_the_way_leave_one_beginning(seed: int) -> None:
+def test_crashes_and_message_loss_during_a_restore_leave_one_chain(seed: int) -> None:
     """The founder dies at any time, and messages are lost: all have its backup in the end."""
     weather = Weather(loss=0.2, duplication=0.1)
     cluster = new_cluster({"B": backup_of("old")}, seed=seed, weather=weather)
@@ -187,7 +187,7 @@ def test_a_founder_with_a_backup_votes_for_no_other() -> None:
     assert refusals(outbox) == ["this server founds the chain, with its backup"]
 
 
-def test_no_chain_begins_with_a_backup_beside_an_older_version() -> None:
+def test_a_restore_waits_for_servers_of_an_older_version() -> None:
     """It would take link 0 for a beginning without data."""
     hand = founder()
     hand.timeout(Timer.GRACE)

@@ -90,7 +90,7 @@ def test_the_proposer_counts_its_own_acceptance_and_tells_nobody() -> None:
 
 
 @pytest.mark.parametrize("message", [GREETING, Prepare(proposal_id=B3)])
-def test_who_accepted_what_was_decided_learns_it_from_the_number(message: Sync | Prepare) -> None:
+def test_an_acceptor_learns_the_link_from_the_deciding_number(message: Sync | Prepare) -> None:
     """Any message about the next link will do; then it is taken for itself."""
     hand = server()
     hand.write("x", client="x")
@@ -119,7 +119,7 @@ def test_one_message_decides_a_link_and_asks_for_the_next() -> None:
 
 
 @pytest.mark.parametrize("decided_by", [A3, B3, None])
-def test_who_accepted_something_else_asks(decided_by: ProposalID | None) -> None:
+def test_an_acceptor_of_another_proposal_asks_for_the_link(decided_by: ProposalID | None) -> None:
     """The number means nothing to it, and what it accepted itself may be something else."""
     hand = server()
     hand.receive(Accept(proposal_id=LOWEST_B, value=X))
@@ -130,7 +130,7 @@ def test_who_accepted_something_else_asks(decided_by: ProposalID | None) -> None
     assert sent(outbox) == [("B", GREETING)]
 
 
-def test_who_accepted_nothing_asks() -> None:
+def test_a_server_without_an_acceptance_asks_for_the_link() -> None:
     """The request was lost on its way."""
     hand = server()
 
@@ -141,7 +141,7 @@ def test_who_accepted_nothing_asks() -> None:
 
 
 @pytest.mark.parametrize("instance", [1, 3])
-def test_a_hint_is_about_the_one_link_before_its_message(instance: int) -> None:
+def test_a_hint_covers_only_the_previous_link(instance: int) -> None:
     """Numbers begin anew in each link: the same one stands for something else there."""
     hand = server()
     hand.receive(Accept(proposal_id=LOWEST_B, value=X))
@@ -191,7 +191,7 @@ def greetings(outbox: Outbox) -> list[tuple[str, ProposalID | None]]:
     ]
 
 
-def test_the_others_are_told_after_a_moment_if_nothing_else_tells_them() -> None:
+def test_the_decision_is_announced_after_tell_seconds() -> None:
     """A millisecond later most often there is a next request, and no message is spent."""
     hand, outbox = decided()
 
@@ -203,7 +203,7 @@ def test_the_others_are_told_after_a_moment_if_nothing_else_tells_them() -> None
     assert hand.timeout(Timer.TELL) == Outbox()
 
 
-def test_the_next_request_tells_them_instead() -> None:
+def test_the_next_accept_announces_the_decision() -> None:
     """What waited for the moment waits no more."""
     hand, _ = decided()
     hand.write("y", client="other")
@@ -218,7 +218,7 @@ def test_the_next_request_tells_them_instead() -> None:
     assert hand.timeout(Timer.TELL) == Outbox()
 
 
-def test_they_are_told_at_once_if_a_client_of_theirs_waits() -> None:
+def test_the_decision_is_announced_at_once_if_a_remote_client_waits() -> None:
     """It is answered by its own server, when that knows."""
     hand = server()
     hand.receive(Forward(updates=(write("x"),)))
@@ -230,7 +230,7 @@ def test_they_are_told_at_once_if_a_client_of_theirs_waits() -> None:
     assert Timer.TELL not in timers(outbox)
 
 
-def test_what_another_server_decided_is_its_to_tell() -> None:
+def test_only_the_proposer_announces_a_decision() -> None:
     """Whoever learns from a hint spreads no news."""
     hand = server()
     hand.receive(Accept(proposal_id=LOWEST_B, value=X))
@@ -241,7 +241,7 @@ def test_what_another_server_decided_is_its_to_tell() -> None:
     assert Timer.TELL not in timers(outbox)
 
 
-def test_a_link_that_was_not_decided_by_votes_seen_here_is_told_by_no_number() -> None:
+def test_a_link_learned_by_catch_up_gives_no_hint() -> None:
     """After a catch-up nobody here knows which proposal it was."""
     hand, _ = decided()
     hand.catch_up(9, hand.value.snapshot)
@@ -251,7 +251,7 @@ def test_a_link_that_was_not_decided_by_votes_seen_here_is_told_by_no_number() -
     assert {envelope.decided_by for envelope in outbox.send} == {None}
 
 
-def test_a_moment_that_a_later_link_has_overtaken_tells_nothing() -> None:
+def test_a_stale_tell_timer_sends_nothing() -> None:
     """The link that it was about is not the newest any more."""
     hand, _ = decided()
     hand.decide(Nothing())
@@ -282,7 +282,7 @@ def test_a_link_takes_a_message_to_each_server_and_one_back(servers: str) -> Non
     assert counted["Accepted"] <= links * peers
 
 
-def test_a_follower_that_lost_the_request_learns_the_link_all_the_same() -> None:
+def test_a_follower_that_missed_the_accept_still_learns_the_link() -> None:
     """It hears of a number that means nothing to it, and asks."""
     cluster, master = running_with_master()
     (behind, _) = others(cluster, master)

@@ -17,7 +17,7 @@ ALL = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
 
 
 @pytest.mark.parametrize("bug", ALL)
-def test_a_bug_tells_its_whole_story(bug: Bug) -> None:
+def test_every_bug_has_a_full_description(bug: Bug) -> None:
     """The mistake, the rule that it breaks, and where one meets it."""
     assert bug.summary.endswith(".")
     assert len(bug.summary) <= 50
@@ -49,7 +49,7 @@ def test_some_engine_finds_each_bug(bug: Bug) -> None:
 
 
 @pytest.mark.parametrize("bug", ALL)
-def test_only_what_is_wrong_differs(bug: Bug) -> None:
+def test_a_bug_changes_only_its_own_part(bug: Bug) -> None:
     """All strategies are there as ever; the bug's mixin comes outermost."""
     names = strategy_names(master=bug.master)
     right, wrong = compose(names), compose_with(names, bug.name)
@@ -61,7 +61,7 @@ def test_only_what_is_wrong_differs(bug: Bug) -> None:
     assert bug.mixin in (None, wrong.__mro__[1])
 
 
-def test_the_quorums_of_a_bug_are_counted_with() -> None:
+def test_the_quorums_of_a_bug_are_used() -> None:
     """They refuse no sizes, as the right ones do."""
     wrong = compose_with(PLAIN, "half-is-enough")
 
@@ -71,7 +71,7 @@ def test_the_quorums_of_a_bug_are_counted_with() -> None:
     assert quorums.have_accepted("CD")
 
 
-def test_an_unknown_bug_is_told_with_those_there_are() -> None:
+def test_an_unknown_bug_is_refused_with_a_list_of_the_known_ones() -> None:
     """A slip of the pen is no correct run."""
     with pytest.raises(UnknownBugError, match="there is no bug called 'own-valeu'; these can be"):
         find_bug("own-valeu")

@@ -36,7 +36,7 @@ def told(hand: Hand) -> tuple[int, int]:
     return hand.value.instance, hand.value.snapshot.digest
 
 
-def test_the_others_are_told_the_digest_now_and_then() -> None:
+def test_a_server_sends_its_digest_periodically() -> None:
     """Only if there is news."""
     hand = server()
 
@@ -48,7 +48,7 @@ def test_the_others_are_told_the_digest_now_and_then() -> None:
     assert timers(first) == timers(second) == {Timer.COMPARE: hand.settings.compare_seconds}
 
 
-def test_equal_digests_are_no_news() -> None:
+def test_equal_digests_cause_nothing() -> None:
     """Nor are those of links that this server does not know, or knows no more."""
     hand = server()
     instance, digest = told(hand)
@@ -58,7 +58,7 @@ def test_equal_digests_are_no_news() -> None:
     assert tell(hand, "B", 0, 7) == Outbox()
 
 
-def test_who_differs_from_one_server_tells_all() -> None:
+def test_a_server_that_differs_from_one_peer_tells_all() -> None:
     """One of the two is wrong; a third one shows which."""
     hand = server()
     instance, _ = told(hand)
@@ -74,7 +74,7 @@ def test_who_differs_from_one_server_tells_all() -> None:
 
 
 @pytest.mark.parametrize("other, halts", [(7, True), (8, False)], ids=["alike", "apart"])
-def test_who_differs_from_a_quorum_stops(other: int, halts: bool) -> None:
+def test_a_server_that_differs_from_a_quorum_halts(other: int, halts: bool) -> None:
     """As long as its members agree with each other."""
     hand = server()
     instance, _ = told(hand)
@@ -87,7 +87,7 @@ def test_who_differs_from_a_quorum_stops(other: int, halts: bool) -> None:
         assert outbox.halt.startswith("The state after link 1 differs from that of B, C, though")
 
 
-def test_after_a_catch_up_the_digests_begin_anew() -> None:
+def test_a_catch_up_resets_the_digests() -> None:
     """Those before it belong to other links."""
     hand = Hand(compose(("comparison", "sync")), state=stored(snapshot=KNOWN))
     hand.decide(link_of(write("x")))

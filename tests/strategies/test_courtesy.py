@@ -43,7 +43,7 @@ def tell(hand: Hand, accepted: Accepted, decided_by: ProposalID | None) -> None:
         (["B"], X, B2),  # a quick one, courteous itself
     ],
 )
-def test_who_speaks_plainly_is_told_of_acceptances(
+def test_a_plain_peer_gets_full_acceptances(
     told: list[str], value: object, decided_by: ProposalID | None
 ) -> None:
     """All others learn from the proposer."""
@@ -59,7 +59,7 @@ def test_who_speaks_plainly_is_told_of_acceptances(
 
 
 @pytest.mark.parametrize("plain", ["C", "BC", "A", "AB"])
-def test_plain_and_quick_servers_get_on(plain: str) -> None:
+def test_plain_and_fast_servers_work_together(plain: str) -> None:
     """A write takes a few round trips, whoever is asked and whoever leads."""
     equipment = {uid: Equipment(PLAIN_MASTER if uid == "A" else PLAIN, Settings()) for uid in plain}
     cluster = SimulatedCluster(replica_class=QUICK, equipment=equipment, founded=True, seed=4)
@@ -78,7 +78,7 @@ def test_plain_and_quick_servers_get_on(plain: str) -> None:
     assert messages(cluster, since=since)["CatchUp"] <= 6
 
 
-def test_quick_servers_count_a_plain_proposers_votes_themselves() -> None:
+def test_fast_servers_count_a_plain_proposers_votes_themselves() -> None:
     """
     It announces no decision, and of five votes its own and one more are too few.
 
@@ -125,7 +125,7 @@ def test_brevity_always_comes_with_courtesy(strategies: tuple[str, ...]) -> None
     assert cluster.run_until(lambda: call.answered, limit_seconds=2.0)
 
 
-def test_nobody_speaks_plainly_by_default() -> None:
+def test_no_peer_counts_as_plain_by_default() -> None:
     """A strategy of your own may ask, also in a server without courtesy."""
     hand = Hand(SpeedHooks)
 

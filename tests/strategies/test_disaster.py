@@ -42,7 +42,7 @@ def go_on_alone(cluster: SimulatedCluster, uid: str, now_microseconds: int = NOW
     driver.run(driver.replica.go_on_alone)
 
 
-def test_survivor_goes_on_with_all_that_it_has(survived: SimulatedCluster) -> None:
+def test_the_survivor_keeps_all_its_data(survived: SimulatedCluster) -> None:
     """What it had accepted stays, link numbers jump forward, and it survives its own restart."""
     survived.run_for(1)
 
@@ -54,7 +54,7 @@ def test_survivor_goes_on_with_all_that_it_has(survived: SimulatedCluster) -> No
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.uncounted
-def test_survivor_goes_on_in_the_midst_of_a_round(seed: int) -> None:
+def test_the_survivor_recovers_in_the_middle_of_a_round(seed: int) -> None:
     """It was, or was not, master, and asks others in vain when it is told that they are gone."""
     cluster = SimulatedCluster("ABC", strategies=strategy_names(master=True), seed=seed)
     cluster.start()
@@ -71,7 +71,7 @@ def test_survivor_goes_on_in_the_midst_of_a_round(seed: int) -> None:
     assert outcome.result == "x"
 
 
-def test_server_of_the_old_chain_stops_with_a_way_to_come_back(survived: SimulatedCluster) -> None:
+def test_a_server_of_the_old_chain_halts_and_says_how_to_rejoin(survived: SimulatedCluster) -> None:
     """Two of them could decide by themselves, and there would be two chains."""
     survived.start("B")
     survived.run_for(5)
@@ -83,7 +83,7 @@ def test_server_of_the_old_chain_stops_with_a_way_to_come_back(survived: Simulat
     assert "multipaxos members add B" in said
 
 
-def test_members_that_were_taken_for_lost_by_mistake_go_on() -> None:
+def test_members_wrongly_declared_lost_keep_their_chain() -> None:
     """A was cut off and told that it is alone; B and C, which decide links, do not stop for it."""
     cluster = SimulatedCluster("ABC")
     cluster.start()
@@ -117,7 +117,7 @@ def test_other_survivors_stop_and_newcomers_find_the_new_chain() -> None:
     assert cluster.servers["B"].replica.chain_id == cluster.servers["A"].replica.chain_id
 
 
-def test_removed_server_leads_no_newcomer_to_what_it_knew() -> None:
+def test_a_removed_server_does_not_give_newcomers_its_stale_chain() -> None:
     """It would keep to an old chain whoever asks it first, after a disaster that it missed."""
     cluster = SimulatedCluster("ABC")
     cluster.start()

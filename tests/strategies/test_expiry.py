@@ -43,7 +43,7 @@ def removals(cluster: SimulatedCluster) -> list[Command]:
 
 
 @pytest.mark.parametrize("master", [False, True])
-def test_keys_are_removed_when_their_time_is_over(master: bool) -> None:
+def test_keys_are_removed_when_they_expire(master: bool) -> None:
     """Once, soon, and together; on all servers, though nobody asks for them."""
     cluster = running(master=master)
     ask(cluster, "A", "SET a 1 PX 2000")
@@ -60,7 +60,7 @@ def test_keys_are_removed_when_their_time_is_over(master: bool) -> None:
     assert sorted(key for command in removals(cluster) for key in command[1:]) == ["a", "b"]
 
 
-def test_links_tell_the_time_while_keys_are_to_end() -> None:
+def test_links_record_the_time_while_keys_can_expire() -> None:
     """Though nobody writes: what has passed since the last link ends with its server."""
     cluster = running()
     ask(cluster, "A", "SET a 1 EX 60")
@@ -78,7 +78,7 @@ def test_links_tell_the_time_while_keys_are_to_end() -> None:
     assert result_of(ask(cluster, "B", "GET a")) is None
 
 
-def test_a_key_that_stays_after_all_is_not_removed() -> None:
+def test_a_key_whose_expiry_was_lifted_is_not_removed() -> None:
     """Or that was deleted, or set anew; and the next end is awaited."""
     cluster = running()
     for command in (
@@ -153,7 +153,7 @@ def test_many_keys_are_removed_some_at_a_time(monkeypatch: pytest.MonkeyPatch) -
     assert list(cluster.servers["A"].replica.snapshot.value) == ["k0"]
 
 
-def test_a_server_that_comes_back_knows_all_ends() -> None:
+def test_a_restarted_server_knows_all_expiry_times() -> None:
     """From its own disk, or from those who help it."""
     cluster = running()
     ask(cluster, "A", "SET a 1 PX 3000")

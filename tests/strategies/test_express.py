@@ -157,7 +157,7 @@ class TwinDriver(Driver):
     ],
     ids=lambda plan: f"{plan.seed}-{plan.faults}",
 )
-def test_a_server_does_the_same_with_the_lane_and_without(plan: RunPlan) -> None:
+def test_the_fast_path_behaves_like_the_strategies(plan: RunPlan) -> None:
     """After each event of a random run: what it sends, saves and answers, and all it knows."""
     TwinDriver.taken.clear()
 
@@ -167,7 +167,7 @@ def test_a_server_does_the_same_with_the_lane_and_without(plan: RunPlan) -> None
     assert TwinDriver.taken["receive, short"] > (0 if plan.faults == "cruel" else 20)
 
 
-def test_a_master_that_nobody_watches_tells_nothing_of_its_steps() -> None:
+def test_an_unwatched_master_records_no_events() -> None:
     """It proposes, counts and answers all the same, and saves each link if it may keep none."""
     cluster, master = running_with_master()
     cluster.run_for(0.1)
@@ -214,7 +214,7 @@ def test_a_follower_learns_its_value_only_if_its_number_won(*, is_rivals: bool) 
     assert follower.snapshot.value == (None if is_rivals else "x")
 
 
-def test_it_stands_for_all_usual_strategies() -> None:
+def test_the_fast_path_covers_all_default_strategies() -> None:
     """And for no other: what it extends is what it needs, and what a server of masters has."""
     extended = [name for name in names_in(Express) if name != "express"]
 
@@ -223,7 +223,7 @@ def test_it_stands_for_all_usual_strategies() -> None:
 
 
 @pytest.mark.parametrize("name", Express.strategy.needs)
-def test_it_goes_with_each_of_them(name: str) -> None:
+def test_the_fast_path_is_dropped_with_any_strategy_it_covers(name: str) -> None:
     """Otherwise it would bring back what was left out."""
     if STRATEGIES[name].strategy.is_removable:
         assert "express" not in strategy_names(master=True, without=(name,))

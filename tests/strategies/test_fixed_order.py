@@ -50,7 +50,7 @@ def test_a_leader_that_does_nothing_is_passed_over_until_it_votes() -> None:
     assert second.value.leader() == "A"
 
 
-def test_a_server_that_asks_to_be_named_is_passed_over_at_once() -> None:
+def test_a_server_that_asks_to_be_admitted_is_passed_over_at_once() -> None:
     """It has lost its memory. Who would wait for it to propose would wait for ever."""
     second = server("B")
     named = Update(
@@ -64,7 +64,7 @@ def test_a_server_that_asks_to_be_named_is_passed_over_at_once() -> None:
     assert sent(outbox, Prepare)
 
 
-def test_where_the_chain_names_a_master_that_one_leads() -> None:
+def test_a_master_takes_precedence_over_the_fixed_order() -> None:
     """Leases say who proposes then."""
     master = NewMaster(uid="C", lease_seconds=1.0, bid="bid")
     second = server("B", snapshot=Snapshot(charter=CHARTER, master=master))
@@ -73,7 +73,7 @@ def test_where_the_chain_names_a_master_that_one_leads() -> None:
     assert second.value.may_propose()
 
 
-def test_a_chain_is_founded_as_ever() -> None:
+def test_founding_works_with_a_fixed_order() -> None:
     """Before link 0 there is nobody whose turn it is."""
     cluster = SimulatedCluster(strategies=NAMES)
     cluster.start()
@@ -95,7 +95,7 @@ def test_five_clients_at_once_cause_no_duel(seed: int) -> None:
     assert messages(cluster, server="B")["Prepare"] == 0
 
 
-def test_the_next_one_takes_over_and_gives_the_office_back() -> None:
+def test_the_next_server_takes_over_and_hands_back() -> None:
     """The first crashes, and comes back without its memory: it leads again when it is named."""
     cluster = SimulatedCluster("ABC", strategies=NAMES, founded=True)
     cluster.start()

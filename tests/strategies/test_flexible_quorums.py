@@ -35,7 +35,7 @@ def test_servers_without_the_strategy_keep_the_rule() -> None:
     assert {server.replica.quorums.accept_size for server in cluster.live()} == {2}
 
 
-def test_a_rule_that_is_changed_counts_again() -> None:
+def test_changed_quorum_sizes_take_effect() -> None:
     """As multipaxos rules changes it: 0 makes it a majority."""
     cluster = SimulatedCluster("ABCDE", strategies=NAMES, founded=True)
     cluster.start()

@@ -79,7 +79,7 @@ def test_only_the_new_update_goes_at_once() -> None:
     assert timers(outbox) == {}
 
 
-def test_what_is_not_in_the_chain_is_forwarded_again() -> None:
+def test_an_undecided_update_is_forwarded_again() -> None:
     """Every second, and to all: a Forward may be lost, and nobody answers it."""
     hand = follower()
     hand.write("x", client="one")
@@ -112,7 +112,7 @@ def test_a_later_update_is_forwarded_in_its_turn() -> None:
 
 
 @pytest.mark.parametrize("links_behind, is_helped", [(1, True), (0, False)])
-def test_who_forwards_what_is_in_the_chain_is_told_unless_it_has_the_link(
+def test_a_server_that_forwards_a_decided_update_is_helped_if_behind(
     links_behind: int, is_helped: bool
 ) -> None:
     """It waits only because it has not learned of it."""
@@ -128,7 +128,7 @@ def test_who_forwards_what_is_in_the_chain_is_told_unless_it_has_the_link(
 
 
 @pytest.mark.parametrize("reason", [Timer.FORWARD, MASTER_C])
-def test_what_the_chain_can_tell_no_more_is_answered_instead_of_forwarded(
+def test_a_forgotten_request_is_answered_instead_of_forwarded(
     reason: Timer | NewMaster,
 ) -> None:
     """Its client gave up and went on elsewhere: the master has nobody to tell that."""
@@ -151,7 +151,7 @@ def test_other_timers_forward_nothing() -> None:
     assert hand.timeout(Timer.RETRANSMIT) == Outbox()
 
 
-def test_a_new_master_gets_what_waits() -> None:
+def test_a_new_master_gets_the_queued_updates() -> None:
     """Without waiting for the next repetition."""
     hand = follower()
     hand.write("x")
@@ -169,7 +169,7 @@ def test_links_of_other_kinds_forward_nothing() -> None:
     assert sent(hand.decide(link_of(write("y", client="two")))) == []
 
 
-def test_not_all_that_waits_is_sent_at_once() -> None:
+def test_forwarding_is_limited_to_a_batch_at_a_time() -> None:
     """A long queue must not become one burst of datagrams."""
     hand = follower()
     for number in range(100):
@@ -217,7 +217,7 @@ def test_nothing_is_forwarded_without_another_master(master: str | None) -> None
     assert hand.value.paxos.wish == link_of(write("x"))
 
 
-def test_a_master_that_sits_links_out_forwards_to_nobody() -> None:
+def test_a_master_below_votes_from_forwards_nothing() -> None:
     """Least of all to itself: its updates wait until it votes again."""
     named = NewMaster(uid="A", lease_seconds=2.0, bid="b")
     hand = Hand(FORWARDING, state=stored(votes_from=9, snapshot=Snapshot(master=named)))
@@ -238,7 +238,7 @@ def test_nothing_is_forwarded_when_the_lease_has_ended() -> None:
     assert hand.value.paxos.wish == link_of(write("x"))
 
 
-def test_what_was_not_taken_is_not_forwarded() -> None:
+def test_a_refused_update_is_not_forwarded() -> None:
     """A retry of what is in the chain is answered here."""
     hand = follower()
     hand.write("x")
@@ -389,7 +389,7 @@ def test_the_detour_ends_when_the_master_answers() -> None:
     assert [uid for uid, _ in sent(straight)] == ["B"]
 
 
-def test_a_cluster_that_heals_takes_the_straight_way_again() -> None:
+def test_a_healed_cluster_uses_the_direct_route_again() -> None:
     """After one more update on the detour."""
     cluster, master = running_with_master()
     (follower, third) = others(cluster, master)
@@ -409,7 +409,7 @@ def test_a_cluster_that_heals_takes_the_straight_way_again() -> None:
     assert messages(cluster, server=third, since=healed_at)["Forward"] == 0
 
 
-def test_an_update_is_handed_on_once() -> None:
+def test_an_update_is_relayed_once() -> None:
     """Two servers that both take a detour would send it to each other for ever."""
     hand = follower()
 

@@ -74,7 +74,7 @@ def test_a_decided_link_is_not_saved_by_itself() -> None:
     assert timers(outbox)[Timer.SETTLE] == 0.1
 
 
-def test_it_is_saved_with_the_next_vote() -> None:
+def test_a_decided_link_is_saved_with_the_next_vote() -> None:
     """With its place in the history, and those before it."""
     hand = server()
     hand.decide(X)
@@ -89,7 +89,7 @@ def test_it_is_saved_with_the_next_vote() -> None:
     assert outbox.early is None
 
 
-def test_where_no_vote_follows_it_is_saved_after_a_moment() -> None:
+def test_without_a_vote_a_decided_link_is_saved_after_settle_seconds() -> None:
     """So that a server that is started again need not ask the others."""
     hand = server()
     hand.decide(X)
@@ -101,7 +101,7 @@ def test_where_no_vote_follows_it_is_saved_after_a_moment() -> None:
     assert hand.timeout(Timer.SETTLE) == Outbox()
 
 
-def test_the_moment_is_counted_once() -> None:
+def test_later_links_do_not_restart_the_settle_timer() -> None:
     """From the first link that waits; the next one sets it anew after that."""
     hand = server()
     first = hand.decide(X)
@@ -114,7 +114,7 @@ def test_the_moment_is_counted_once() -> None:
     assert settling == [True, False, True]
 
 
-def test_a_moment_that_a_vote_has_cut_short_saves_nothing() -> None:
+def test_the_settle_timer_saves_nothing_after_a_vote() -> None:
     """All is on the disk already."""
     hand = server()
     hand.decide(X)
@@ -123,7 +123,7 @@ def test_a_moment_that_a_vote_has_cut_short_saves_nothing() -> None:
     assert hand.timeout(Timer.SETTLE) == Outbox()
 
 
-def test_many_links_do_not_wait() -> None:
+def test_too_many_unsaved_links_force_a_save() -> None:
     """Who is started again should not have much to ask for."""
     hand = server()
 
@@ -132,7 +132,7 @@ def test_many_links_do_not_wait() -> None:
     assert saves == [False] * DECIDED_LINKS_MAX + [True]
 
 
-def test_links_that_were_caught_up_with_wait_like_others() -> None:
+def test_links_from_a_catch_up_are_also_saved_later() -> None:
     """A helper tells what was decided; whoever forgets that is told again."""
     hand = server()
 
@@ -142,7 +142,7 @@ def test_links_that_were_caught_up_with_wait_like_others() -> None:
     assert hand.state.instance == 7
 
 
-def test_who_goes_back_has_taken_no_vote_back() -> None:
+def test_a_restart_from_the_last_save_loses_no_vote() -> None:
     """What is on the disk is the last vote; the links since are learned again."""
     hand = server()
     vote = hand.receive(Accept(proposal_id=LOWEST_B, value=X)).save
@@ -177,7 +177,7 @@ def test_a_vote_leaves_after_its_save(message: Prepare | Accept, reply: type) ->
     assert sent(outbox, reply) != []
 
 
-def test_the_own_promise_is_saved_before_others_are_asked_for_theirs() -> None:
+def test_a_proposer_saves_its_promise_before_it_sends_prepare() -> None:
     """Its number is what a later life counts on from."""
     outbox = server().write("x")
 
@@ -187,7 +187,7 @@ def test_the_own_promise_is_saved_before_others_are_asked_for_theirs() -> None:
     assert sent(outbox, Prepare) != []
 
 
-def test_a_refusal_that_repeats_what_is_on_the_disk_needs_no_save() -> None:
+def test_a_repeated_nack_needs_no_save() -> None:
     """Nor does anything else that says nothing new."""
     hand = server()
     hand.receive(Prepare(proposal_id=B3))
@@ -200,7 +200,7 @@ def test_a_refusal_that_repeats_what_is_on_the_disk_needs_no_save() -> None:
     ]
 
 
-def test_what_else_binds_a_server_is_saved_at_once() -> None:
+def test_other_durable_changes_are_saved_at_once() -> None:
     """Here: that it is a member, in its present life."""
     hand = server(state=stored(uid="A", birth="second", snapshot=Snapshot(charter=CHARTER)))
     name = write("x")
@@ -228,7 +228,7 @@ def test_an_accept_overtakes_the_save_of_its_proposers_own_acceptance() -> None:
     assert {type(envelope.message) for envelope in outbox.send} == {Accepted}
 
 
-def test_an_accept_waits_while_its_number_is_promised_nowhere() -> None:
+def test_an_accept_waits_until_its_number_is_durably_promised() -> None:
     """A later life would use it again. Where one promise is a quorum, no earlier save holds it."""
 
     class Alone(GroupCommit):
@@ -282,7 +282,7 @@ def test_a_client_is_answered_before_the_save_of_the_next_link() -> None:
     assert outbox.answers == ()
 
 
-def test_where_nothing_is_saved_nothing_is_early() -> None:
+def test_without_a_save_nothing_is_sent_early() -> None:
     """The parts of an outbox say what waits for the save, and there is none."""
     hand = server()
     hand.write("x")
@@ -305,7 +305,7 @@ def deciding_with_its_own_vote() -> tuple[Hand, Outbox]:
     return hand, hand.receive(Accept(proposal_id=B3, value=X))
 
 
-def test_what_follows_from_the_own_vote_waits_for_its_save() -> None:
+def test_messages_that_depend_on_the_own_vote_wait_for_its_save() -> None:
     """The link is decided by what is on disks, and this vote is not there yet."""
     hand, outbox = deciding_with_its_own_vote()
 
@@ -328,7 +328,7 @@ def test_an_answer_that_follows_from_the_own_vote_waits_for_its_save() -> None:
     assert [answer.request_id for answer in outbox.answers] == [request(1, "x")]
 
 
-def test_after_that_save_things_leave_early_again() -> None:
+def test_early_sending_resumes_after_the_deciding_vote_is_saved() -> None:
     """What was at stake is on the disk."""
     hand, _ = deciding_with_its_own_vote()
     number = hand.value.paxos.proposal_id
@@ -370,7 +370,7 @@ def test_a_master_that_dies_at_its_save_loses_nothing(when: Cut) -> None:
     assert len(values) == 1
 
 
-def test_a_power_cut_of_all_takes_no_answer_back() -> None:
+def test_a_cluster_wide_power_cut_loses_no_acknowledged_write() -> None:
     """What a client was told is on the disks of a quorum, though nobody has saved the link."""
     cluster, master = running_with_master()
     cluster.run_for(0.2)
@@ -386,7 +386,7 @@ def test_a_power_cut_of_all_takes_no_answer_back() -> None:
     assert result_of(read) == "x"
 
 
-def test_links_that_are_not_saved_yet_are_known_as_such() -> None:
+def test_unsaved_links_are_tracked() -> None:
     """Who asks for the history finds them; a save takes them along."""
     hand = server()
     hand.decide(X)

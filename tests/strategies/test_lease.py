@@ -45,7 +45,7 @@ def respectful() -> Hand:
 @pytest.mark.parametrize(
     "message", [Prepare(proposal_id=C2), Accept(proposal_id=C2, value=VALUE)], ids=type
 )
-def test_a_rival_of_the_master_gets_silence(message: Prepare | Accept) -> None:
+def test_a_rival_of_the_master_gets_no_reply(message: Prepare | Accept) -> None:
     """Neither a vote nor a refusal: a refusal would make it try a higher number."""
     hand = respectful()
 
@@ -56,7 +56,7 @@ def test_a_rival_of_the_master_gets_silence(message: Prepare | Accept) -> None:
     assert refusals(outbox) == ["the lease of B still runs"]
 
 
-def test_a_rivals_question_waits_for_the_end_of_the_masters_lease() -> None:
+def test_a_rivals_prepare_is_answered_when_the_lease_ends() -> None:
     """It came a moment too soon, and gets its promise though nobody asks again."""
     hand = respectful()
     hand.receive(Prepare(proposal_id=C2), sender="C")
@@ -68,7 +68,7 @@ def test_a_rivals_question_waits_for_the_end_of_the_masters_lease() -> None:
     ]
 
 
-def test_a_rivals_question_about_a_closed_link_is_forgotten() -> None:
+def test_a_rivals_prepare_for_a_closed_link_is_dropped() -> None:
     """It says nothing of the next one."""
     hand = respectful()
     hand.receive(Prepare(proposal_id=C2), sender="C")
@@ -99,7 +99,7 @@ def test_number_1_stays_the_masters_when_its_lease_has_ended() -> None:
     assert refusals(outbox) == ["number 1 belongs to the master, B"]
 
 
-def test_who_sits_links_out_says_so_first() -> None:
+def test_votes_from_is_the_reason_given_before_the_lease() -> None:
     """The reason that holds longest is the one that is told."""
     hand = Hand(LeaseRespect, state=stored(votes_from=9, snapshot=Snapshot(master=MASTER_B)))
     hand.start()
@@ -109,7 +109,7 @@ def test_who_sits_links_out_says_so_first() -> None:
     assert refusals(outbox) == ["no votes below link 9: some may have been forgotten"]
 
 
-def test_respect_includes_not_being_a_rival() -> None:
+def test_a_server_does_not_propose_during_a_foreign_lease() -> None:
     """The own proposals wait as well, and go out when the lease has ended."""
     hand = respectful()
     hand.write("x")
@@ -122,7 +122,7 @@ def test_respect_includes_not_being_a_rival() -> None:
     assert hand.value.paxos.wish is not None
 
 
-def test_a_lease_that_has_ended_is_respected_no_more() -> None:
+def test_an_expired_lease_is_no_longer_respected() -> None:
     """Rivals are welcome: the master may be dead."""
     hand = respectful()
 
@@ -132,7 +132,7 @@ def test_a_lease_that_has_ended_is_respected_no_more() -> None:
     assert [type(message) for _, message in sent(outbox)] == [Promise]
 
 
-def test_other_timers_do_not_end_the_respect() -> None:
+def test_other_timers_do_not_end_a_foreign_lease() -> None:
     """Only the full time of the lease does."""
     hand = respectful()
 
@@ -156,7 +156,7 @@ def test_a_full_lease_counts_from_learning() -> None:
     assert (event.details["master"], event.details["seconds"]) == ("B", 7.0)
 
 
-def test_a_renewal_counts_anew() -> None:
+def test_a_renewal_restarts_the_lease_timer() -> None:
     """Each NewMaster link is a lease of its own."""
     hand = respectful()
 
@@ -165,7 +165,7 @@ def test_a_renewal_counts_anew() -> None:
     assert timers(outbox) == {Timer.FOREIGN_LEASE: 2.0}
 
 
-def test_links_in_between_change_nothing() -> None:
+def test_ordinary_links_do_not_restart_the_lease_timer() -> None:
     """An update is no renewal."""
     hand = respectful()
 
@@ -175,7 +175,7 @@ def test_links_in_between_change_nothing() -> None:
     assert not hand.value.may_propose()
 
 
-def test_after_a_restart_a_full_lease_counts_anew() -> None:
+def test_a_restart_restarts_the_lease_timer() -> None:
     """How much of it had passed is not known any more."""
     hand = Hand(LeaseRespect, state=LED_BY_B)
 
@@ -185,7 +185,7 @@ def test_after_a_restart_a_full_lease_counts_anew() -> None:
     assert sent(hand.receive(Prepare(proposal_id=C2), sender="C")) == []
 
 
-def test_after_a_catch_up_a_full_lease_counts_anew() -> None:
+def test_a_catch_up_restarts_the_lease_timer() -> None:
     """A renewal may be among the links that were skipped."""
     hand = Hand(LeaseRespect, state=LED_BY_B)
     hand.start()
@@ -198,7 +198,7 @@ def test_after_a_catch_up_a_full_lease_counts_anew() -> None:
     assert not hand.value.may_propose()
 
 
-def test_a_catch_up_without_a_renewal_counts_nothing_anew() -> None:
+def test_a_catch_up_without_a_renewal_keeps_the_lease_timer() -> None:
     """The chain names the bid that was respected already, so its lease is as old as before."""
     hand = Hand(LeaseRespect, state=LED_BY_B)
     hand.start()
@@ -223,7 +223,7 @@ def test_a_renewal_counts_from_its_acceptance() -> None:
     assert not hand.value.may_propose()
 
 
-def test_a_repeated_request_counts_nothing_anew() -> None:
+def test_a_repeated_accept_does_not_restart_the_lease_timer() -> None:
     """Nor does the master turn its hourglass again for it."""
     hand = respectful()
     hand.receive(Accept(proposal_id=MASTERS, value=RENEWAL))
@@ -245,7 +245,7 @@ def test_a_dead_masters_last_renewal_grants_it_no_further_lease() -> None:
     assert hand.value.may_propose()
 
 
-def test_who_completes_a_dead_masters_renewal_seeks_mastership() -> None:
+def test_a_server_that_completes_a_dead_masters_renewal_bids_itself() -> None:
     """Otherwise nobody would, until somebody wants to write."""
     hand = Hand(compose(MASTER), state=LED_BY_B)
     hand.start()
@@ -257,7 +257,7 @@ def test_who_completes_a_dead_masters_renewal_seeks_mastership() -> None:
     assert timers(outbox)[Timer.ELECTION] is not None
 
 
-def test_a_bid_of_another_than_the_master_counts_from_learning() -> None:
+def test_a_rivals_bid_counts_from_when_it_is_learned() -> None:
     """Only a renewal finds a lease respected; who completes somebody's old bid proves nothing."""
     hand = respectful()
 
@@ -266,7 +266,7 @@ def test_a_bid_of_another_than_the_master_counts_from_learning() -> None:
     assert timers(accepted) == {}
 
 
-def test_a_restarted_server_respects_before_it_proposes() -> None:
+def test_a_restarted_server_waits_out_the_lease_before_it_proposes() -> None:
     """What waited for its start must not slip out first."""
     hand = Hand(compose(("lease", "resolution")), state=LED_BY_B)
     hand.value.queue[request()] = write("x")
@@ -280,7 +280,7 @@ def test_a_restarted_server_respects_before_it_proposes() -> None:
 
 
 @pytest.mark.parametrize("state", [LED_BY_A, stored()], ids=["own", "nobody's"])
-def test_neither_the_own_lease_nor_nobodys_is_respected(state: DurableState) -> None:
+def test_no_lease_is_respected_without_a_foreign_master(state: DurableState) -> None:
     """There is no rival to hold back from."""
     hand = Hand(LeaseRespect, state=state)
 
@@ -293,7 +293,7 @@ def test_neither_the_own_lease_nor_nobodys_is_respected(state: DurableState) -> 
     ]
 
 
-def test_the_own_election_ends_the_respect_for_another() -> None:
+def test_winning_an_election_ends_the_foreign_lease() -> None:
     """The chain names this server now."""
     hand = respectful()
 
@@ -346,7 +346,7 @@ def test_a_dead_masters_lease_is_waited_out() -> None:
     assert cluster.time.now <= crashed_at + 5.0
 
 
-def test_switching_mastership_off_leaves_the_chain_going() -> None:
+def test_the_chain_continues_when_mastership_is_switched_off() -> None:
     """All servers return without the strategy: the old lease ends, and anybody proposes."""
     cluster, _ = running_with_master()
     for uid in cluster.uids:

@@ -32,7 +32,7 @@ def tiny_links(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(BaseReplicatedValue, "link_bytes_max", TINY)
 
 
-def test_the_limits_fit_into_each_other() -> None:
+def test_the_size_limits_are_consistent() -> None:
     """A command into a link, and that into a message."""
     longest = RequestID("c" * CLIENT_LENGTH_MAX, INTEGER_MAX)
     update = Update(request_id=longest, command=("",), since=INTEGER_MAX)

@@ -103,7 +103,7 @@ class Masterful(Hand):
 # ---------------------------------------------------------------------------------------- elections
 
 
-def test_where_the_chain_names_nobody_a_server_waits_a_moment_and_bids() -> None:
+def test_without_a_master_a_server_bids_after_a_random_wait() -> None:
     """Chance spreads the moments, so that one goes first."""
     hand = Masterful()
     wait = timers(hand.started)[Timer.ELECTION]
@@ -117,14 +117,14 @@ def test_where_the_chain_names_nobody_a_server_waits_a_moment_and_bids() -> None
     assert (hand.bid.uid, hand.bid.lease_seconds) == ("A", hand.settings.lease_seconds)
 
 
-def test_servers_wait_for_different_moments() -> None:
+def test_servers_wait_for_different_times() -> None:
     """The draw is the server's own."""
     waits = {timers(Masterful(seed=seed).started)[Timer.ELECTION] for seed in range(5)}
 
     assert len(waits) == 5
 
 
-def test_where_the_chain_names_another_a_server_seeks_nothing() -> None:
+def test_a_server_does_not_bid_while_another_is_master() -> None:
     """It waits for the end of that lease first."""
     hand = Masterful(state=stored(snapshot=Snapshot(master=MASTER_B)))
     assert Timer.ELECTION not in timers(hand.started)
@@ -134,7 +134,7 @@ def test_where_the_chain_names_another_a_server_seeks_nothing() -> None:
     assert timers(outbox)[Timer.ELECTION] is not None
 
 
-def test_another_that_is_elected_first_ends_the_own_attempt() -> None:
+def test_another_servers_election_cancels_the_own_bid() -> None:
     """What was wanted is wanted no more; only the end of the new lease starts it again."""
     hand = Masterful()
     hand.timeout(Timer.ELECTION)
@@ -146,7 +146,7 @@ def test_another_that_is_elected_first_ends_the_own_attempt() -> None:
     assert hand.value.paxos.wish is None
 
 
-def test_a_waiting_client_goes_first_where_mastership_is_not_wanted_yet() -> None:
+def test_a_client_goes_first_until_mastership_is_wanted() -> None:
     """Before the election nobody's update has to wait for it."""
     hand = Masterful()
 
@@ -211,7 +211,7 @@ def test_a_master_that_promised_something_prepares(promised: ProposalID) -> None
     ]
 
 
-def test_who_is_not_named_by_the_chain_prepares() -> None:
+def test_a_server_that_is_not_master_runs_phase_1() -> None:
     """Mastership that is wanted, or was, is none."""
     hand = Masterful()
 
@@ -245,7 +245,7 @@ def test_a_master_whose_lease_is_over_may_still_use_number_1() -> None:
     assert sent(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=hand.bid))
 
 
-def test_who_is_named_by_a_bid_of_an_earlier_life_prepares() -> None:
+def test_a_master_named_by_an_earlier_lifes_bid_runs_phase_1() -> None:
     """That life may have used number 1 here, and told its disk nothing of it."""
     hand = Masterful(state=stored(snapshot=Snapshot(master=NAMES_A)))
 
@@ -255,7 +255,7 @@ def test_who_is_named_by_a_bid_of_an_earlier_life_prepares() -> None:
     assert sent(outbox, Prepare)[0] == ("B", Prepare(proposal_id=A2))
 
 
-def test_number_1_is_used_once_in_an_instance_although_the_own_acceptor_was_not_asked() -> None:
+def test_number_1_is_used_only_once_in_an_instance() -> None:
     """A proposer that does not vote knows by itself what it has asked for."""
     hand = Masterful()
     hand.elect()
@@ -286,7 +286,7 @@ def test_under_a_master_a_link_takes_one_round_trip() -> None:
 # -------------------------------------------------------------------------------------- hourglasses
 
 
-def test_the_hourglass_is_turned_when_the_bid_leaves() -> None:
+def test_the_lease_timer_starts_when_the_bid_is_sent() -> None:
     """With the Accept, not with the Prepare before it nor with its success after it."""
     hand = Masterful()
 
@@ -315,7 +315,7 @@ def test_the_lease_is_held_for_less_than_the_others_respect_it() -> None:
     assert timers(outbox)[LEFT] == pytest.approx(10.0 * 0.9 / 1.1)
 
 
-def test_a_repeated_bid_does_not_turn_the_hourglass_again() -> None:
+def test_a_repeated_bid_does_not_restart_the_lease_timer() -> None:
     """The others may have learned of its success from the first sending."""
     hand = Masterful()
     hand.timeout(Timer.ELECTION)
@@ -327,7 +327,7 @@ def test_a_repeated_bid_does_not_turn_the_hourglass_again() -> None:
     assert timers(outbox) == {Timer.RETRANSMIT: 1.0}
 
 
-def test_a_bid_in_a_second_round_does_not_turn_the_hourglass_again() -> None:
+def test_a_second_round_does_not_restart_the_lease_timer() -> None:
     """The first round's Accept may have won already."""
     hand = Masterful()
     hand.timeout(Timer.ELECTION)
@@ -343,7 +343,7 @@ def test_a_bid_in_a_second_round_does_not_turn_the_hourglass_again() -> None:
     assert not {LEFT, RIGHT} & set(timers(outbox))
 
 
-def test_another_value_than_the_bid_turns_no_hourglass() -> None:
+def test_another_value_does_not_start_the_lease_timer() -> None:
     """A round that must carry on another's value wins no lease."""
     hand = Masterful()
     hand.timeout(Timer.ELECTION)
@@ -356,7 +356,7 @@ def test_another_value_than_the_bid_turns_no_hourglass() -> None:
     assert not {LEFT, RIGHT} & set(timers(outbox))
 
 
-def test_a_bid_that_wins_after_its_hourglass_ran_out_gives_no_lease() -> None:
+def test_a_bid_that_wins_after_its_timer_ran_out_gives_no_lease() -> None:
     """What it won is over already; a new bid follows."""
     hand = Masterful()
     hand.timeout(Timer.ELECTION)
@@ -430,7 +430,7 @@ def test_clients_go_first_after_a_catch_up_that_names_this_server() -> None:
     assert hand.master.wanted
 
 
-def test_an_election_that_is_won_ends_the_wait_for_one() -> None:
+def test_winning_an_election_cancels_the_election_timer() -> None:
     """A bid that came out of turn leaves no timer that would make another."""
     hand = Masterful()
     assert Timer.ELECTION in timers(hand.started)
@@ -457,7 +457,7 @@ def test_a_catch_up_that_names_another_ends_the_own_lease() -> None:
     assert timers(outbox)[LEFT] is None
 
 
-def test_a_catch_up_that_names_nobody_leaves_the_wish_for_mastership() -> None:
+def test_a_catch_up_without_a_master_keeps_the_server_bidding() -> None:
     """The chain has no master there either: the bid is made again."""
     hand = Masterful()
     hand.timeout(Timer.ELECTION)
@@ -470,7 +470,7 @@ def test_a_catch_up_that_names_nobody_leaves_the_wish_for_mastership() -> None:
     assert hand.bid.bid != first.bid
 
 
-def test_a_bid_that_was_displaced_leaves_no_hourglass_running() -> None:
+def test_a_displaced_bid_cancels_its_lease_timer() -> None:
     """It can win nothing any more."""
     hand = Masterful()
     hand.timeout(Timer.ELECTION)
@@ -513,7 +513,7 @@ def test_asking_for_a_renewal_does_not_extend_the_lease() -> None:
     assert hand.value.lease is LEFT
 
 
-def test_a_renewal_that_is_won_changes_the_hourglass() -> None:
+def test_a_renewal_switches_to_the_other_lease_timer() -> None:
     """The new lease counts from its own bid; the old hourglass is put away."""
     hand = Masterful()
     hand.elect()
@@ -529,7 +529,7 @@ def test_a_renewal_that_is_won_changes_the_hourglass() -> None:
     assert hand.value.lease is LEFT
 
 
-def test_a_renewal_comes_before_what_waits() -> None:
+def test_a_renewal_goes_before_queued_updates() -> None:
     """Clients that keep the master busy cannot cost it the lease."""
     hand = Masterful()
     hand.elect()
@@ -563,7 +563,7 @@ def test_a_renewal_that_comes_due_before_its_lease_was_won_follows_at_once() -> 
 
 
 @pytest.mark.uncounted
-def test_a_master_on_slow_wires_keeps_its_lease() -> None:
+def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
     """A round trip that fits into the head start is quick enough for ever."""
     cluster = SimulatedCluster(
         strategies=MASTER,
@@ -581,7 +581,7 @@ def test_a_master_on_slow_wires_keeps_its_lease() -> None:
 
 
 @pytest.mark.uncounted
-def test_renewals_that_take_too_long_leave_every_other_link_to_the_clients() -> None:
+def test_slow_renewals_alternate_with_client_links() -> None:
     """Where each renewal is due before the last is done, a master would do nothing else."""
     cluster = SimulatedCluster(
         strategies=MASTER,
@@ -617,7 +617,7 @@ def test_a_busy_master_keeps_its_lease() -> None:
 # ---------------------------------------------------------------------------------- loss of a lease
 
 
-def test_a_lease_ends_with_its_hourglass() -> None:
+def test_a_lease_ends_with_its_timer() -> None:
     """From then on nothing is answered alone; mastership is wanted again."""
     hand = Masterful()
     hand.elect()
@@ -631,7 +631,7 @@ def test_a_lease_ends_with_its_hourglass() -> None:
     assert sent(outbox, Accept)[0] == ("B", Accept(proposal_id=A1, value=hand.bid))
 
 
-def test_a_lease_that_ends_while_its_renewal_is_out_goes_on_with_the_renewal() -> None:
+def test_a_pending_renewal_continues_after_the_lease_ends() -> None:
     """The bid's own hourglass still runs: when the bid wins, it counts."""
     hand = Masterful()
     hand.elect()
@@ -670,14 +670,14 @@ def test_ordinary_links_leave_the_lease_alone() -> None:
     assert hand.value.lease is LEFT
 
 
-def test_an_expired_hourglass_of_nobody_changes_nothing() -> None:
+def test_an_unused_lease_timer_changes_nothing() -> None:
     """Where there is neither lease nor bid, no timer is either's."""
     hand = Masterful(state=stored(snapshot=Snapshot(master=MASTER_B)))
 
     assert hand.timeout(LEFT) == Outbox()
 
 
-def test_the_named_master_that_restarts_bids_anew() -> None:
+def test_a_restarted_master_bids_again() -> None:
     """It has no lease, however short it was away; the others respect the old one and help it."""
     hand = Masterful(state=stored(snapshot=Snapshot(master=NAMES_A)))
     assert hand.value.lease is None
@@ -740,7 +740,7 @@ def test_mastership_can_be_switched_on_with_a_value_in_flight() -> None:
     assert len(cluster.trusting()) == 1
 
 
-def test_only_mastership_makes_bids() -> None:
+def test_only_the_master_strategy_makes_bids() -> None:
     """A server that wants nothing passes the question for the next link on."""
     hand = Masterful()
     hand.value.queue[request()] = write("x")

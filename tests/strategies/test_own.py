@@ -14,7 +14,7 @@ from multipaxos.chain.strategy import StrategyError
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 
 
-def test_it_may_have_timers_of_its_own() -> None:
+def test_a_strategy_may_have_its_own_timers() -> None:
     """Under any name that is not taken."""
     hand = Hand(compose(("tests.strategies.own:Unhurried", "resolution")))
     hand.start()
@@ -25,7 +25,7 @@ def test_it_may_have_timers_of_its_own() -> None:
     assert sent(hand.timeout(LATER), Prepare)
 
 
-def test_such_a_timer_can_be_cancelled() -> None:
+def test_a_custom_timer_can_be_cancelled() -> None:
     """As any other."""
     hand = Hand(Unhurried)
 
@@ -43,7 +43,7 @@ def test_a_timer_is_known_by_its_name() -> None:
     assert Timer("sync") is Timer.SYNC
 
 
-def test_it_may_take_a_message_later_in_the_same_event() -> None:
+def test_take_later_delivers_a_message_in_the_same_event() -> None:
     """As if this server had sent it to itself; a plain server can, too."""
     value = Hand(compose(strategy_names(master=False, without=[SHORTCUTS]))).value
 

@@ -75,7 +75,7 @@ def hand_over(helper: Hand, receiver: Hand, part: SnapshotPart) -> Outbox:
 # ------------------------------------------------------------------------------------------ helping
 
 
-def test_a_small_state_goes_at_once() -> None:
+def test_a_small_state_is_sent_whole() -> None:
     """One message is the simplest way, where it is enough."""
     small = Snapshot(value=Map({"key": "x"}))
 
@@ -85,14 +85,14 @@ def test_a_small_state_goes_at_once() -> None:
 
 
 @pytest.mark.parametrize("value", ["x" * 10_000, Map({"key": "x" * 10_000}), ("x" * 10_000,)])
-def test_what_is_not_of_many_entries_goes_at_once(value: object) -> None:
+def test_a_state_without_several_entries_is_sent_whole(value: object) -> None:
     """One value cannot be cut."""
     outbox = helping(Snapshot(value=value)).receive(Sync(votes_from=0), instance=1)
 
     assert [type(message) for _, message in sent(outbox)] == [CatchUp]
 
 
-def test_a_large_state_begins_with_all_but_the_state() -> None:
+def test_part_0_holds_everything_but_the_entries() -> None:
     """The receiver asks for the rest, part by part."""
     helper = helping()
 
@@ -105,7 +105,7 @@ def test_a_large_state_begins_with_all_but_the_state() -> None:
     assert timers(outbox) == {Timer.PINNED: parts.PINNED_TRIES * 1.0, parts.OFFER: 1.0}
 
 
-def test_the_parts_are_the_state_and_none_is_long() -> None:
+def test_the_parts_add_up_to_the_state_and_are_short() -> None:
     """Each entry is in one of them; a part ends with the entry that makes it long enough."""
     helper = helping()
     first_part(helper)
@@ -139,7 +139,7 @@ def test_any_part_can_be_asked_for_again() -> None:
     assert told[0] != told[1]
 
 
-def test_a_part_that_is_not_there_is_not_sent() -> None:
+def test_a_part_beyond_the_last_is_not_sent() -> None:
     """Silence, for a question that nobody in his senses asks."""
     helper = helping()
     first_part(helper)
@@ -147,7 +147,7 @@ def test_a_part_that_is_not_there_is_not_sent() -> None:
     assert sent(helper.receive(FetchPart(at=9, number=1_000), sender="C", instance=1)) == []
 
 
-def test_the_snapshot_stays_as_it_was() -> None:
+def test_the_outgoing_snapshot_does_not_change() -> None:
     """What is decided meanwhile is not in it."""
     helper = helping()
     receiver = behind()
@@ -159,7 +159,9 @@ def test_the_snapshot_stays_as_it_was() -> None:
     assert receiver.state.snapshot == SNAPSHOT
 
 
-def test_the_links_since_are_kept_for_who_fetches_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_links_after_the_snapshot_are_kept_for_its_receiver(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """However many they are, as long as they are not longer than the snapshot itself."""
     monkeypatch.setattr(replay.Replaying, "kept_links_max", 2)
     helper, receiver = helping(), behind()
@@ -177,7 +179,7 @@ def test_the_links_since_are_kept_for_who_fetches_it(monkeypatch: pytest.MonkeyP
     assert [link.number for link in told.links] == [9, 10, 11, 12, 13]
 
 
-def test_a_snapshot_that_nobody_asks_for_is_let_go() -> None:
+def test_an_unrequested_snapshot_is_released() -> None:
     """And with it what has changed since; whoever asks later gets the newest one."""
     helper = helping()
     first_part(helper)
@@ -189,7 +191,7 @@ def test_a_snapshot_that_nobody_asks_for_is_let_go() -> None:
     assert (part_of(outbox).at, part_of(outbox).number) == (10, 0)
 
 
-def test_a_snapshot_that_gets_nobody_further_is_let_go() -> None:
+def test_a_snapshot_is_released_without_progress() -> None:
     """A part may be too long to be sent; whoever asks for it again and again gets a newer state."""
     helper = helping()
     first_part(helper)
@@ -206,7 +208,7 @@ def test_a_snapshot_that_gets_nobody_further_is_let_go() -> None:
     assert first_part(helper).at == 10
 
 
-def test_who_never_asks_for_more_than_part_0_gets_all_at_once() -> None:
+def test_a_server_that_ignores_offers_gets_the_whole_state() -> None:
     """A plain server knows no parts. It may take longer to ask than a snapshot is held."""
     helper = helping()
     for _ in range(parts.OFFERS_MAX):
@@ -219,7 +221,9 @@ def test_who_never_asks_for_more_than_part_0_gets_all_at_once() -> None:
     assert first_part(helper).number == 0
 
 
-def test_what_fits_no_message_is_never_sent_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_state_too_large_for_a_message_is_never_sent_whole(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A busy server may take long to ask for part 1; to try would keep the helper busy, too."""
     monkeypatch.setattr("multipaxos.speed.transfer.WHOLE_CHARACTERS_MAX", 10)
     helper = helping()
@@ -229,7 +233,7 @@ def test_what_fits_no_message_is_never_sent_at_once(monkeypatch: pytest.MonkeyPa
         helper.timeout(Timer.PINNED)
 
 
-def test_who_got_further_is_offered_parts_anew() -> None:
+def test_a_receiver_that_advanced_gets_new_offers() -> None:
     """Part 0 may have been lost a few times; it has learned a link since, so it is there."""
     helper = helping()
     for _ in range(parts.OFFERS_MAX):
@@ -240,7 +244,7 @@ def test_who_got_further_is_offered_parts_anew() -> None:
     assert part_of(outbox).number == 0
 
 
-def test_another_that_is_behind_shares_the_snapshot() -> None:
+def test_two_receivers_share_one_snapshot() -> None:
     """The same parts serve both."""
     helper = helping()
     first = first_part(helper)
@@ -249,7 +253,7 @@ def test_another_that_is_behind_shares_the_snapshot() -> None:
     assert part_of(helper.receive(Sync(votes_from=0), sender="B", instance=1)) == first
 
 
-def test_who_is_beyond_the_snapshot_gets_another() -> None:
+def test_a_receiver_beyond_the_snapshot_gets_a_newer_one() -> None:
     """It needs what came since."""
     helper = helping()
     first_part(helper)
@@ -262,7 +266,7 @@ def test_who_is_beyond_the_snapshot_gets_another() -> None:
 # ------------------------------------------------------------------------------------- being helped
 
 
-def test_part_after_part_is_asked_for() -> None:
+def test_parts_are_requested_one_by_one() -> None:
     """The next one when one has come; the receiver sets the pace."""
     helper, receiver = helping(), behind()
 
@@ -283,7 +287,7 @@ def test_all_parts_make_a_snapshot() -> None:
     assert timers(outbox)[Timer.PART] is None
 
 
-def test_nothing_is_taken_of_half_a_snapshot() -> None:
+def test_a_partial_snapshot_is_not_installed() -> None:
     """A crash in the midst leaves the server where it was."""
     helper, receiver = helping(), behind()
     asked = fetch_of(receiver.receive(first_part(helper), sender="A", instance=9))
@@ -294,7 +298,7 @@ def test_nothing_is_taken_of_half_a_snapshot() -> None:
     assert receiver.state == stored("C")
 
 
-def test_after_the_last_part_the_links_since_are_asked_for() -> None:
+def test_the_later_links_are_requested_after_the_last_part() -> None:
     """The helper has gone on, and is asked at once."""
     helper, receiver = helping(), behind()
     first = first_part(helper)
@@ -306,7 +310,7 @@ def test_after_the_last_part_the_links_since_are_asked_for() -> None:
     assert outbox.send[0].instance == 9
 
 
-def test_a_part_that_does_not_come_is_asked_for_again() -> None:
+def test_a_missing_part_is_requested_again() -> None:
     """After a while, and not from the beginning."""
     helper, receiver = helping(), behind()
     asked = fetch_of(receiver.receive(first_part(helper), sender="A", instance=9))
@@ -320,7 +324,7 @@ def test_a_part_that_does_not_come_is_asked_for_again() -> None:
     assert timers(outbox) == {Timer.PART: 1.0}
 
 
-def test_a_part_that_comes_twice_counts_once() -> None:
+def test_a_duplicate_part_counts_once() -> None:
     """Neither are its entries taken twice, nor is the next part asked for twice."""
     helper, receiver = helping(), behind()
     first = first_part(helper)
@@ -332,7 +336,7 @@ def test_a_part_that_comes_twice_counts_once() -> None:
     assert receiver.receive(first, sender="A", instance=9) == Outbox()
 
 
-def test_a_helper_that_is_silent_is_given_up() -> None:
+def test_the_receiver_gives_up_on_a_silent_helper() -> None:
     """Somebody is asked for help anew."""
     helper, receiver = helping(), behind()
     receiver.receive(first_part(helper), sender="A", instance=9)
@@ -344,7 +348,7 @@ def test_a_helper_that_is_silent_is_given_up() -> None:
     assert [message for _, message in sent(outbox)] == [Sync(votes_from=0)]
 
 
-def test_a_helper_that_was_started_anew_begins_anew() -> None:
+def test_a_restarted_helper_restarts_the_transfer() -> None:
     """It holds no snapshot any more; the receiver drops what it has of the old one."""
     helper, receiver = helping(), behind()
     asked = fetch_of(receiver.receive(first_part(helper), sender="A", instance=9))
@@ -359,7 +363,7 @@ def test_a_helper_that_was_started_anew_begins_anew() -> None:
     assert receiver.state.instance == 12
 
 
-def test_while_one_helps_no_other_is_asked_nor_heard() -> None:
+def test_other_helpers_are_ignored_during_a_transfer() -> None:
     """What would they do but send the same."""
     helper, receiver = helping(), behind()
     first = first_part(helper)
@@ -371,7 +375,7 @@ def test_while_one_helps_no_other_is_asked_nor_heard() -> None:
     assert (asked, heard) == (Outbox(), Outbox())
 
 
-def test_a_transfer_that_was_overtaken_is_over() -> None:
+def test_a_transfer_ends_when_the_receiver_passes_its_link() -> None:
     """Another way was faster: late parts change nothing."""
     helper, receiver = helping(), behind()
     asked = fetch_of(receiver.receive(first_part(helper), sender="A", instance=9))
@@ -392,7 +396,7 @@ def test_a_transfer_that_was_overtaken_is_over() -> None:
         pytest.param("x", id="no entries"),
     ],
 )
-def test_a_part_that_is_not_plausible_is_not_taken(entries: object) -> None:
+def test_an_implausible_part_is_refused(entries: object) -> None:
     """Each brings entries that were not there: so nobody is kept busy for ever."""
     receiver = behind()
     head = Snapshot(value=Map())
@@ -413,7 +417,7 @@ def test_a_part_that_is_not_plausible_is_not_taken(entries: object) -> None:
     assert receive(2, entries) == Outbox()
 
 
-def test_what_a_catch_up_may_not_do_parts_may_not_do_either() -> None:
+def test_parts_pass_the_same_checks_as_a_catch_up() -> None:
     """Another link 0, or a jump too far, is refused when all is there."""
     helper = helping()
     other = Founding(chain_id="chain-2", machine_kind="dictionary", founders=())
@@ -495,7 +499,7 @@ def test_a_server_that_was_away_for_long_fetches_a_large_state(
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_transfer_survives_loss_doubles_and_the_death_of_the_helper(
+def test_a_transfer_survives_loss_duplicates_and_the_helpers_crash(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is lost is asked for again; who has died is not waited for."""
@@ -523,7 +527,7 @@ def test_a_transfer_survives_loss_doubles_and_the_death_of_the_helper(
     assert cluster.run_until(lambda: has_all(cluster), limit_seconds=120.0)
 
 
-def test_a_receiver_that_dies_in_the_midst_begins_anew() -> None:
+def test_a_receiver_that_crashes_mid_transfer_starts_over() -> None:
     """It took nothing of what had come, and the helper still holds its snapshot."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(replay.Replaying, "kept_links_max", 2)
@@ -559,7 +563,7 @@ def test_the_settings_bound_how_long_a_snapshot_is_held() -> None:
 # --------------------------------------------------------------------------------- what comes late
 
 
-def test_a_question_of_somebody_who_is_not_behind_gets_no_answer() -> None:
+def test_a_request_from_a_server_that_is_not_behind_is_ignored() -> None:
     """The transfer that it belongs to is over on both sides."""
     helper = helping()
 
@@ -582,7 +586,7 @@ def test_a_late_part_begins_no_transfer() -> None:
     assert stranger.value.instance == 1
 
 
-def test_a_state_may_hold_whatever_a_state_is_made_of() -> None:
+def test_parts_carry_any_kind_of_state() -> None:
     """A machine of one's own may keep lists, numbers and maps under its keys."""
     item = ("x" * 500, Map({"k": 5}), None)
     state = Map({f"{n}-same-end": item for n in range(20)})
@@ -598,7 +602,7 @@ def test_a_state_may_hold_whatever_a_state_is_made_of() -> None:
 # ----------------------------------------------------------------------------------- slow machines
 
 
-def test_a_receiver_that_is_slower_than_a_snapshot_is_held_gets_it() -> None:
+def test_a_slow_receiver_gets_the_snapshot_in_the_end() -> None:
     """On a starved machine each request for a part comes 40 s after the previous part left."""
     helper, receiver = helping(), behind()
     outbox = helper.receive(Sync(votes_from=0), sender="C", instance=1)
@@ -615,7 +619,7 @@ def test_a_receiver_that_is_slower_than_a_snapshot_is_held_gets_it() -> None:
     assert receiver.state.snapshot == SNAPSHOT
 
 
-def test_a_helper_that_is_slower_than_the_receiver_waits_gets_through() -> None:
+def test_a_slow_helper_completes_the_transfer_in_the_end() -> None:
     """On a starved machine each part comes 12 s after the request for it."""
     helper, receiver = helping(), behind()
     part = first_part(helper)
@@ -634,7 +638,7 @@ def test_a_helper_that_is_slower_than_the_receiver_waits_gets_through() -> None:
     assert receiver.state.snapshot == SNAPSHOT
 
 
-def test_patience_is_bounded_and_ends_with_the_transfer() -> None:
+def test_longer_timeouts_are_bounded_and_reset_after_a_transfer() -> None:
     """One slow transfer does not make a server hold snapshots for ever."""
     helper = helping()
     first = first_part(helper)

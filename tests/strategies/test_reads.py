@@ -127,7 +127,7 @@ def test_after_a_restart_a_link_that_was_in_flight_is_waited_for() -> None:
     assert hand.read().reads == ()
 
 
-def test_a_read_of_another_servers_client_is_answered_there() -> None:
+def test_a_forwarded_read_is_answered_to_the_forwarding_server() -> None:
     """The read remembers where it came from."""
     hand = reading_hand()
 
@@ -149,7 +149,7 @@ def test_too_many_waiting_reads_make_a_server_busy() -> None:
     ]
 
 
-def test_a_read_reads_whatever_its_client_wrote_before() -> None:
+def test_a_read_sees_its_clients_earlier_writes() -> None:
     """The number of a read says nothing about what the chain remembers of its client."""
     sessions = {"reader": Session(sequence=9, link=3, result=None)}
     hand = reading_hand(state=stored(instance=5, snapshot=Snapshot(value="x", sessions=sessions)))
@@ -157,7 +157,7 @@ def test_a_read_reads_whatever_its_client_wrote_before() -> None:
     assert hand.read(1).reads == (local_read(),)
 
 
-def test_waiting_reads_go_elsewhere_when_the_lease_ends_by_time() -> None:
+def test_waiting_reads_are_requeued_when_the_lease_expires() -> None:
     """They go through the chain, and nobody is forgotten."""
     hand = master_with_reads()
 
@@ -167,7 +167,7 @@ def test_waiting_reads_go_elsewhere_when_the_lease_ends_by_time() -> None:
     assert list(hand.value.queue) == [request(1, "writer"), read().request_id]
 
 
-def test_waiting_reads_go_elsewhere_when_another_is_elected() -> None:
+def test_waiting_reads_are_requeued_when_another_is_elected() -> None:
     """The value may change there without a word to us."""
     hand = master_with_reads()
 
@@ -193,7 +193,7 @@ def test_waiting_reads_are_answered_under_a_renewed_lease() -> None:
     assert [r.lease for r in outbox.reads] == [Timer.LEASE_RIGHT]
 
 
-def test_timers_of_others_leave_waiting_reads_alone() -> None:
+def test_other_timers_leave_waiting_reads_alone() -> None:
     """As long as the lease runs they wait for their link."""
     hand = master_with_reads()
     assert isinstance(hand.value, LocalReads)
@@ -214,7 +214,7 @@ def test_a_read_that_is_forwarded_again_waits_once() -> None:
     assert len(hand.value.reads) == 2
 
 
-def test_a_read_that_is_taken_anew_under_a_later_lease_is_read_again() -> None:
+def test_a_read_retried_under_a_later_lease_is_read_again() -> None:
     """Its first value may be old by now."""
     hand = reading_hand()
     (first,) = hand.read().reads
@@ -225,7 +225,7 @@ def test_a_read_that_is_taken_anew_under_a_later_lease_is_read_again() -> None:
     assert [r.outcome for r in outbox.reads] == [Chosen(link=5, result="y")]
 
 
-def test_a_read_that_is_taken_anew_still_knows_where_it_came_from() -> None:
+def test_a_retried_read_keeps_its_origin() -> None:
     """Its client waits at the other server, not here."""
     hand = reading_hand()
 
@@ -282,7 +282,7 @@ def test_a_read_at_another_server_is_answered_by_the_master() -> None:
     assert messages(cluster, since=since) == {"Forward": 1, "Answered": 1}
 
 
-def test_a_process_that_stood_still_between_reading_and_answering_does_not_answer() -> None:
+def test_a_master_paused_between_reading_and_answering_does_not_answer() -> None:
     """The lease ended meanwhile, another master wrote: the old value must not be given away."""
     cluster, master = running_with_master()
     (other, _) = others(cluster, master)
@@ -304,7 +304,7 @@ def test_a_process_that_stood_still_between_reading_and_answering_does_not_answe
 
 
 @pytest.mark.uncounted
-def test_reads_and_writes_around_a_change_of_masters_have_one_order() -> None:
+def test_reads_and_writes_are_linearizable_across_a_change_of_masters() -> None:
     """What clients saw can be explained by single steps, one after the other."""
     cluster, master = running_with_master()
     calls = []

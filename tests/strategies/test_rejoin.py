@@ -120,7 +120,7 @@ def test_a_member_asks_nobody() -> None:
     assert hand.timeout(Timer.REJOIN) == Outbox()
 
 
-def test_an_answer_says_all_that_the_asker_must_know() -> None:
+def test_i_am_at_reports_the_whole_position() -> None:
     """Where this server is, what it understands, and the chain's first link."""
     hand = Hand(Rejoining, state=stored(instance=7))
 
@@ -140,7 +140,7 @@ def test_an_answer_says_all_that_the_asker_must_know() -> None:
 
 
 @pytest.mark.parametrize("release", [0, 1])
-def test_an_older_server_is_not_told_what_it_would_refuse(release: int) -> None:
+def test_an_older_server_gets_no_fields_that_it_would_refuse(release: int) -> None:
     """It knows no field for the clock, and would drop the whole answer."""
     hand = Hand(Rejoining, state=stored(instance=7))
 
@@ -150,7 +150,7 @@ def test_an_older_server_is_not_told_what_it_would_refuse(release: int) -> None:
     assert answer.clock is None
 
 
-def test_who_may_have_forgotten_votes_counts_as_having_voted() -> None:
+def test_forgotten_votes_are_reported_as_cast() -> None:
     """For servers of the older version, which sit out the links where they may have."""
     hand = Hand(Rejoining, state=stored(instance=7, votes_from=9))
 
@@ -160,7 +160,7 @@ def test_who_may_have_forgotten_votes_counts_as_having_voted() -> None:
     assert answer.may_have_voted_on == 8
 
 
-def test_a_server_of_an_older_version_is_answered_as_it_understands() -> None:
+def test_an_older_server_gets_a_reply_in_its_own_format() -> None:
     """It may have lost its memory while the others are started anew, one by one."""
     hand = Hand(Rejoining)
 
@@ -203,7 +203,7 @@ def test_all_servers_found_a_chain() -> None:
     assert len(founding.chain_id) == 16
 
 
-def test_who_is_missing_is_named() -> None:
+def test_the_waiting_event_names_the_missing_servers() -> None:
     """A majority is not enough: it may lose its memory, and found another chain."""
     hand = lost()
 
@@ -214,7 +214,7 @@ def test_who_is_missing_is_named() -> None:
     assert not hand.value.may_propose()
 
 
-def test_the_same_wait_is_told_once() -> None:
+def test_the_same_wait_is_reported_once() -> None:
     """Not with each answer that is repeated."""
     hand = lost()
     tell(hand, "B")
@@ -222,7 +222,7 @@ def test_the_same_wait_is_told_once() -> None:
     assert waiting(tell(hand, "B")) == []
 
 
-def test_others_step_in_when_the_first_one_is_slow() -> None:
+def test_other_founders_step_in_when_the_first_is_slow() -> None:
     """All have the same wish; without an order among them they would duel."""
     hand = lost(uid="B")
     for uid in "AC":
@@ -313,7 +313,7 @@ def test_nobody_votes_for_a_chain_that_an_older_version_founds() -> None:
 # ---------------------------------------------------------------------------------- joining a chain
 
 
-def test_a_chain_that_there_is_is_joined() -> None:
+def test_an_existing_chain_is_joined() -> None:
     """One server that knows it is enough to keep the others from founding another."""
     hand = lost()
     tell(hand, "B")
@@ -324,7 +324,7 @@ def test_a_chain_that_there_is_is_joined() -> None:
     assert events(outbox, EventKind.FOUNDED) == []
 
 
-def test_who_lost_its_memory_learns_the_chain_and_asks_to_be_named() -> None:
+def test_a_server_that_lost_its_state_catches_up_and_asks_to_be_admitted() -> None:
     """Its new life is no member yet; it neither votes nor proposes."""
     hand = lost()
     tell(hand, "C", at=7, founding=FOUNDED)
@@ -348,7 +348,7 @@ def test_who_lost_its_memory_learns_the_chain_and_asks_to_be_named() -> None:
     assert sent(hand.timeout(Timer.REJOIN), Forward) == sent(outbox, Forward)
 
 
-def test_once_it_is_named_it_votes_from_the_next_link_on() -> None:
+def test_an_admitted_server_votes_from_the_next_link_on() -> None:
     """An earlier life cannot have voted there: it would have known of this one."""
     hand = member(birth="second")
     named = replace(write("x"), command=name_command("A", "second", "birth-of-A"))
@@ -361,7 +361,7 @@ def test_once_it_is_named_it_votes_from_the_next_link_on() -> None:
     assert sent(hand.receive(Prepare(proposal_id=B2)), Promise) != []
 
 
-def test_different_chains_are_no_choice_of_a_servers_own() -> None:
+def test_a_newcomer_does_not_choose_between_different_chains() -> None:
     """Somebody must end the wrong servers."""
     hand = lost()
     tell(hand, "B", at=4, founding=FOUNDED)
@@ -372,7 +372,7 @@ def test_different_chains_are_no_choice_of_a_servers_own() -> None:
 
 
 @pytest.mark.parametrize("catches_up", [False, True])
-def test_a_server_of_another_kind_stops(catches_up: bool) -> None:
+def test_a_server_with_another_state_machine_halts(catches_up: bool) -> None:
     """It could not apply a single link."""
     hand = Hand(SYNCED, memoryless=True, machine=Dictionary())
     hand.start()
@@ -430,7 +430,7 @@ def test_a_newcomer_catches_up_before_it_counts() -> None:
     assert hand.value.paxos.wish == link_of(wish)
 
 
-def test_where_the_members_are_is_known_from_their_answers() -> None:
+def test_peer_positions_come_from_their_replies() -> None:
     """Of those that are members in the life in which they answered."""
     hand = member()
     unknown = link_at(hand.value, "B")
@@ -457,7 +457,7 @@ def test_a_member_that_is_removed_votes_no_longer() -> None:
     assert sent(hand.receive(Prepare(proposal_id=B2)), Promise) == []
 
 
-def test_two_machines_with_one_name_do_not_oust_each_other_again_and_again() -> None:
+def test_two_servers_with_one_uid_do_not_keep_replacing_each_other() -> None:
     """The one that was a member, and is one no more, stops."""
     hand = member()
     other = replace(write("x"), command=name_command("A", "another machine", "birth-of-A"))
@@ -469,7 +469,7 @@ def test_two_machines_with_one_name_do_not_oust_each_other_again_and_again() -> 
     assert outbox.halt.startswith("Another server was started as A, without the state of this one")
 
 
-def test_the_first_link_of_new_members_is_closed_at_once() -> None:
+def test_a_link_follows_a_change_of_members_at_once() -> None:
     """Until then, who was removed must stay: others may not know yet."""
     hand = member()
     removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
@@ -479,7 +479,7 @@ def test_the_first_link_of_new_members_is_closed_at_once() -> None:
     assert hand.value.paxos.wish == Nothing()
 
 
-def test_it_is_closed_by_one_of_them() -> None:
+def test_only_one_server_proposes_the_link_after_a_change() -> None:
     """All at once would duel."""
     hand = member(uid="B")
     removal = replace(write("x"), command=("MULTIPAXOS", "MEMBERS", "REMOVE", "0", "C"))
@@ -501,7 +501,7 @@ def older(*, votes_from: int = 0, master: str | None = None) -> Hand:
     return hand
 
 
-def test_a_chain_of_an_older_version_learns_its_members_when_all_understand() -> None:
+def test_an_old_chain_gets_its_charter_once_all_are_upgraded() -> None:
     """Each is named as it is now."""
     hand = older()
     tell(hand, "B", at=7, founding=FOUNDING)
@@ -523,7 +523,9 @@ def test_a_chain_of_an_older_version_learns_its_members_when_all_understand() ->
 
 
 @pytest.mark.parametrize("release, master", [(0, None), (RELEASE, "B")], ids=["older", "master"])
-def test_others_wait(release: int, master: str | None) -> None:
+def test_the_upgrade_waits_for_older_servers_and_for_the_master(
+    release: int, master: str | None
+) -> None:
     """For the last server to be started anew; where there is a master, for what it does."""
     hand = older(master=master)
     tell(hand, "B", at=7, founding=FOUNDING)
@@ -533,7 +535,7 @@ def test_others_wait(release: int, master: str | None) -> None:
     assert timers(hand.timeout(Timer.UPGRADE))[Timer.UPGRADE] == hand.settings.sync_seconds
 
 
-def test_who_sat_links_out_votes_as_soon_as_it_is_named() -> None:
+def test_a_server_below_votes_from_votes_as_soon_as_it_is_admitted() -> None:
     """The chain knows its present life, and an earlier one cannot have seen that."""
     hand = older(votes_from=20)
     assert refusals(hand.receive(Prepare(proposal_id=B2))) == [
@@ -577,7 +579,7 @@ def test_the_last_survivor_goes_on_alone_as_another_chain() -> None:
     assert hand.value.may_propose()
 
 
-def test_so_does_one_of_a_chain_without_members() -> None:
+def test_the_survivor_of_a_chain_without_a_charter_recovers_too() -> None:
     """The rules are then as configured."""
     hand = older()
 
@@ -592,7 +594,7 @@ def test_so_does_one_of_a_chain_without_members() -> None:
 # ------------------------------------------------------------------------------------- other chains
 
 
-def test_a_server_whose_chain_a_quorum_left_behind_stops() -> None:
+def test_a_server_halts_if_a_quorum_keeps_another_chain() -> None:
     """It may hold the only copy of what clients were told."""
     hand = member()
 
@@ -604,7 +606,7 @@ def test_a_server_whose_chain_a_quorum_left_behind_stops() -> None:
     assert "The other servers keep chain chain-2, at link 9" in second.halt
 
 
-def test_late_news_of_ones_own_chain_are_none() -> None:
+def test_a_stale_other_chain_about_the_own_chain_is_ignored() -> None:
     """They were sent to an earlier life."""
     hand = member()
 
@@ -671,7 +673,7 @@ def test_a_server_that_lost_its_memory_votes_again_soon() -> None:
     assert cluster.servers["C"].replica.snapshot.value == "y"
 
 
-def test_while_another_is_away_it_waits() -> None:
+def test_readmission_waits_while_another_server_is_down() -> None:
     """One other server is no majority: nothing is decided with the help of the forgetful one."""
     cluster = SimulatedCluster(strategies=PLAIN, founded=True)
     cluster.start()

@@ -68,7 +68,7 @@ def promise_to(proposer: Hand) -> Promise:
 # ------------------------------------------------------------------------------------------ helping
 
 
-def test_who_missed_a_few_links_is_told_them() -> None:
+def test_a_server_that_missed_a_few_links_is_sent_them() -> None:
     """From the one that it is at, and no others."""
     helper = hand()
     for link in (X, Y, Z):
@@ -80,7 +80,7 @@ def test_who_missed_a_few_links_is_told_them() -> None:
     assert outbox.send[0].instance == 4
 
 
-def test_who_asks_about_a_closed_link_is_told_it_too() -> None:
+def test_a_request_about_a_closed_link_is_answered_with_the_link() -> None:
     """Its proposal is in vain, and one message says by what."""
     helper = hand()
     helper.decide(X)
@@ -90,7 +90,7 @@ def test_who_asks_about_a_closed_link_is_told_it_too() -> None:
     assert sent(outbox) == [("B", decided(X))]
 
 
-def test_what_a_server_learned_before_this_life_it_tells_as_a_whole() -> None:
+def test_links_from_before_a_restart_are_sent_as_a_snapshot() -> None:
     """The links are gone from its memory; what they amount to is not."""
     helper = hand(state=stored(instance=5, snapshot=Snapshot(value="x")))
     helper.decide(Y)
@@ -112,7 +112,7 @@ def test_link_0_comes_with_a_catch_up() -> None:
     assert sent(outbox) == [("B", CatchUp(founding=FOUNDING, snapshot=Snapshot()))]
 
 
-def test_after_a_catch_up_the_links_begin_anew() -> None:
+def test_a_catch_up_clears_the_kept_links() -> None:
     """What was kept before it does not lead to what comes after it."""
     helper = hand()
     helper.decide(X)
@@ -153,7 +153,7 @@ def test_links_longer_than_a_datagram_are_sent_four_at_a_time() -> None:
 
 
 @pytest.mark.uncounted
-def test_only_so_many_links_are_kept() -> None:
+def test_the_number_of_kept_links_is_limited() -> None:
     """Of an older one, what it amounts to is told."""
     helper = hand()
     for _ in range(replay.KEPT_LINKS_MAX + 1):
@@ -166,7 +166,7 @@ def test_only_so_many_links_are_kept() -> None:
     assert [type(message) for _, message in sent(kept)] == [Decided]
 
 
-def test_only_so_many_characters_are_kept() -> None:
+def test_the_size_of_kept_links_is_limited() -> None:
     """A few links with large values are as much as many with small ones."""
     helper = hand()
     large = "x" * (replay.KEPT_CHARACTERS_MAX // 4)
@@ -180,7 +180,7 @@ def test_only_so_many_characters_are_kept() -> None:
     assert [type(message) for _, message in sent(kept)] == [Decided]
 
 
-def test_who_is_helped_is_asked_for_its_vote_as_well() -> None:
+def test_a_helped_server_is_also_sent_the_accept_in_flight() -> None:
     """It has missed the request of the link in progress, too, and its vote may be needed."""
     helper = hand()
     helper.decide(X)
@@ -192,7 +192,7 @@ def test_who_is_helped_is_asked_for_its_vote_as_well() -> None:
     assert sent(outbox) == [("C", decided(X)), ("C", accept)]
 
 
-def test_a_request_that_waits_for_its_backoff_is_not_sent_with_the_help() -> None:
+def test_a_prepare_in_backoff_is_not_sent_with_the_links() -> None:
     """Not even its own acceptor has promised its number yet."""
     helper = hand()
     helper.decide(X)
@@ -216,7 +216,7 @@ def test_with_nothing_in_flight_no_vote_is_asked_for() -> None:
 # ------------------------------------------------------------------------------------- being helped
 
 
-def test_links_that_are_told_are_learned_one_after_the_other() -> None:
+def test_replayed_links_are_learned_in_order() -> None:
     """All are applied, saved and in the history; the trace says who told them."""
     behind = hand()
 
@@ -231,7 +231,7 @@ def test_links_that_are_told_are_learned_one_after_the_other() -> None:
     assert {event.details["told_by"] for event in learned} == {"B"}
 
 
-def test_what_is_told_amounts_to_the_same_as_what_is_counted() -> None:
+def test_replayed_links_give_the_same_state_as_counted_ones() -> None:
     """Two servers at the same link have the same state, whichever way they learned it."""
     one, other = hand(), hand()
     for link in (X, MASTER_B, Y):
@@ -243,7 +243,7 @@ def test_what_is_told_amounts_to_the_same_as_what_is_counted() -> None:
     assert one.value.kept == other.value.kept  # type: ignore[attr-defined]
 
 
-def test_requests_in_a_link_that_is_told_are_answered() -> None:
+def test_requests_in_a_replayed_link_are_answered() -> None:
     """Nothing was skipped: each link's results are known, and what each changed."""
     behind = hand()
     behind.write("x", client="x")
@@ -259,7 +259,7 @@ def test_requests_in_a_link_that_is_told_are_answered() -> None:
     assert behind.value.queue == {}
 
 
-def test_links_that_are_known_already_are_passed_over() -> None:
+def test_links_that_are_already_known_are_skipped() -> None:
     """A message that comes late, or twice, changes nothing; what is new in it does."""
     behind = hand()
     behind.decide(X)
@@ -272,7 +272,7 @@ def test_links_that_are_known_already_are_passed_over() -> None:
     assert again == Outbox()
 
 
-def test_links_beyond_the_next_one_are_asked_for() -> None:
+def test_a_gap_before_the_replayed_links_is_requested() -> None:
     """A link can be applied only after those before it."""
     behind = hand()
 
@@ -282,7 +282,7 @@ def test_links_beyond_the_next_one_are_asked_for() -> None:
     assert sent(outbox) == [("B", Sync(votes_from=0))]
 
 
-def test_the_rest_is_asked_for_at_once() -> None:
+def test_the_remaining_links_are_requested_at_once() -> None:
     """Each answer brings progress, so nobody waits for the time between two questions."""
     behind = hand()
     behind.receive(Sync(votes_from=0), instance=4)
@@ -305,7 +305,7 @@ def test_after_the_last_link_nothing_is_asked() -> None:
     assert timers(outbox)[Timer.CATCH_UP] is None
 
 
-def test_no_round_begins_between_two_links_that_are_told() -> None:
+def test_no_round_begins_between_two_replayed_links() -> None:
     """Those instances are closed: a proposal goes into the one after them."""
     behind = hand()
     behind.write("own", client="own")
@@ -316,7 +316,7 @@ def test_no_round_begins_between_two_links_that_are_told() -> None:
     assert [type(message) for _, message in sent(outbox)] == [Prepare, Prepare]
 
 
-def test_the_votes_on_a_link_that_is_told_are_over() -> None:
+def test_a_replayed_link_ends_the_voting_on_it() -> None:
     """What this server had promised and accepted there is of no more use."""
     voted = AcceptorState(promised_id=B2, accepted_id=B2, accepted_value=X)
     behind = hand(state=stored(acceptor=voted))
@@ -326,7 +326,7 @@ def test_the_votes_on_a_link_that_is_told_are_over() -> None:
     assert behind.state.acceptor == AcceptorState()
 
 
-def test_a_link_0_among_them_is_refused() -> None:
+def test_a_replayed_link_0_is_refused() -> None:
     """No chain has two, and what tells of another is not believed in the rest either."""
     behind = hand()
     other = Founding(chain_id="chain-2", machine_kind="register", founders=())
@@ -347,7 +347,7 @@ def test_links_of_another_chain_are_refused() -> None:
     assert behind.state == stored()
 
 
-def test_who_knows_no_link_0_takes_none_after_it() -> None:
+def test_a_server_without_link_0_ignores_replayed_links() -> None:
     """Which chain they are of cannot be told."""
     founder = hand(state=stored(instance=0, founding=None))
 
@@ -367,7 +367,7 @@ def bidding() -> tuple[Hand, NewMaster]:
     return bidder, accept.value
 
 
-def test_a_bid_that_is_told_to_have_won_counts_from_when_it_left() -> None:
+def test_a_replayed_bid_counts_from_when_it_was_sent() -> None:
     """Its hourglass has run since, and the others respect it from no earlier moment."""
     bidder, bid = bidding()
 
@@ -377,7 +377,7 @@ def test_a_bid_that_is_told_to_have_won_counts_from_when_it_left() -> None:
     assert Timer.LEASE_LEFT not in timers(outbox), "it runs on, and is not set anew"
 
 
-def test_a_bid_whose_hourglass_has_ended_wins_no_lease_by_being_told() -> None:
+def test_a_replayed_bid_whose_timer_ran_out_gives_no_lease() -> None:
     """The lease would be over already."""
     bidder, bid = bidding()
     bidder.timeout(Timer.LEASE_LEFT)
@@ -387,7 +387,7 @@ def test_a_bid_whose_hourglass_has_ended_wins_no_lease_by_being_told() -> None:
     assert bidder.value.lease is None
 
 
-def test_another_master_that_is_told_is_respected_for_a_full_lease() -> None:
+def test_a_replayed_foreign_master_is_respected_for_a_full_lease() -> None:
     """From the moment of learning, which is never too early."""
     voter = Hand(compose(MASTER))
 
@@ -420,7 +420,7 @@ def test_one_lost_request_costs_one_question_and_one_answer() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_where_messages_are_lost_nobody_stays_behind(seed: int) -> None:
+def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:
     """One in twenty is lost; whoever misses a link has it soon after, and never a whole state."""
     cluster, master = running_with_master(seed=seed)
     cluster.network.weather = Weather(delay_seconds_min=0.0005, delay_seconds_max=0.001, loss=0.05)

@@ -153,7 +153,7 @@ def test_an_unanswered_accept_is_repeated() -> None:
     assert timers(outbox)[Timer.RETRANSMIT] == 1.0
 
 
-def test_a_refused_request_is_not_repeated_but_raised() -> None:
+def test_a_refused_request_is_retried_with_a_higher_number() -> None:
     """One refuses and the other is silent: only a higher number can have the votes of both."""
     hand = Hand(Resolving)
     hand.write("x")
@@ -167,7 +167,7 @@ def test_a_refused_request_is_not_repeated_but_raised() -> None:
     assert timers(outbox)[Timer.RETRANSMIT] == 1.0
 
 
-def test_nothing_is_repeated_where_no_round_was_begun() -> None:
+def test_nothing_is_retransmitted_without_a_round() -> None:
     """A timer that fires at an idle server asks nobody for anything."""
     hand = Hand(Resolving)
 
@@ -184,7 +184,7 @@ def test_requests_survive_a_lossy_network(seed: int) -> None:
     assert cluster.run_until(lambda: all(c.answered for c in calls), limit_seconds=120.0)
 
 
-def test_what_is_repeated_is_repeated_after_a_second() -> None:
+def test_retransmission_happens_after_a_second() -> None:
     """Settings are seconds, not milliseconds: a lost message costs one of them."""
     cluster = SimulatedCluster(strategies=PLAIN, founded=True, weather=Weather(loss=1.0))
     cluster.start()
@@ -200,7 +200,7 @@ def test_what_is_repeated_is_repeated_after_a_second() -> None:
 # ------------------------------------------------------------------------------------------ backoff
 
 
-def test_a_lost_round_is_followed_by_a_wait() -> None:
+def test_a_lost_round_is_followed_by_a_backoff() -> None:
     """Neither the new round nor a repetition of the old one leaves at once."""
     hand = Hand(Resolving)
     hand.write("x")
@@ -216,7 +216,7 @@ def test_a_lost_round_is_followed_by_a_wait() -> None:
     assert 0 <= wait <= hand.settings.backoff_seconds_min
 
 
-def test_after_the_wait_a_round_begins_above_what_refused_the_last() -> None:
+def test_after_a_backoff_the_next_round_uses_a_higher_number() -> None:
     """It has the highest number seen plus one."""
     hand = Hand(Resolving)
     hand.write("x")
@@ -231,7 +231,7 @@ def test_after_the_wait_a_round_begins_above_what_refused_the_last() -> None:
     assert timers(outbox)[Timer.RETRANSMIT] == 1.0
 
 
-def test_the_window_of_the_wait_doubles_up_to_a_bound() -> None:
+def test_the_backoff_window_doubles_up_to_a_limit() -> None:
     """Duellists draw from ever larger windows: ever more likely one has the time to finish."""
     hand = Hand(Resolving, settings=Settings(backoff_seconds_min=0.5, backoff_seconds_max=2.0))
     assert isinstance(hand.value, Resolving)
@@ -245,7 +245,7 @@ def test_the_window_of_the_wait_doubles_up_to_a_bound() -> None:
     assert windows == [1.0, 2.0, 2.0, 2.0]
 
 
-def test_waits_are_drawn_from_the_whole_window() -> None:
+def test_backoffs_are_drawn_from_the_whole_window() -> None:
     """Servers that lost together must not come back together."""
     settings = Settings(backoff_seconds_min=1.0, backoff_seconds_max=1.0)
     waits = []
@@ -258,7 +258,7 @@ def test_waits_are_drawn_from_the_whole_window() -> None:
     assert 0.8 < max(waits) <= 1.0
 
 
-def test_the_window_begins_anew_with_each_instance() -> None:
+def test_the_backoff_window_resets_with_each_instance() -> None:
     """A hard fight for one link says nothing about the next."""
     hand = Hand(Resolving)
     assert isinstance(hand.value, Resolving)
@@ -316,7 +316,7 @@ def test_an_idle_cluster_is_silent() -> None:
 # ----------------------------------------------------------------------------------------- takeover
 
 
-def test_an_acceptance_starts_the_watch_for_silence() -> None:
+def test_an_acceptance_starts_the_takeover_timer() -> None:
     """What was accepted here may be chosen, and its proposer dead."""
     hand = Hand(Resolving)
 
@@ -335,7 +335,7 @@ def test_without_an_acceptance_there_is_nothing_to_take_over() -> None:
     [Prepare(proposal_id=ProposalID(3, "C")), Accept(proposal_id=B2, value=VALUE)],
     ids=type,
 )
-def test_a_sign_of_life_prolongs_the_watch(message: Prepare | Accept) -> None:
+def test_a_message_from_the_proposer_restarts_the_takeover_timer(message: Prepare | Accept) -> None:
     """Somebody works on the link: no need to take over yet."""
     hand = Hand(Resolving)
     hand.receive(Accept(proposal_id=B2, value=VALUE))
@@ -343,7 +343,7 @@ def test_a_sign_of_life_prolongs_the_watch(message: Prepare | Accept) -> None:
     assert timers(hand.receive(message)) == {Timer.TAKEOVER: 3.0}
 
 
-def test_a_driving_server_watches_for_no_silence() -> None:
+def test_a_proposing_server_has_no_takeover_timer() -> None:
     """It makes the noise itself."""
     hand = Hand(Resolving)
     hand.write("x")
@@ -354,7 +354,7 @@ def test_a_driving_server_watches_for_no_silence() -> None:
     assert timers(outbox) == {}
 
 
-def test_after_silence_the_accepted_value_is_carried_on() -> None:
+def test_a_takeover_proposes_the_accepted_value() -> None:
     """The new round must propose it, for it may be chosen."""
     hand = Hand(Resolving, state=stored(acceptor=ACCEPTED_FROM_B))
     hand.start()
@@ -372,7 +372,7 @@ def test_after_silence_the_accepted_value_is_carried_on() -> None:
 
 
 @pytest.mark.parametrize("waiting", [True, False])
-def test_a_takeover_wishes_for_what_waits_or_for_nothing(waiting: bool) -> None:
+def test_a_takeover_proposes_a_queued_update_or_a_noop(waiting: bool) -> None:
     """Should the silent proposer's value be lost after all, the link is closed without it."""
     hand = Hand(Resolving, state=stored(acceptor=ACCEPTED_FROM_B))
     if waiting:
@@ -394,7 +394,7 @@ def test_a_takeover_waits_while_this_server_may_not_propose() -> None:
     assert events(outbox, EventKind.TAKEOVER) == []
 
 
-def test_a_takeover_keeps_the_wish_that_there_is() -> None:
+def test_a_takeover_keeps_an_existing_proposal() -> None:
     """The first wish of an instance stays."""
     hand = Hand(Resolving)
     hand.write("mine")
@@ -404,7 +404,7 @@ def test_a_takeover_keeps_the_wish_that_there_is() -> None:
     assert hand.value.paxos.wish == link_of(write("mine"))
 
 
-def test_a_restarted_server_watches_over_what_it_accepted() -> None:
+def test_a_restarted_acceptor_starts_the_takeover_timer() -> None:
     """Its proposer may have died with it."""
     accepted = Hand(Resolving, state=stored(acceptor=ACCEPTED_FROM_B))
     idle = Hand(Resolving)
@@ -448,7 +448,7 @@ def test_a_whole_cluster_that_lost_power_finishes_its_link() -> None:
 
 
 @pytest.mark.parametrize("timer", [Timer.RETRANSMIT, Timer.BACKOFF])
-def test_a_server_that_may_propose_no_more_gives_its_round_up(timer: Timer) -> None:
+def test_a_server_that_may_no_longer_propose_abandons_its_round(timer: Timer) -> None:
     """Its own acceptor would not remember the number; it drives again when it may."""
     hand = Hand(Resolving)
     hand.write("x")

@@ -36,7 +36,7 @@ B2 = ProposalID(2, "B")
 SNAPSHOT = Snapshot(value="x")
 
 
-def test_a_server_that_joins_greets_all() -> None:
+def test_a_server_that_joins_syncs_with_all() -> None:
     """Everybody hears where it is, and so can help it or ask it."""
     outbox = Hand(Synchronization).start()
 
@@ -44,7 +44,7 @@ def test_a_server_that_joins_greets_all() -> None:
     assert timers(outbox) == {Timer.SYNC: 10.0}
 
 
-def test_the_greeting_says_which_links_the_server_sits_out() -> None:
+def test_sync_reports_votes_from() -> None:
     """Whoever is idle can close them."""
     outbox = Hand(Synchronization, state=stored(votes_from=9)).start()
 
@@ -56,7 +56,7 @@ def test_a_single_server_has_nobody_to_tell() -> None:
     assert Hand(Synchronization, servers="A").start() == Outbox()
 
 
-def test_now_and_then_one_random_other_server_is_told() -> None:
+def test_a_server_syncs_with_one_random_peer_periodically() -> None:
     """Over time all of them, and never the server itself."""
     hand = Hand(Synchronization, servers="ABCDE")
     told = set()
@@ -111,7 +111,7 @@ def test_a_server_at_the_same_link_needs_nothing() -> None:
 
 
 @pytest.mark.parametrize("message", [Prepare(proposal_id=B2), Accept(proposal_id=B2, value="x")])
-def test_who_asks_about_a_closed_link_is_told_at_once_that_it_is_behind(
+def test_a_request_about_a_closed_link_triggers_help_at_once(
     message: Prepare | Accept,
 ) -> None:
     """It need not wait for the next Sync to learn that its proposal is in vain."""
@@ -131,7 +131,7 @@ def test_who_asks_about_a_closed_link_is_told_at_once_that_it_is_behind(
     ],
     ids=type,
 )
-def test_a_late_reply_is_no_sign_of_being_behind(message: Promise | Accepted | Nack) -> None:
+def test_a_late_reply_does_not_trigger_help(message: Promise | Accepted | Nack) -> None:
     """It was merely slow: silence."""
     hand = Hand(Synchronization, state=stored(instance=5))
 
@@ -155,7 +155,7 @@ def test_any_message_about_a_later_link_shows_that_we_are_behind(
     assert timers(outbox) == {Timer.CATCH_UP: 0.5}
 
 
-def test_help_is_asked_for_at_most_once_in_a_while() -> None:
+def test_requests_for_help_are_rate_limited() -> None:
     """However many messages show that we are behind, one question is enough for a time."""
     hand = Hand(Synchronization)
     message = Prepare(proposal_id=B2)
@@ -183,7 +183,7 @@ def test_other_timers_do_not_make_a_server_ask_again() -> None:
 # -------------------------------------------------------------------------------------- catching up
 
 
-def test_help_is_taken() -> None:
+def test_a_catch_up_is_installed() -> None:
     """One message brings a server to where its helper is."""
     hand = Hand(Synchronization)
 
@@ -193,7 +193,7 @@ def test_help_is_taken() -> None:
 
 
 @pytest.mark.parametrize("instance", [1, 0])
-def test_help_that_comes_late_is_ignored(instance: int) -> None:
+def test_a_late_catch_up_is_ignored(instance: int) -> None:
     """Nobody goes back to a link that it has passed, nor starts the present one anew."""
     hand = Hand(Synchronization)
     hand.receive(Prepare(proposal_id=B2))
@@ -273,7 +273,7 @@ def test_a_proposer_that_is_behind_learns_and_then_gets_its_value_in() -> None:
 
 
 @pytest.mark.parametrize("missing", ALONE)
-def test_a_server_alone_without_a_strategy_does_not_stay_behind(missing: str) -> None:
+def test_a_server_that_lacks_one_catch_up_strategy_still_catches_up(missing: str) -> None:
     """Others help in ways that it does not use itself."""
     limits = {"part_characters": 10}
     all_have = type("Has", (compose(strategy_names(master=True)),), limits)
@@ -304,7 +304,7 @@ def test_a_server_alone_without_a_strategy_does_not_stay_behind(missing: str) ->
     assert is_there
 
 
-def test_no_round_begins_between_links_that_are_told_together() -> None:
+def test_no_round_begins_within_a_batch_of_decided_links() -> None:
     """
     Such a request would leave without its own promise, which a closed instance drops.
 

@@ -22,7 +22,7 @@ def promised(hand: Hand, *acceptors: str) -> list[str]:
     return asked
 
 
-def test_those_that_promised_are_asked_to_accept_and_nobody_else() -> None:
+def test_only_servers_that_promised_get_the_accept() -> None:
     """With this server they are a quorum; only if that is in vain, all are asked."""
     hand = Hand(THRIFTY, servers="ABCDE")
     hand.start()
@@ -34,7 +34,7 @@ def test_those_that_promised_are_asked_to_accept_and_nobody_else() -> None:
     assert [uid for uid, _ in repeated] == ["B", "C", "D", "E"]
 
 
-def test_all_are_asked_where_too_few_have_promised() -> None:
+def test_all_get_the_accept_if_too_few_have_promised() -> None:
     """Two promises of five may do, where four acceptances must."""
     hand = Hand(with_quorums(THRIFTY, promise_size=2, accept_size=4), servers="ABCDE")
     hand.start()
@@ -43,7 +43,7 @@ def test_all_are_asked_where_too_few_have_promised() -> None:
     assert promised(hand, "B") == ["B", "C", "D", "E"]
 
 
-def test_everybody_learns_the_link_all_the_same() -> None:
+def test_every_server_still_learns_the_link() -> None:
     """From those who accepted it, with fewer requests."""
     counts = []
     for extra in ((), ("thrifty",)):

@@ -57,7 +57,7 @@ def tell(
     return hand.receive(message, sender=sender, chain_id=chain_id)
 
 
-def test_a_server_that_starts_again_votes_once_others_have_vouched() -> None:
+def test_a_restarted_server_votes_once_its_peers_have_vouched() -> None:
     """All of them; after a while a quorum with itself, which is needed to decide anything."""
     hand = restarted()
     question = WhereAreYou(birth="birth-of-A", release=RELEASE)
@@ -74,7 +74,7 @@ def test_a_server_that_starts_again_votes_once_others_have_vouched() -> None:
     assert sent(hand.receive(Prepare(proposal_id=ProposalID(3, "B"))), Promise) != []
 
 
-def test_it_asks_again_until_then() -> None:
+def test_a_restarted_server_asks_until_its_peers_vouch() -> None:
     """Questions and answers may be lost."""
     hand = restarted()
     hand.start()
@@ -104,7 +104,7 @@ def test_a_catch_up_that_ends_the_wait_begins_no_round_against_a_lease() -> None
     assert not sent(outbox, Prepare)
 
 
-def test_one_that_was_removed_meanwhile_goes_on_looking_for_its_place() -> None:
+def test_a_server_removed_while_down_keeps_looking_for_its_chain() -> None:
     """The others vouch for its memory; it is no member all the same."""
     hand = restarted()
     hand.start()
@@ -121,7 +121,7 @@ def test_one_that_was_removed_meanwhile_goes_on_looking_for_its_place() -> None:
 @pytest.mark.parametrize(
     "heard", [None, (4, ProposalID(9, "C")), (5, LOWEST_B)], ids=["nothing", "earlier", "the same"]
 )
-def test_votes_that_it_remembers_are_no_reason_to_begin_anew(
+def test_remembered_votes_do_not_start_a_new_life(
     heard: tuple[int, ProposalID] | None,
 ) -> None:
     """It has saved them before anybody heard of them."""
@@ -154,7 +154,7 @@ def test_a_later_vote_shows_that_the_state_is_an_older_copy(heard: tuple[int, Pr
 
 @pytest.mark.parametrize("link", [5, 200 - UNSAVED_LINKS], ids=["its last Accept", "its position"])
 @pytest.mark.parametrize("has_reported", [True, False])
-def test_what_peers_infer_from_its_own_messages_is_no_evidence(
+def test_votes_inferred_from_its_own_messages_are_no_evidence(
     link: int, has_reported: bool
 ) -> None:
     """It catches up while it waits. The same answer is evidence if it has said nothing since."""
@@ -235,7 +235,7 @@ def test_only_votes_after_its_admission_count_against_a_life(
     assert hand.value.is_member is stays
 
 
-def test_a_copy_from_before_the_server_was_named_is_found_out() -> None:
+def test_a_copy_from_before_the_admission_is_detected() -> None:
     """It learns the links since then, one of which names the life whose votes it forgot."""
     a, *others = CHARTER.members
     charter = replace(CHARTER, members=(replace(a, birth=""), *others))
@@ -247,7 +247,7 @@ def test_a_copy_from_before_the_server_was_named_is_found_out() -> None:
     assert hand.state.birth != "birth-of-A"
 
 
-def test_what_it_learns_meanwhile_does_not_hide_what_it_forgot() -> None:
+def test_catching_up_does_not_hide_forgotten_votes() -> None:
     """A catch-up may come before the answers, and lead past the votes that they tell of."""
     hand = restarted()
     hand.start()
@@ -258,7 +258,7 @@ def test_what_it_learns_meanwhile_does_not_hide_what_it_forgot() -> None:
     assert hand.state.birth != "birth-of-A"
 
 
-def test_votes_are_remembered_for_others() -> None:
+def test_a_server_remembers_its_peers_newest_votes() -> None:
     """The newest of each; also one that comes when its link is closed."""
     hand = Hand(VOUCHING)
     promise = Promise(
@@ -280,7 +280,7 @@ def test_votes_are_remembered_for_others() -> None:
     assert answer.heard == (1, ProposalID(4, "A"))
 
 
-def test_who_asks_for_votes_and_goes_on_has_voted_itself() -> None:
+def test_an_accept_followed_by_a_later_link_implies_a_vote() -> None:
     """Its own vote is saved while the request is under way; one that starts again may lack it."""
     known = []
     for starts_again in (False, True):
@@ -354,7 +354,7 @@ def restored_while_the_master_is_away() -> tuple[SimulatedCluster, str]:
     return cluster, restored
 
 
-def test_an_older_copy_is_found_out_by_who_heard_only_of_links() -> None:
+def test_an_older_copy_is_detected_from_link_numbers_alone() -> None:
     """The votes went to the master alone. The third server knows how far the restored one was."""
     cluster, restored = restored_while_the_master_is_away()
 
@@ -365,7 +365,7 @@ def test_an_older_copy_is_found_out_by_who_heard_only_of_links() -> None:
     written(cluster, 1)
 
 
-def test_without_that_alarm_it_would_vote_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_vouching_an_older_copy_would_vote_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """The planted mistake: nobody heeds at which links the others say that they are."""
     monkeypatch.setattr("multipaxos.strategies.vouching.UNSAVED_LINKS", 10**9)
 
@@ -391,7 +391,7 @@ def crash_under_load() -> None:
     assert traced(cluster, "forgot") == []
 
 
-def test_a_crash_is_no_older_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_crash_is_not_mistaken_for_an_older_copy(monkeypatch: pytest.MonkeyPatch) -> None:
     """It has not saved a few links. Without an allowance for them, there would be false alarms."""
     crash_under_load()
 
@@ -402,7 +402,7 @@ def test_a_crash_is_no_older_copy(monkeypatch: pytest.MonkeyPatch) -> None:
         crash_under_load()
 
 
-def test_whoever_runs_the_server_is_told_what_to_do_instead() -> None:
+def test_the_operator_is_warned_about_an_older_copy() -> None:
     """On standard error, whether it prints its traffic or not."""
     hand = restarted()
     hand.start()
@@ -414,7 +414,7 @@ def test_whoever_runs_the_server_is_told_what_to_do_instead() -> None:
     assert "start it without state" in outbox.warning
 
 
-def test_one_that_was_never_a_member_has_forgotten_nothing() -> None:
+def test_a_server_that_was_never_a_member_gets_no_warning() -> None:
     """What is known of its name is an earlier life's: nobody has put anything back."""
     state = stored(birth="newcomer", instance=5, snapshot=Snapshot(charter=CHARTER))
     hand = Hand(VOUCHING, state=state)
@@ -426,7 +426,7 @@ def test_one_that_was_never_a_member_has_forgotten_nothing() -> None:
     assert outbox.warning is None
 
 
-def test_a_chain_that_goes_on_alone_expects_the_others_to_be_behind() -> None:
+def test_recovery_clears_the_remembered_votes() -> None:
     """They come back without memory, to a chain that may lack links that they had."""
     hand = Hand(
         compose(strategy_names(master=True)), state=stored(snapshot=Snapshot(charter=CHARTER))
