@@ -20,9 +20,14 @@ from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import Decided, Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
-from multipaxos.instruments.simulation.campaign import COMBINATIONS, CampaignPlan, RunReport, play
+from multipaxos.instruments.simulation.campaigns.campaign import (
+    COMBINATIONS,
+    CampaignPlan,
+    RunReport,
+    play,
+)
+from multipaxos.instruments.simulation.campaigns.search import Search
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.search import Search
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.express import Express

@@ -13,7 +13,7 @@ from click.testing import CliRunner, Result
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli import simulate_campaign
-from multipaxos.instruments.simulation.campaign import CampaignPlan
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.plan import RunPlan
 
 WIDTH_MAX = 80
@@ -282,7 +282,9 @@ def test_options_hold_in_every_run_of_a_campaign() -> None:
 
 def test_a_large_campaign_must_have_seen_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     """So many runs in which nobody took over have tested less than they should: exit 1."""
-    monkeypatch.setattr("multipaxos.instruments.simulation.campaign.DEMANDING_RUNS_MIN", 20)
+    monkeypatch.setattr(
+        "multipaxos.instruments.simulation.campaigns.campaign.DEMANDING_RUNS_MIN", 20
+    )
 
     result = simulate(
         *("--runs", "20", "--seconds", "0.001", "--seed", "1", "--jobs", "1"),

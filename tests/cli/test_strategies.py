@@ -9,7 +9,7 @@ from tests.lab.pages import Parsed, use_pages
 
 from multipaxos.cli import main
 from multipaxos.composition import needs_of, strategy_names
-from multipaxos.instruments.simulation.variety import draw_variety
+from multipaxos.instruments.simulation.nemesis.swarm import draw_swarm_config
 
 OWN = "tests.strategies.own"
 FILE = '''\
@@ -76,9 +76,9 @@ def test_a_campaign_leaves_out_nothing_that_is_needed() -> None:
 def test_a_varied_server_keeps_what_an_added_strategy_needs() -> None:
     """Whatever else it lacks."""
     stack = strategy_names(master=True, extra=("fixed-order",))
-    varieties = [draw_variety(number, "ABC", stack) for number in range(100)]
+    configs = [draw_swarm_config(number, "ABC", stack) for number in range(100)]
 
-    for server in (server for variety in varieties for server in variety.servers.values()):
+    for server in (server for swarm in configs for server in swarm.servers.values()):
         for name in {*stack} - server.without - {"express"}:
             assert server.without.isdisjoint(needs_of(name)), name
 

@@ -6,9 +6,9 @@ from itertools import pairwise
 from tests.defects.support import MASTER, WatchedCluster
 
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.network import Weather
+from multipaxos.instruments.simulation.network_model import NetworkModel
 
-SLOW = Weather(delay_seconds_min=0.02, delay_seconds_max=0.04)
+SLOW = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.04)
 
 
 def test_a_busy_master_renews_its_lease() -> None:

@@ -8,7 +8,8 @@ from typing import Any
 from composable_paxos import Accept, Accepted, PeerID, Promise, ProposalID
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock, VirtualTime
-from multipaxos.instruments.simulation.network import NONE, SimulatedNetwork, Weather
+from multipaxos.instruments.simulation.network import SimulatedNetwork
+from multipaxos.instruments.simulation.network_model import NONE, NetworkModel
 
 STEPS_MAX = 200_000
 
@@ -23,7 +24,7 @@ class Cluster:
         *,
         uids: str = "ABC",
         seed: int = 0,
-        weather: Weather = NONE,
+        weather: NetworkModel = NONE,
     ) -> None:
         self.example = example
         self.server_class = server_class

@@ -9,9 +9,9 @@ from typing import Any
 from tests.example.cluster import Cluster
 
 from composable_paxos import LOWEST
-from multipaxos.instruments.simulation.network import CALM, CRUEL, ROUGH, Weather
+from multipaxos.instruments.simulation.network_model import CALM, CRUEL, ROUGH, NetworkModel
 
-SLOW = Weather(loss=0.1, duplication=0.1, delay_seconds_max=1.5)
+SLOW = NetworkModel(loss=0.1, duplication=0.1, delay_seconds_max=1.5)
 SEEDS = range(40)
 MOVES = 60
 DRIFT = 0.05

@@ -21,8 +21,8 @@ from tests.runtime.test_checkpoints import steps
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot
 from multipaxos.instruments.cli.simulated_storage import HastyLog
-from multipaxos.instruments.simulation.disk import PowerCut
-from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
+from multipaxos.instruments.simulation.disks.disk import PowerCut
+from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import StorageError

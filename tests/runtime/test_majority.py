@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.weather import Weather
+from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.majority import VAIN_LOOKS_MAX, Majority
 from multipaxos.runtime.peers.readiness import why_not_ready
@@ -132,7 +132,7 @@ def watched_cluster(
         strategies=MASTER if master else PLAIN,
         driver_class=WatchedDriver,
         founded=True,
-        weather=Weather(loss=loss),
+        weather=NetworkModel(loss=loss),
     )
     cluster.start()
     return cluster

@@ -13,8 +13,8 @@ from tests.runtime.watched import HTTP, Watched, samples
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.observers import TraceList
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.servers.observers import TraceList
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.runtime.monitoring.choice import Unmonitored

@@ -10,7 +10,7 @@ from tests.strategies.support import MASTER, PLAIN, result_of
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disk import SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage

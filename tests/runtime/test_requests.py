@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from multipaxos.chain.links import Chosen, DurableState, Outcome, RequestID
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.configuration.config import built_in_config
-from multipaxos.instruments.simulation.disk import SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
 from multipaxos.runtime.driver import Driver

@@ -13,7 +13,7 @@ from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import built_in_config
-from multipaxos.instruments.simulation.disk import SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines.register import Register
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices

@@ -16,7 +16,7 @@ from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import compose, strategy_names
 from multipaxos.configuration.config import built_in_config
-from multipaxos.instruments.simulation.disk import SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices

@@ -9,7 +9,7 @@ from itertools import chain
 import pytest
 
 from composable_paxos import PeerID, ProposalID
-from multipaxos.instruments.simulation.campaign import (
+from multipaxos.instruments.simulation.campaigns.campaign import (
     COMBINATIONS,
     DEMANDING_RUNS_MIN,
     FREE,
@@ -21,11 +21,11 @@ from multipaxos.instruments.simulation.campaign import (
     in_order,
     play,
 )
-from multipaxos.instruments.simulation.disk import Disk, SimulatedDisk
-from multipaxos.instruments.simulation.fault_plan import LEVELS
+from multipaxos.instruments.simulation.campaigns.search import Search
+from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.search import Search
 from multipaxos.instruments.simulation.statistics import (
     MEANINGS,
     Counting,

@@ -1,9 +1,9 @@
 """Simulated clients: one thing after the other, retries through other servers, and giving up."""
 
 from multipaxos.chain.links import Chosen, Unknown, Updates
-from multipaxos.instruments.simulation.clients import SimulatedClient
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.workload import Request
+from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
+from multipaxos.instruments.simulation.workloads.schedule import Request
 
 
 def request(number: int, at: float, *, patience_seconds: float = 30.0) -> Request:

@@ -6,7 +6,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.machines.state_machine import Result
 
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from multipaxos.instruments.simulation.commands import NoCommandError, commands_of
+from multipaxos.instruments.simulation.workloads.commands import NoCommandError, commands_of
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register

@@ -6,7 +6,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DecidedLink, DurableState, Nothing
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.disk import Cut, PowerCut, SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import Cut, PowerCut, SimulatedDisk
 from multipaxos.runtime.ports import StorageError
 
 FIRST = DurableState(birth="b", instance=1)

@@ -9,12 +9,12 @@ from multipaxos.composition import strategy_names
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import find_violation
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.calls import ClientCall
-from multipaxos.instruments.simulation.clients import history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.fault_plan import FaultKind, FaultPlan
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan
 from multipaxos.instruments.simulation.network import ROUGH
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.workloads.clients import history_of
 from multipaxos.machines.dictionary import Dictionary
 
 INCREMENT = ("INCR", "n")
@@ -69,7 +69,7 @@ def test_a_master_that_fails_has_nothing_done_twice(kind: FaultKind) -> None:
     """One kind of fault at a time, often: each takes mastership away, or endangers it."""
     lost = 0
     for seed in range(2):
-        chances = FaultPlan(weather=ROUGH, chances={kind: 0.4}, clock_error=0.9)
+        chances = FaultPlan(network=ROUGH, chances={kind: 0.4}, clock_error=0.9)
         run = RandomRun(
             RunPlan(seed=seed, state=COUNTERS, master=True, rate=4.0, seconds=40, chances=chances)
         )

@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from multipaxos.chain.links import Chosen
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.instruments.simulation.workload import Request
+from multipaxos.instruments.simulation.workloads.schedule import Request
 
 LOCKS = ("a", "b", "c")
 SECONDS_MAX = 8.0
@@ -39,7 +39,7 @@ class LockRun(RandomRun):
     """Asks at its end whether a lock ever had two holders."""
 
     @override
-    def _judge(self) -> None:
+    def _check_results(self) -> None:
         taken: defaultdict[str, list[tuple[int, float, float]]] = defaultdict(list)
         for call in self.cluster.calls.values():
             if isinstance(call.outcome, Chosen) and call.result is True and call.returned_at:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from multipaxos.instruments.simulation.fault_plan import (
+from multipaxos.instruments.simulation.nemesis.fault_plan import (
     LEVELS,
     PARTS,
     FaultKind,
@@ -12,21 +12,21 @@ from multipaxos.instruments.simulation.fault_plan import (
     Gone,
     draw_fault_plan,
 )
-from multipaxos.instruments.simulation.faults import draw_faults
-from multipaxos.instruments.simulation.weather import CALM, NONE, DelayLaw
+from multipaxos.instruments.simulation.nemesis.schedule import draw_faults
+from multipaxos.instruments.simulation.network_model import CALM, NONE, DelayLaw
 
 SEEDS = range(200)
 
 
 def test_without_chance_every_message_takes_the_same_time() -> None:
     """Level none: nothing is drawn."""
-    assert draw_fault_plan(1, "none") == FaultPlan(weather=NONE)
+    assert draw_fault_plan(1, "none") == FaultPlan(network=NONE)
     assert NONE.delay_seconds_min == NONE.delay_seconds_max
 
 
 def test_calm_is_chance_without_faults() -> None:
     """Only the small delays are drawn."""
-    assert draw_fault_plan(1, "calm") == FaultPlan(weather=CALM)
+    assert draw_fault_plan(1, "calm") == FaultPlan(network=CALM)
     assert (CALM.loss, CALM.duplication, CALM.detour) == (0, 0, 0)
 
 
@@ -38,8 +38,8 @@ def test_every_fault_is_drawn_by_some_seeds_and_not_by_others(level: str) -> Non
     for kind in FaultKind:
         assert 0 < sum(kind in plan.chances for plan in plans) < len(plans)
     for part in ("loss", "duplication", "detour"):
-        assert 0 < sum(getattr(plan.weather, part) > 0 for plan in plans) < len(plans)
-    assert {plan.weather.law for plan in plans} == set(DelayLaw)
+        assert 0 < sum(getattr(plan.network, part) > 0 for plan in plans) < len(plans)
+    assert {plan.network.law for plan in plans} == set(DelayLaw)
     assert {plan.gone for plan in plans} == set(Gone)
 
 
@@ -62,8 +62,8 @@ def test_a_plan_is_told_in_words_before_the_run(level: str) -> None:
     assert "delays: " in words
     for kind, chance in plan.chances.items():
         assert f"{kind} {chance:.1%}" in words
-    if plan.weather.loss:
-        assert f"{plan.weather.loss:.1%} lost" in words
+    if plan.network.loss:
+        assert f"{plan.network.loss:.1%} lost" in words
 
 
 def test_what_is_printed_is_what_happens() -> None:
@@ -78,15 +78,15 @@ def test_all_parts_switched_off_leave_calm_weather() -> None:
     plan = next(
         plan
         for plan in (draw_fault_plan(seed, "cruel") for seed in SEEDS)
-        if plan.weather.loss and plan.weather.detour and plan.gone is Gone.DEAD
+        if plan.network.loss and plan.network.detour and plan.gone is Gone.DEAD
     )
     off = plan.without(*PARTS)
 
-    assert (off.weather.loss, off.weather.duplication, off.weather.detour) == (0, 0, 0)
-    assert off.weather.law is DelayLaw.UNIFORM
+    assert (off.network.loss, off.network.duplication, off.network.detour) == (0, 0, 0)
+    assert off.network.law is DelayLaw.UNIFORM
     assert (off.clock_error, off.gone) == (0.0, Gone.NOBODY)
     assert off.chances == plan.chances
-    assert plan.without("loss").weather.detour == plan.weather.detour
+    assert plan.without("loss").network.detour == plan.network.detour
 
 
 def test_a_schedule_is_drawn_before_the_run_and_a_longer_one_begins_alike() -> None:

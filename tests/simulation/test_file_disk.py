@@ -12,9 +12,9 @@ from multipaxos.chain.effects import Outbox, Save
 from multipaxos.chain.links import DurableState
 from multipaxos.instruments.cli.simulated_storage import disks_of, json_storage
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.disk import Cut, PowerCut
-from multipaxos.instruments.simulation.file_disk import STEPS_OF_A_SAVE, FileDisk
-from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
+from multipaxos.instruments.simulation.disks.disk import Cut, PowerCut
+from multipaxos.instruments.simulation.disks.file_disk import STEPS_OF_A_SAVE, FileDisk
+from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.machines.register import Register
 from multipaxos.runtime.ports import Storage, StorageError

@@ -11,20 +11,20 @@ from composable_paxos import Accepted, Promise
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.diagram.matching import match_messages
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaign import CampaignPlan
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.dice import Dice
-from multipaxos.instruments.simulation.fault_plan import PARTS, FaultKind
-from multipaxos.instruments.simulation.faults import Fault, draw_fault
-from multipaxos.instruments.simulation.focus import FOCUSES
-from multipaxos.instruments.simulation.mischief import Mischief
-from multipaxos.instruments.simulation.moments import Aim, Moment
+from multipaxos.instruments.simulation.nemesis.fault_plan import PARTS, FaultKind
+from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
+from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
+from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
+from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
+from multipaxos.instruments.simulation.network_model import NONE, Hindrance
 from multipaxos.instruments.simulation.plan import PlanError, RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.stragglers import Stragglers
-from multipaxos.instruments.simulation.weather import NONE, Hindrance
+from multipaxos.instruments.simulation.random_source import RandomSource
 
-AIM = Aim(Moment.ACCEPTS, count=1, hits=True)
+AIM = Aim(Trigger.ACCEPTS, count=1, hits=True)
 
 
 def plan_of(focus: str, seed: int, **changes: object) -> RunPlan:
@@ -100,8 +100,8 @@ def test_a_focus_is_told_and_can_be_switched_off_part_by_part() -> None:
 
     assert plan.command_line().endswith("--focus rounds")
     assert any("jammed" in line for line in plan.fault_plan().describe())
-    assert {*replace(plan, switched_off=PARTS).fault_plan().weather.hindrances.values()} == {quiet}
-    assert not replace(plan, faults="calm").fault_plan().weather.hindrances
+    assert {*replace(plan, switched_off=PARTS).fault_plan().network.hindrances.values()} == {quiet}
+    assert not replace(plan, faults="calm").fault_plan().network.hindrances
     with pytest.raises(PlanError, match="one of transfers, elections, rounds"):
         replace(plan, focus="all")
 
@@ -127,7 +127,7 @@ def test_a_jam_holds_up_all_messages_of_one_kind_together() -> None:
 
 def test_old_votes_arrive_again_when_another_round_begins() -> None:
     """A restarts without having heard them, and gets them ahead of any new promise."""
-    stragglers = Stragglers(Dice("1"), delay_seconds_max=0.0, until=9.0)
+    stragglers = Stragglers(RandomSource("1"), delay_seconds_max=0.0, until=9.0)
     cluster = stragglers.cluster = SimulatedCluster(
         strategies=strategy_names(master=False, without=["vouching"]),
         founded=True,
@@ -150,9 +150,9 @@ def test_old_votes_arrive_again_when_another_round_begins() -> None:
 def test_a_brief_crash_in_a_save_is_mended_after_that_save() -> None:
     """The server is back although it died long after the fault should have ended."""
     cluster = SimulatedCluster(founded=True)
-    mischief = Mischief(cluster, [brief(FaultKind.CRASH_IN_SAVE)])
+    nemesis = Nemesis(cluster, [brief(FaultKind.CRASH_IN_SAVE)])
     cluster.start()
-    mischief.meet("B", AIM)
+    nemesis.meet("B", AIM)
     cluster.run_for(1)
 
     cluster.submit("A", ("SET", "x"))
@@ -165,13 +165,13 @@ def test_a_brief_crash_in_a_save_is_mended_after_that_save() -> None:
 def test_an_aimed_loss_of_a_disk_undoes_only_the_last_votes() -> None:
     """The server comes back at the link on which it has voted, and its peers tell it so."""
     cluster = SimulatedCluster(founded=True)
-    mischief = Mischief(cluster, [brief(FaultKind.LOST_DISK)])
+    nemesis = Nemesis(cluster, [brief(FaultKind.LOST_DISK)])
     cluster.start()
     for value in "xyz":
         cluster.submit("A", ("SET", value))
         cluster.run_for(0.1)
 
-    mischief.meet("A", AIM)
+    nemesis.meet("A", AIM)
     cluster.run_for(0.0)
 
     copy = cluster.servers["A"].disk.state

@@ -7,10 +7,10 @@ import pytest
 from multipaxos.chain.effects import Timer
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.copies import Copies
-from multipaxos.instruments.simulation.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.nemesis.stale_disks import StaleDisks
+from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.instruments.simulation.weather import Weather
 
 
 def members_of(cluster: SimulatedCluster, uid: str) -> tuple[str, ...]:
@@ -34,7 +34,7 @@ def test_who_is_listed_by_itself_alone_founds_nothing() -> None:
     """A server that is to be added later may be there before the chain is."""
     for seed in range(12):
         cluster = SimulatedCluster(
-            "ABCE", founders="ABC", seed=seed, weather=Weather(loss=0.3), traced=False
+            "ABCE", founders="ABC", seed=seed, weather=NetworkModel(loss=0.3), traced=False
         )
         cluster.start()
         cluster.run_for(0.02)
@@ -102,7 +102,7 @@ def test_a_disk_in_trouble_takes_no_copy(trouble: dict[str, object]) -> None:
     """Its file is lost, and nothing comes in its place."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
-    copies = Copies(cluster)
+    copies = StaleDisks(cluster)
     copies.take("A")
     for number in range(3):
         cluster.submit("A", ("SET", f"v{number}"))

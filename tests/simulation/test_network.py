@@ -6,13 +6,8 @@ from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.clock import VirtualTime
 from multipaxos.instruments.simulation.manual_network import ManualNetwork, NoSuchMessageError
-from multipaxos.instruments.simulation.network import (
-    CALM,
-    CRUEL,
-    LostBecause,
-    SimulatedNetwork,
-    Weather,
-)
+from multipaxos.instruments.simulation.network import LostBecause, SimulatedNetwork
+from multipaxos.instruments.simulation.network_model import CALM, CRUEL, NetworkModel
 
 
 class PostOffice:
@@ -53,7 +48,7 @@ def letter(number: int, sender: str = "A", receiver: str = "B") -> Envelope:
     )
 
 
-def carry(weather: Weather, *, seed: int = 1, count: int = 1000) -> PostOffice:
+def carry(weather: NetworkModel, *, seed: int = 1, count: int = 1000) -> PostOffice:
     """Send *count* letters, one a millisecond, in *weather*, and wait for all."""
     time, office = VirtualTime(), PostOffice()
     network = SimulatedNetwork(
@@ -93,7 +88,7 @@ def test_the_same_seed_loses_the_same_letters() -> None:
     assert carry(CRUEL, seed=3).arrived != carry(CRUEL, seed=4).arrived
 
 
-def network_in(weather: Weather) -> tuple[VirtualTime, PostOffice, SimulatedNetwork[Envelope]]:
+def network_in(weather: NetworkModel) -> tuple[VirtualTime, PostOffice, SimulatedNetwork[Envelope]]:
     """Return a network with its time and its office."""
     time, office = VirtualTime(), PostOffice()
     network = SimulatedNetwork(
@@ -159,7 +154,7 @@ def test_a_letter_to_a_server_that_is_down_is_lost() -> None:
 def test_a_person_delivers_drops_and_doubles_by_name() -> None:
     """Nothing moves by itself; of equal names the oldest is meant."""
     office = PostOffice()
-    manual = ManualNetwork(deliver=office.deliver, postal=office)
+    manual = ManualNetwork(deliver=office.deliver, observer=office)
     for number in (1, 2, 3):
         manual.send(letter(number))
 
@@ -177,7 +172,7 @@ def test_a_person_delivers_drops_and_doubles_by_name() -> None:
 def test_a_name_that_fits_nothing_is_answered_with_what_there_is() -> None:
     """The person at the post learns what is in flight."""
     office = PostOffice()
-    manual = ManualNetwork(deliver=office.deliver, postal=office)
+    manual = ManualNetwork(deliver=office.deliver, observer=office)
     manual.send(letter(1))
 
     with pytest.raises(NoSuchMessageError, match=r"no Promise from B to A .*: A->B Prepare"):
@@ -187,7 +182,7 @@ def test_a_name_that_fits_nothing_is_answered_with_what_there_is() -> None:
 def test_a_person_cannot_deliver_across_a_partition() -> None:
     """What it keeps back stays held."""
     office = PostOffice()
-    manual = ManualNetwork(deliver=office.deliver, postal=office)
+    manual = ManualNetwork(deliver=office.deliver, observer=office)
     manual.send(letter(1))
     manual.wires.partition(("A",), ("B",))
 

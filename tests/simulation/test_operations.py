@@ -8,19 +8,23 @@ from typing_extensions import override
 
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaign import CampaignPlan
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.majorities import can_decide, draw_majority
+from multipaxos.instruments.simulation.nemesis.majorities import can_decide, draw_majority
+from multipaxos.instruments.simulation.operations.schedule import (
+    NUMBERED_FROM,
+    OperatorStep,
+    StepKind,
+)
 from multipaxos.instruments.simulation.plan import PlanError, RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.steps import NUMBERED_FROM, Step, StepKind
 from multipaxos.machines.charter import MULTIPAXOS
 
 TIGHT = next(
     number
     for number in range(100)
-    if (variety := RunPlan(seed=0, variety=number).draw_variety())
-    and "link_bytes_max" in variety.limits
+    if (swarm := RunPlan(seed=0, variety=number).draw_swarm_config())
+    and "link_bytes_max" in swarm.limits
 )
 """A variety in which links are short."""
 
@@ -38,9 +42,11 @@ class Scripted(RunPlan):
     operations: bool = True
 
     @override
-    def step_schedule(self) -> tuple[Step, ...]:
+    def step_schedule(self) -> tuple[OperatorStep, ...]:
         return tuple(
-            Step(number=NUMBERED_FROM + place, at=0.0, kind=kind, seed=10 * self.seed + place)
+            OperatorStep(
+                number=NUMBERED_FROM + place, at=0.0, kind=kind, seed=10 * self.seed + place
+            )
             for place, kind in enumerate((StepKind.GROW, *self.kinds))
         )
 

@@ -14,16 +14,16 @@ from multipaxos.composition import strategy_names
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import Operation, find_violation
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.clients import history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.fault_plan import FaultKind, FaultPlan
-from multipaxos.instruments.simulation.network import ROUGH, Weather
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan
+from multipaxos.instruments.simulation.network_model import ROUGH, NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.workloads.clients import history_of
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.speed.express import Express
 
-SLOW = Weather(loss=0.02, detour=0.3, detour_seconds_max=1.5)
+SLOW = NetworkModel(loss=0.02, detour=0.3, detour_seconds_max=1.5)
 """A network in which news may be more than a second late."""
 
 
@@ -217,5 +217,5 @@ def test_the_correct_servers_pass_in_hard_times() -> None:
     for seed in range(2):
         for chances in faults:
             for weather in (ROUGH, SLOW):
-                plan = FaultPlan(weather=weather, chances=chances)
+                plan = FaultPlan(network=weather, chances=chances)
                 RandomRun(RunPlan(seed=seed, master=True, chances=plan)).play()

@@ -9,10 +9,10 @@ from multipaxos.chain.effects import Outbox
 from multipaxos.chain.messages import Envelope
 from multipaxos.composition import ON_REQUEST, compose, with_quorums
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.fault_plan import FaultKind, FaultPlan, Gone
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan, Gone
+from multipaxos.instruments.simulation.network_model import CALM
 from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.instruments.simulation.weather import CALM
 
 
 @pytest.mark.parametrize("faults", ["rough", "cruel"])
@@ -76,8 +76,8 @@ def test_flexible_quorums_keep_the_invariants(sizes: tuple[int, int], master: bo
     promise_size, accept_size = sizes
     for seed in range(2):
         plan = RunPlan(seed=seed, servers=5, master=master, faults="cruel", seconds=40)
-        woven = compose(plan.strategies)
-        flexible = with_quorums(woven, promise_size=promise_size, accept_size=accept_size)
+        composed = compose(plan.strategies)
+        flexible = with_quorums(composed, promise_size=promise_size, accept_size=accept_size)
         RandomRun(plan, replica_class=flexible).play()
 
 
@@ -141,7 +141,7 @@ def test_without_faults_nobody_waits_long() -> None:
 def test_every_request_is_answered_while_a_minority_stays_away(gone: Gone) -> None:
     """I12 is demanded of the majority that healed."""
     for seed in range(4):
-        chances = FaultPlan(weather=CALM, chances=dict.fromkeys(FaultKind, 0.05), gone=gone)
+        chances = FaultPlan(network=CALM, chances=dict.fromkeys(FaultKind, 0.05), gone=gone)
         run = RandomRun(RunPlan(seed=seed, servers=5, seconds=20, chances=chances))
         run.play()
         assert all(call.answered for call in run.cluster.calls.values())
@@ -151,7 +151,7 @@ def test_a_majority_that_never_heals_breaks_progress() -> None:
     """I12: the check itself can fail, and names the requests."""
     run = RandomRun(RunPlan(seed=1, faults="calm", seconds=10, founded=True))
     run.cluster.time.call_at(5.0, lambda: run.cluster.partition("A", "B", "C"))
-    run.mischief.stop = lambda *_: None  # type: ignore[method-assign]
+    run.nemesis.stop = lambda *_: None  # type: ignore[method-assign]
 
     with pytest.raises(InvariantViolation, match=r"I12 Progress: .*client-\d/\d"):
         run.play()

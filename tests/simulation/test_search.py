@@ -4,9 +4,8 @@ import json
 from itertools import chain
 from random import Random
 
-from multipaxos.instruments.simulation.campaign import CampaignPlan, Combination
-from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.search import (
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, Combination
+from multipaxos.instruments.simulation.campaigns.search import (
     EXAMPLES_MAX,
     FIRST_GENERATION,
     MESSAGES_MAX,
@@ -14,6 +13,7 @@ from multipaxos.instruments.simulation.search import (
     Search,
     generation_of,
 )
+from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.situations import Situation
 
 PLAN = CampaignPlan(seed=1, runs=300)

@@ -6,8 +6,8 @@ import pytest
 
 from multipaxos.instruments.invariants.names import AGREEMENT, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.campaigns.shrink import Play, play_plan, shrink
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.shrink import Play, play_plan, shrink
 
 VIOLATION = InvariantViolation(AGREEMENT, 1, "A and B")
 

@@ -5,8 +5,8 @@ from collections import Counter
 from composable_paxos import PeerID
 from multipaxos.chain.links import Chosen
 from multipaxos.composition import strategy_names
-from multipaxos.instruments.simulation.calls import ClientCall
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.state_machine import Result
 from multipaxos.trace import TraceEvent
 

@@ -16,8 +16,8 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.server import Equipment
-from multipaxos.instruments.simulation.weather import Weather
+from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.machines.dictionary import Dictionary
 
 AT = 1
@@ -38,7 +38,7 @@ def new_cluster(
     *,
     seed: int = 0,
     strategies: tuple[str, ...] = MASTER,
-    weather: Weather | None = None,
+    weather: NetworkModel | None = None,
 ) -> SimulatedCluster:
     """Return three servers without memory, of which some have backups."""
     cluster = SimulatedCluster(
@@ -46,7 +46,7 @@ def new_cluster(
         strategies=strategies,
         machine=Dictionary(),
         equipment={uid: holder(backup, strategies) for uid, backup in backups.items()},
-        weather=weather or Weather(),
+        weather=weather or NetworkModel(),
     )
     for backup in backups.values():
         cluster.invariants.applied.model.backup = backup.snapshot
@@ -134,7 +134,7 @@ def test_a_backup_does_not_replace_an_existing_chain() -> None:
 @pytest.mark.parametrize("seed", range(6))
 def test_crashes_and_message_loss_during_a_restore_leave_one_chain(seed: int) -> None:
     """The founder dies at any time, and messages are lost: all have its backup in the end."""
-    weather = Weather(loss=0.2, duplication=0.1)
+    weather = NetworkModel(loss=0.2, duplication=0.1)
     cluster = new_cluster({"B": backup_of("old")}, seed=seed, weather=weather)
     cluster.start()
 

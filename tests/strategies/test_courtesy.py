@@ -9,7 +9,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import SHORTCUTS, compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.server import Equipment
+from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.speed.hooks import SpeedHooks
 
 QUICK = compose(strategy_names(master=True))

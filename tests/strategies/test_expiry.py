@@ -8,8 +8,8 @@ from tests.strategies.support import MASTER, PLAIN, master_of, others, result_of
 
 from multipaxos.chain.links import Snapshot, Updates
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.calls import ClientCall
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines import find_machine
 from multipaxos.machines.state_machine import EXPIRED, Command
 from multipaxos.strategies import expiry

@@ -30,7 +30,7 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import NewMaster, Snapshot, Unknown, Updates
 from multipaxos.chain.messages import Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.calls import ClientCall
+from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.forwarding import FORWARD_CHARACTERS_MAX, FORWARDS_AT_ONCE_MAX
 
 FORWARDING = compose(("detours", "forwarding", "lease"))

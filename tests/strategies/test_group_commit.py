@@ -30,7 +30,7 @@ from composable_paxos import (
 from multipaxos.chain.effects import Answer, Outbox, Timer
 from multipaxos.chain.links import Chosen, DecidedLink, Link, Nothing, Snapshot
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.machines.charter import name_command
 from multipaxos.speed.group_commit import DECIDED_LINKS_MAX, GroupCommit
 

@@ -39,9 +39,9 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import NewMaster, Snapshot, Updates
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.calls import ClientCall
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network import Weather
+from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.master import MasterLease
 
 MASTERFUL = compose(("master", "lease", "resolution"))
@@ -569,7 +569,7 @@ def test_a_master_on_a_slow_network_keeps_its_lease() -> None:
         strategies=MASTER,
         founded=True,
         settings=Settings(lease_seconds=2.0, renewal_head_start_seconds=1.0),
-        weather=Weather(delay_seconds_min=0.4, delay_seconds_max=0.42),
+        weather=NetworkModel(delay_seconds_min=0.4, delay_seconds_max=0.42),
     )
     cluster.start()
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=20.0)
@@ -586,7 +586,7 @@ def test_slow_renewals_alternate_with_client_links() -> None:
     cluster = SimulatedCluster(
         strategies=MASTER,
         founded=True,
-        weather=Weather(delay_seconds_min=0.3, delay_seconds_max=0.32),
+        weather=NetworkModel(delay_seconds_min=0.3, delay_seconds_max=0.32),
     )
     cluster.start()
     assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=20.0)

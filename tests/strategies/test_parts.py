@@ -11,7 +11,7 @@ from multipaxos.chain.messages import CatchUp, Decided, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.weather import CALM, ROUGH, Weather
+from multipaxos.instruments.simulation.network_model import CALM, ROUGH, NetworkModel
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed import parts, replay, transfer
 from multipaxos.speed.parts import FetchPart, SnapshotPart
@@ -448,7 +448,7 @@ def test_parts_pass_the_same_checks_as_a_catch_up() -> None:
 
 
 def filled(
-    *, seed: int, weather: Weather = CALM, master: bool = False, keys: int = 60
+    *, seed: int, weather: NetworkModel = CALM, master: bool = False, keys: int = 60
 ) -> SimulatedCluster:
     """Return a cluster whose C has missed all of a large dictionary, and more than is kept."""
     cluster = SimulatedCluster(

@@ -26,7 +26,7 @@ from multipaxos.chain.messages import Forward
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose
 from multipaxos.instruments.invariants.linearizability import find_violation
-from multipaxos.instruments.simulation.clients import history_of
+from multipaxos.instruments.simulation.workloads.clients import history_of
 from multipaxos.strategies.reads import LocalReads
 
 LEASE = Timer.LEASE_LEFT

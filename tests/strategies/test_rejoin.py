@@ -44,7 +44,7 @@ from multipaxos.chain.messages import (
 from multipaxos.chain.succession import LINKS_SKIPPED
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disk import SimulatedDisk
+from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines.charter import Charter, Member, Rules, begin_command, name_command
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.runtime.node.majority import link_at

@@ -39,7 +39,7 @@ from multipaxos.chain.links import (
 )
 from multipaxos.chain.messages import CatchUp, Decided, Sync
 from multipaxos.composition import compose
-from multipaxos.instruments.simulation.weather import CALM, Weather
+from multipaxos.instruments.simulation.network_model import CALM, NetworkModel
 from multipaxos.speed import replay
 
 REPLAYING = compose(["replay", "sync", "resolution"])
@@ -423,7 +423,9 @@ def test_one_lost_request_costs_one_question_and_one_answer() -> None:
 def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:
     """One in twenty is lost; whoever misses a link has it soon after, and never a whole state."""
     cluster, master = running_with_master(seed=seed)
-    cluster.network.weather = Weather(delay_seconds_min=0.0005, delay_seconds_max=0.001, loss=0.05)
+    cluster.network.weather = NetworkModel(
+        delay_seconds_min=0.0005, delay_seconds_max=0.001, loss=0.05
+    )
     began = cluster.time.now
     for number in range(100):
         cluster.submit(master, ("SET", str(number)))

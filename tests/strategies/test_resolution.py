@@ -19,7 +19,7 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Nothing, Updates
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.network import Weather
+from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.strategies.resolution import Resolving
 
 A2 = ProposalID(2, "A")
@@ -177,7 +177,9 @@ def test_nothing_is_retransmitted_without_a_round() -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_requests_survive_a_lossy_network(seed: int) -> None:
     """Half of all messages are lost: every request is answered all the same."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True, seed=seed, weather=Weather(loss=0.5))
+    cluster = SimulatedCluster(
+        strategies=PLAIN, founded=True, seed=seed, weather=NetworkModel(loss=0.5)
+    )
     cluster.start()
     calls = [cluster.submit("A", ("SET", str(number))) for number in range(5)]
 
@@ -186,7 +188,7 @@ def test_requests_survive_a_lossy_network(seed: int) -> None:
 
 def test_retransmission_happens_after_a_second() -> None:
     """Settings are seconds, not milliseconds: a lost message costs one of them."""
-    cluster = SimulatedCluster(strategies=PLAIN, founded=True, weather=Weather(loss=1.0))
+    cluster = SimulatedCluster(strategies=PLAIN, founded=True, weather=NetworkModel(loss=1.0))
     cluster.start()
     cluster.submit("A", ("SET", "x"))
 

@@ -23,7 +23,7 @@ from multipaxos.chain.messages import CatchUp, Decided, Sync
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.server import Equipment
+from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.strategies.sync import Synchronization
 

@@ -17,7 +17,7 @@ from multipaxos.instruments.attack.run import Run, play, replay
 from multipaxos.instruments.attack.services import SERVICES
 from multipaxos.instruments.attack.shrink import needs_calm, script_of, shrink
 from multipaxos.instruments.attack.steps import Event, Setup, Step
-from multipaxos.instruments.simulation.dice import Dice
+from multipaxos.instruments.simulation.random_source import RandomSource
 
 MARK = b'"multipaxos_attack"'
 """Every saved run holds this, so it may be overwritten."""
@@ -60,7 +60,7 @@ def setups(base: Setup, runs: int, *, sizes: Sequence[int] = SIZES) -> Iterator[
     for number in range(1, runs + 1):
         seed = f"{base.seed}/{number}"
         is_early = number <= min(math.ceil(runs / 5), SMALL_RUNS_MAX)
-        nodes = min(sizes) if is_early else Dice(seed).choice("nodes", sizes)
+        nodes = min(sizes) if is_early else RandomSource(seed).choice("nodes", sizes)
         yield replace(base, seed=seed, nodes=nodes)
 
 

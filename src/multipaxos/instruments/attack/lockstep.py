@@ -16,7 +16,7 @@ from multipaxos.instruments.attack.protocol import (
     shown,
 )
 from multipaxos.instruments.attack.steps import Action, Event, Setup, Step
-from multipaxos.instruments.simulation.dice import Dice
+from multipaxos.instruments.simulation.random_source import RandomSource
 
 CLOCK_OFFSET_SECONDS_MAX = 100
 REUSED_LOG_BYTES_MAX = 8 * MIB
@@ -45,10 +45,10 @@ class LockstepCluster(Cluster):
 
     def __init__(self, program: Program, setup: Setup, checker: Checker, *, watched: bool) -> None:
         super().__init__(program, setup, checker, watched=watched)
-        self._dice = Dice(setup.seed).of("nodes")
+        self._source = RandomSource(setup.seed).of("nodes")
         self._reusable: set[Process] = set()
         self._offsets = {
-            name: self._dice.choice(name, range(CLOCK_OFFSET_SECONDS_MAX)) for name in self.nodes
+            name: self._source.choice(name, range(CLOCK_OFFSET_SECONDS_MAX)) for name in self.nodes
         }
 
     @override
@@ -98,7 +98,7 @@ class LockstepCluster(Cluster):
             raise process.fault(PROTOCOL, f"printed {shown(early[0])} outside an event")
         if answer.get("reusable") is True:
             self._reusable.add(process)
-        seed = self._dice.choice(f"{node.name}/{node.starts}", range(2**31))
+        seed = self._source.choice(f"{node.name}/{node.starts}", range(2**31))
         start = {"type": "start", "seed": seed, "disk": node.disk}
         self._feed(node, Message(ATTACK, node.name, start))
 

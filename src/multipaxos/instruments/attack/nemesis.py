@@ -9,10 +9,10 @@ from multipaxos.instruments.attack.protocol import ATTACK, Message
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, Event, Step
 from multipaxos.instruments.attack.tactics import draw_tactic, real_time_tactic
-from multipaxos.instruments.simulation.dice import Dice
-from multipaxos.instruments.simulation.fault_plan import FaultKind
-from multipaxos.instruments.simulation.faults import Fault, Pair, between, draw_fault
-from multipaxos.instruments.simulation.weather import often_short
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between, draw_fault
+from multipaxos.instruments.simulation.network_model import often_short
+from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.words.wires import wires_in_words
 
 WIRE_FAULTS = (FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
@@ -34,19 +34,19 @@ class Nemesis:
     """
 
     def __init__(self, cluster: Cluster, seconds: float, on_restart: Callable[[str], None]) -> None:
-        dice = Dice(cluster.setup.seed).of("faults")
-        tactic = draw_tactic(dice, seconds) if cluster.is_lockstep else real_time_tactic(seconds)
+        source = RandomSource(cluster.setup.seed).of("faults")
+        tactic = draw_tactic(source, seconds) if cluster.is_lockstep else real_time_tactic(seconds)
         self._tactic = tactic = tactic.within(cluster.setup.faults)
         self._cluster = cluster
         self._names = self._victims = cluster.setup.names
         self._seconds = seconds
         self._on_restart = on_restart
-        self._random = dice.stream("moments")
+        self._random = source.stream("moments")
         self._cuts: dict[object, tuple[Pair, ...]] = {}
         self._crashes_left = CRASHES_MAX
         self._unsent: list[Packet] = []
         self._sent: dict[str, list[Packet]] = {name: [] for name in self._names}
-        self.scheduler = Scheduler(cluster, weather=tactic.weather, seed=dice.seed, now=0.0)
+        self.scheduler = Scheduler(cluster, model=tactic.network, seed=source.seed, now=0.0)
         if cluster.is_lockstep:
             cluster.on_send = self._unsent.append
             cluster.after_event, cluster.choose_cut = self._after_event, self._choose_cut

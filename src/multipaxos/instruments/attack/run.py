@@ -20,7 +20,7 @@ from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, Event, Setup, Step
 from multipaxos.instruments.attack.tactics import USUAL
 from multipaxos.instruments.attack.workload import Workload
-from multipaxos.instruments.simulation.dice import Dice
+from multipaxos.instruments.simulation.random_source import RandomSource
 
 WORKLOADS: dict[str, Callable[[Setup], Workload]] = {
     "consensus": Consensus,
@@ -125,7 +125,7 @@ def _end_at(run: Run, reply: Body) -> None:
 def _inject_faults(cluster: Cluster, workload: Workload) -> None:
     setup = cluster.setup
     if cluster.is_lockstep:
-        seconds = setup.seconds or Dice(setup.seed).choice("seconds", workload.durations)
+        seconds = setup.seconds or RandomSource(setup.seed).choice("seconds", workload.durations)
         times = workload.request_times(seconds)
     else:
         seconds, rate = setup.seconds or REAL_TIME_SECONDS, REAL_TIME_REQUESTS_PER_SECOND
@@ -146,14 +146,14 @@ def _inject_faults(cluster: Cluster, workload: Workload) -> None:
 def _settle(run: Run, cluster: Cluster, workload: Workload) -> None:
     """Go on without faults. A minority that is down stays down, and what is in flight is lost."""
     workload.check()
-    setup, dice = cluster.setup, Dice(cluster.setup.seed).of("calm")
+    setup, source = cluster.setup, RandomSource(cluster.setup.seed).of("calm")
     now = cluster.time.now
     if cluster.is_lockstep:
         now = cluster.steps[-1].at if cluster.steps else 0.0
     run.calm_from = len(cluster.steps)
     cluster.events.append(Event("calm", now, text="no more faults"))
-    weather = dice.choice("weather", (USUAL, EVEN))
-    scheduler = Scheduler(cluster, weather=weather, seed=dice.seed, now=now)
+    model = source.choice("weather", (USUAL, EVEN))
+    scheduler = Scheduler(cluster, model=model, seed=source.seed, now=now)
     for packet in list(cluster.packets.values()):
         is_losable = setup.loses_messages and packet.sender in cluster.nodes
         if not (packet.arrived or packet.lost or is_losable):

@@ -10,7 +10,7 @@ from multipaxos.instruments.attack.protocol import PROGRESS, STUCK, Violation
 from multipaxos.instruments.attack.steps import Action, Step
 from multipaxos.instruments.simulation.clock import Gate, VirtualTime
 from multipaxos.instruments.simulation.network import SimulatedNetwork
-from multipaxos.instruments.simulation.weather import Weather
+from multipaxos.instruments.simulation.network_model import NetworkModel
 
 STEPS_MAX = 30_000
 """How many steps the nodes may take in lockstep, once the faults have stopped."""
@@ -25,7 +25,7 @@ class Scheduler:
     State: the *network*, and a gate for each node, which is closed while the node is paused.
     """
 
-    def __init__(self, cluster: Cluster, *, weather: Weather, seed: str, now: float) -> None:
+    def __init__(self, cluster: Cluster, *, model: NetworkModel, seed: str, now: float) -> None:
         self.cluster = cluster
         self.time = cluster.time = VirtualTime()
         self.time.now = now
@@ -33,7 +33,7 @@ class Scheduler:
         self.network = SimulatedNetwork[Packet](
             self.time,
             seed=seed,
-            weather=weather,
+            weather=model,
             deliver=self._arrive,
             postal=self,
         )

@@ -11,7 +11,7 @@ from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import PROGRESS, SPEED
 from multipaxos.instruments.attack.run import Run, replay
 from multipaxos.instruments.attack.steps import Action, Setup, Step
-from multipaxos.instruments.simulation.leaving_out import leave_out
+from multipaxos.instruments.simulation.delta_debugging import leave_out
 
 EFFORT_MAX = 100_000
 """The steps that all attempts may take together."""

@@ -6,7 +6,7 @@ from typing import Annotated, Literal, TypeAlias
 from msgspec import Meta, Struct
 
 from multipaxos.instruments.attack.protocol import Body, Message
-from multipaxos.instruments.simulation.faults import SERVERS_MAX
+from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
 
 FAULTS = ("delay", "loss", "duplicates", "partitions", "pauses", "crashes", "retries")
 USUAL_FAULTS = FAULTS[:-1]

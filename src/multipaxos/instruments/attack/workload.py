@@ -13,7 +13,7 @@ from multipaxos.instruments.attack.protocol import (
 )
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Setup, Step
-from multipaxos.instruments.simulation.dice import Dice
+from multipaxos.instruments.simulation.random_source import RandomSource
 
 
 class Workload(ABC):
@@ -36,7 +36,7 @@ class Workload(ABC):
     def __init__(self, setup: Setup) -> None:
         self.setup = setup
         self.undecided = False
-        self.random = Dice(setup.seed).stream("clients")
+        self.random = RandomSource(setup.seed).stream("clients")
         self.slots: dict[int, tuple[str, object]] = {}
 
     @abstractmethod

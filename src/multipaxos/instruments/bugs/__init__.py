@@ -4,7 +4,10 @@ Wrong on purpose: the classic mistakes, each a few lines over the correct code.
 They teach, and they test the tests: each of them must be caught. A bug is switched on by its name.
 """
 
-from multipaxos.instruments.bugs.bug import Bug, Disaster, Model, UnknownBugError
+from multipaxos.instruments.bugs.bug import Bug, Counterexample, Model, UnknownBugError
 from multipaxos.instruments.bugs.registry import BUGS, compose_with, find_bug
+
+Disaster = Counterexample
+"""The public name of :class:`Counterexample`."""
 
 __all__ = ["BUGS", "Bug", "Disaster", "Model", "UnknownBugError", "compose_with", "find_bug"]

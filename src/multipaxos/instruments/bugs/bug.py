@@ -22,7 +22,7 @@ class Model(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Disaster:
+class Counterexample:
     """A shortest run that violates *breaks*: its *steps*, and the *states* searched."""
 
     breaks: str
@@ -59,7 +59,7 @@ class Bug:
     unexplored: tuple[str, ...] = ()
     not_simulated: str = ""
     not_explored: str = ""
-    shortest: tuple[Disaster, ...] = ()
+    shortest: tuple[Counterexample, ...] = ()
 
     @property
     def summary(self) -> str:

@@ -1,6 +1,6 @@
 """The bugs of a chain and its servers: memory, masters, leases, reads, requests, progress."""
 
-from multipaxos.instruments.bugs.bug import Bug, Disaster
+from multipaxos.instruments.bugs.bug import Bug, Counterexample
 from multipaxos.instruments.bugs.catching_up import SendsPartsOfAnotherSnapshot
 from multipaxos.instruments.bugs.expiry import CountsSecondsTwice
 from multipaxos.instruments.bugs.leases import (
@@ -68,7 +68,7 @@ BUGS_OF_CHAINS = (
         breaks=(_PROMISE, _SAFE, _AGREEMENT),
         plan={"faults": "cruel"},
         bounds={"losses": 1, "writes": 1, "firings": 0},
-        shortest=(Disaster(breaks=_PROMISE, steps=4, states=16),),
+        shortest=(Counterexample(breaks=_PROMISE, steps=4, states=16),),
     ),
     Bug(
         name="change-counts-early",
@@ -77,7 +77,7 @@ BUGS_OF_CHAINS = (
         breaks=(_RESOLVED, _SAFE, _AGREEMENT, _PROGRESS),
         plan={"faults": "cruel", "spares": 2, "servers": 1},
         bounds={"joins": 1, "leaves": 1, "links": 3, "writes": 0, "firings": 0},
-        shortest=(Disaster(breaks=_RESOLVED, steps=4, states=5),),
+        shortest=(Counterexample(breaks=_RESOLVED, steps=4, states=5),),
     ),
     Bug(
         name="votes-before-named",
@@ -86,7 +86,7 @@ BUGS_OF_CHAINS = (
         breaks=(_QUORUMS, _RESOLVED, _SAVED, _AGREEMENT, _PROGRESS),
         plan={"faults": "cruel", "spares": 2},
         bounds={"joins": 1, "leaves": 1, "writes": 1, "firings": 0},
-        shortest=(Disaster(breaks=_RESOLVED, steps=3, states=7),),
+        shortest=(Counterexample(breaks=_RESOLVED, steps=3, states=7),),
     ),
     Bug(
         name="saved-after-sent",
@@ -94,7 +94,7 @@ BUGS_OF_CHAINS = (
         mixin=SavesAfterSending,
         breaks=(_SAVED,),
         bounds={"writes": 1},
-        shortest=(Disaster(breaks=_SAVED, steps=1, states=2),),
+        shortest=(Counterexample(breaks=_SAVED, steps=1, states=2),),
     ),
     Bug(
         name="saved-by-halves",
@@ -102,7 +102,7 @@ BUGS_OF_CHAINS = (
         mixin=SavesHalf,
         breaks=(_ONCE,),
         bounds={"writes": 1},
-        shortest=(Disaster(breaks=_ONCE, steps=5, states=7),),
+        shortest=(Counterexample(breaks=_ONCE, steps=5, states=7),),
     ),
     Bug(
         name="vote-saved-later",
@@ -110,7 +110,7 @@ BUGS_OF_CHAINS = (
         mixin=SavesVotesWithTheirLink,
         breaks=(_SAVED,),
         bounds={"writes": 1},
-        shortest=(Disaster(breaks=_SAVED, steps=1, states=2),),
+        shortest=(Counterexample(breaks=_SAVED, steps=1, states=2),),
     ),
     Bug(
         name="prepare-before-save",
@@ -118,7 +118,7 @@ BUGS_OF_CHAINS = (
         mixin=PreparesBeforeSaving,
         breaks=(_SAVED,),
         bounds={"writes": 1},
-        shortest=(Disaster(breaks=_SAVED, steps=1, states=2),),
+        shortest=(Counterexample(breaks=_SAVED, steps=1, states=2),),
     ),
     Bug(
         name="vote-left-behind",
@@ -129,7 +129,7 @@ BUGS_OF_CHAINS = (
         plan={"variety": 18, "faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
         bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
         unexplored=("brevity",),
-        shortest=(Disaster(breaks=_RESOLVED, steps=4, states=452),),
+        shortest=(Counterexample(breaks=_RESOLVED, steps=4, states=452),),
     ),
     Bug(
         name="number-one-for-all",
@@ -137,7 +137,7 @@ BUGS_OF_CHAINS = (
         mixin=TakesNumberOne,
         breaks=(_ONE_VALUE, _SAFE, _AGREEMENT),
         bounds={"writes": 2},
-        shortest=(Disaster(breaks=_ONE_VALUE, steps=2, states=6),),
+        shortest=(Counterexample(breaks=_ONE_VALUE, steps=2, states=6),),
     ),
     Bug(
         name="number-one-twice",
@@ -146,7 +146,7 @@ BUGS_OF_CHAINS = (
         breaks=(_ONE_VALUE,),
         master=True,
         bounds={"proposers": 1, "crashes": 1, "firings": 2},
-        shortest=(Disaster(breaks=_ONE_VALUE, steps=8, states=262),),
+        shortest=(Counterexample(breaks=_ONE_VALUE, steps=8, states=262),),
     ),
     Bug(
         name="number-one-inherited",
@@ -156,7 +156,7 @@ BUGS_OF_CHAINS = (
         master=True,
         plan={"faults": "cruel"},
         bounds={"writes": 0, "crashes": 1, "firings": 2, "elected": 1},
-        shortest=(Disaster(breaks=_ONE_VALUE, steps=2, states=15),),
+        shortest=(Counterexample(breaks=_ONE_VALUE, steps=2, states=15),),
     ),
     Bug(
         name="lease-guards-the-log",
@@ -167,7 +167,7 @@ BUGS_OF_CHAINS = (
         # An Accept that leaves before its proposer's vote breaks another rule first.
         plan={"without": ("group-commit",)},
         bounds={"writes": 0},
-        shortest=(Disaster(breaks=_SAFE, steps=6, states=40),),
+        shortest=(Counterexample(breaks=_SAFE, steps=6, states=40),),
     ),
     Bug(
         name="guessed-value",
@@ -177,7 +177,7 @@ BUGS_OF_CHAINS = (
         master=True,
         bounds={"servers": 3, "proposers": 1, "writes": 1, "firings": 1, "elected": 1},
         unexplored=("group-commit", "forwarding"),
-        shortest=(Disaster(breaks=_AGREEMENT, steps=9, states=13_616),),
+        shortest=(Counterexample(breaks=_AGREEMENT, steps=9, states=13_616),),
     ),
     Bug(
         name="lease-from-learning",
@@ -188,7 +188,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "cruel", "servers": 5},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=1_028),),
+        shortest=(Counterexample(breaks=_READER, steps=12, states=1_028),),
     ),
     Bug(
         name="lease-from-asking",
@@ -199,7 +199,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "rough", "servers": 5},
         bounds={"servers": 3, "proposers": 2, "firings": 2, "elected": 1},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=8, states=13_906),),
+        shortest=(Counterexample(breaks=_READER, steps=8, states=13_906),),
     ),
     Bug(
         name="lease-from-catch-up",
@@ -210,7 +210,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "cruel", "rate": 4.0},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=1_239),),
+        shortest=(Counterexample(breaks=_READER, steps=12, states=1_239),),
     ),
     Bug(
         name="lease-not-waited-out",
@@ -221,7 +221,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "rough", "rate": 4.0},
         bounds={"writes": 0, "crashes": 1, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=3_709),),
+        shortest=(Counterexample(breaks=_READER, steps=12, states=3_709),),
     ),
     Bug(
         name="lease-not-caught-up",
@@ -231,7 +231,7 @@ BUGS_OF_CHAINS = (
         master=True,
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=11, states=927),),
+        shortest=(Counterexample(breaks=_READER, steps=11, states=927),),
     ),
     Bug(
         name="lease-respected-early",
@@ -242,7 +242,7 @@ BUGS_OF_CHAINS = (
         plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_READER, steps=12, states=1_504),),
+        shortest=(Counterexample(breaks=_READER, steps=12, states=1_504),),
     ),
     Bug(
         name="no-second-look",
@@ -253,7 +253,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "cruel", "seconds": 300.0, "rate": 2.0},
         bounds={"servers": 3, "proposers": 1, "writes": 1, "reads": 1, "firings": 0, "elected": 1},
         unexplored=(*_QUICK, "forwarding"),
-        shortest=(Disaster(breaks=_LINEARIZABLE, steps=8, states=8_254),),
+        shortest=(Counterexample(breaks=_LINEARIZABLE, steps=8, states=8_254),),
     ),
     Bug(
         name="read-past-a-link",
@@ -265,7 +265,7 @@ BUGS_OF_CHAINS = (
         plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
         bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
         unexplored=_QUICK,
-        shortest=(Disaster(breaks=_LINEARIZABLE, steps=6, states=597),),
+        shortest=(Counterexample(breaks=_LINEARIZABLE, steps=6, states=597),),
     ),
     Bug(
         name="read-from-anybody",
@@ -274,7 +274,7 @@ BUGS_OF_CHAINS = (
         breaks=(_LINEARIZABLE,),
         plan={"faults": "rough", "rate": 4.0},
         bounds={"writes": 1, "reads": 1},
-        shortest=(Disaster(breaks=_LINEARIZABLE, steps=6, states=29),),
+        shortest=(Counterexample(breaks=_LINEARIZABLE, steps=6, states=29),),
     ),
     Bug(
         name="retry-without-id",
@@ -282,7 +282,7 @@ BUGS_OF_CHAINS = (
         mixin=IgnoresRequestIDs,
         breaks=(_ONCE, _LINEARIZABLE),
         bounds={"writes": 1, "retries": 1},
-        shortest=(Disaster(breaks=_ONCE, steps=10, states=53),),
+        shortest=(Counterexample(breaks=_ONCE, steps=10, states=53),),
     ),
     Bug(
         name="age-of-newest-try",
@@ -291,7 +291,7 @@ BUGS_OF_CHAINS = (
         breaks=(_ONCE, _LINEARIZABLE),
         plan={"state": "dictionary", "sessions": 2, "clients": 20, "rate": 10.0},
         bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1, "crashes": 1},
-        shortest=(Disaster(breaks=_ONCE, steps=17, states=1_897),),
+        shortest=(Counterexample(breaks=_ONCE, steps=17, states=1_897),),
     ),
     Bug(
         name="newest-client-lost",
@@ -300,7 +300,7 @@ BUGS_OF_CHAINS = (
         breaks=(_ONCE, _LINEARIZABLE),
         plan={"sessions": 2, "clients": 6},
         bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1},
-        shortest=(Disaster(breaks=_ONCE, steps=11, states=217),),
+        shortest=(Counterexample(breaks=_ONCE, steps=11, states=217),),
     ),
     Bug(
         name="mixed-snapshots",

@@ -6,7 +6,7 @@ from multipaxos.instruments.bugs.acceptors import (
     PromisesWithoutRecord,
     PromisesWithoutReport,
 )
-from multipaxos.instruments.bugs.bug import Bug, Disaster, Model
+from multipaxos.instruments.bugs.bug import Bug, Counterexample, Model
 from multipaxos.instruments.bugs.learners import ResolvesAtOnce, TakesAnyRoundForItsNewest
 from multipaxos.instruments.bugs.memory import ForgetsItsAcceptance, ForgetsItsPromise
 from multipaxos.instruments.bugs.proposers import (
@@ -38,8 +38,8 @@ BUGS_OF_DECISIONS = (
         breaks=(_SAFE, _AGREEMENT),
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_SAFE, steps=1, states=2),
-            Disaster(breaks=_AGREEMENT, steps=4, states=33),
+            Counterexample(breaks=_SAFE, steps=1, states=2),
+            Counterexample(breaks=_AGREEMENT, steps=4, states=33),
         ),
     ),
     Bug(
@@ -50,8 +50,8 @@ BUGS_OF_DECISIONS = (
         plan={"faults": "rough", "rate": 4.0},
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_ONE_VALUE, steps=8, states=2_260),
-            Disaster(breaks=_AGREEMENT, steps=9, states=5_192),
+            Counterexample(breaks=_ONE_VALUE, steps=8, states=2_260),
+            Counterexample(breaks=_AGREEMENT, steps=9, states=5_192),
         ),
     ),
     Bug(
@@ -62,8 +62,8 @@ BUGS_OF_DECISIONS = (
         model=Model.ROLES,
         bounds={"proposers": 1, "rounds": 2, "crashes": 1},
         shortest=(
-            Disaster(breaks=_ONE_VALUE, steps=9, states=792),
-            Disaster(breaks=_AGREEMENT, steps=11, states=1_655),
+            Counterexample(breaks=_ONE_VALUE, steps=9, states=792),
+            Counterexample(breaks=_AGREEMENT, steps=11, states=1_655),
         ),
     ),
     Bug(
@@ -74,8 +74,8 @@ BUGS_OF_DECISIONS = (
         plan={"faults": "rough", "rate": 4.0},
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_SAFE, steps=6, states=328),
-            Disaster(breaks=_AGREEMENT, steps=8, states=2_007),
+            Counterexample(breaks=_SAFE, steps=6, states=328),
+            Counterexample(breaks=_AGREEMENT, steps=8, states=2_007),
         ),
     ),
     Bug(
@@ -86,7 +86,7 @@ BUGS_OF_DECISIONS = (
         plan={"faults": "cruel", "servers": 5, "rate": 4.0},
         model=Model.ROLES,
         bounds={"rounds": 2},
-        shortest=(Disaster(breaks=_SAFE, steps=9, states=74_833),),
+        shortest=(Counterexample(breaks=_SAFE, steps=9, states=74_833),),
     ),
     Bug(
         name="doubled-promise",
@@ -95,8 +95,8 @@ BUGS_OF_DECISIONS = (
         breaks=(_SAFE, _AGREEMENT),
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_SAFE, steps=2, states=4),
-            Disaster(breaks=_AGREEMENT, steps=6, states=839),
+            Counterexample(breaks=_SAFE, steps=2, states=4),
+            Counterexample(breaks=_AGREEMENT, steps=6, states=839),
         ),
     ),
     Bug(
@@ -107,8 +107,8 @@ BUGS_OF_DECISIONS = (
         plan={"faults": "rough", "rate": 4.0},
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_SAFE, steps=6, states=314),
-            Disaster(breaks=_AGREEMENT, steps=8, states=1_741),
+            Counterexample(breaks=_SAFE, steps=6, states=314),
+            Counterexample(breaks=_AGREEMENT, steps=8, states=1_741),
         ),
     ),
     Bug(
@@ -118,9 +118,9 @@ BUGS_OF_DECISIONS = (
         breaks=(_SAVED, _SAFE, _AGREEMENT),
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_SAVED, steps=1, states=2),
-            Disaster(breaks=_SAFE, steps=3, states=11),
-            Disaster(breaks=_AGREEMENT, steps=8, states=2_186),
+            Counterexample(breaks=_SAVED, steps=1, states=2),
+            Counterexample(breaks=_SAFE, steps=3, states=11),
+            Counterexample(breaks=_AGREEMENT, steps=8, states=2_186),
         ),
     ),
     Bug(
@@ -130,9 +130,9 @@ BUGS_OF_DECISIONS = (
         breaks=(_PROMISE, _SAFE, _AGREEMENT),
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_PROMISE, steps=5, states=108),
-            Disaster(breaks=_SAFE, steps=6, states=403),
-            Disaster(breaks=_AGREEMENT, steps=8, states=2_682),
+            Counterexample(breaks=_PROMISE, steps=5, states=108),
+            Counterexample(breaks=_SAFE, steps=6, states=403),
+            Counterexample(breaks=_AGREEMENT, steps=8, states=2_682),
         ),
     ),
     Bug(
@@ -141,7 +141,7 @@ BUGS_OF_DECISIONS = (
         roles=AcceptsAboveItsPromise,
         breaks=(_WITHIN,),
         model=Model.ROLES,
-        shortest=(Disaster(breaks=_WITHIN, steps=4, states=37),),
+        shortest=(Counterexample(breaks=_WITHIN, steps=4, states=37),),
     ),
     Bug(
         name="one-promise-of-three",
@@ -150,8 +150,8 @@ BUGS_OF_DECISIONS = (
         breaks=(_QUORUMS, _AGREEMENT),
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_QUORUMS, steps=0, states=1),
-            Disaster(breaks=_AGREEMENT, steps=4, states=141),
+            Counterexample(breaks=_QUORUMS, steps=0, states=1),
+            Counterexample(breaks=_AGREEMENT, steps=4, states=141),
         ),
     ),
     Bug(
@@ -163,8 +163,8 @@ BUGS_OF_DECISIONS = (
         model=Model.ROLES,
         bounds={"servers": 4},
         shortest=(
-            Disaster(breaks=_QUORUMS, steps=0, states=1),
-            Disaster(breaks=_AGREEMENT, steps=8, states=8_385),
+            Counterexample(breaks=_QUORUMS, steps=0, states=1),
+            Counterexample(breaks=_AGREEMENT, steps=8, states=8_385),
         ),
     ),
     Bug(
@@ -176,8 +176,8 @@ BUGS_OF_DECISIONS = (
         model=Model.ROLES,
         bounds={"servers": 5},
         shortest=(
-            Disaster(breaks=_QUORUMS, steps=0, states=1),
-            Disaster(breaks=_AGREEMENT, steps=9, states=59_704),
+            Counterexample(breaks=_QUORUMS, steps=0, states=1),
+            Counterexample(breaks=_AGREEMENT, steps=9, states=59_704),
         ),
     ),
     Bug(
@@ -187,8 +187,8 @@ BUGS_OF_DECISIONS = (
         breaks=(_CHOSEN, _AGREEMENT),
         model=Model.ROLES,
         shortest=(
-            Disaster(breaks=_CHOSEN, steps=3, states=11),
-            Disaster(breaks=_AGREEMENT, steps=6, states=340),
+            Counterexample(breaks=_CHOSEN, steps=3, states=11),
+            Counterexample(breaks=_AGREEMENT, steps=6, states=340),
         ),
     ),
     Bug(
@@ -221,9 +221,9 @@ BUGS_OF_DECISIONS = (
         model=Model.ROLES,
         bounds={"crashes": 1},
         shortest=(
-            Disaster(breaks=_PROMISE, steps=2, states=4),
-            Disaster(breaks=_SAFE, steps=4, states=57),
-            Disaster(breaks=_AGREEMENT, steps=9, states=12_670),
+            Counterexample(breaks=_PROMISE, steps=2, states=4),
+            Counterexample(breaks=_SAFE, steps=4, states=57),
+            Counterexample(breaks=_AGREEMENT, steps=9, states=12_670),
         ),
     ),
     Bug(
@@ -235,9 +235,9 @@ BUGS_OF_DECISIONS = (
         model=Model.ROLES,
         bounds={"crashes": 1},
         shortest=(
-            Disaster(breaks=_SAVED, steps=4, states=49),
-            Disaster(breaks=_SAFE, steps=7, states=1_338),
-            Disaster(breaks=_AGREEMENT, steps=9, states=8_661),
+            Counterexample(breaks=_SAVED, steps=4, states=49),
+            Counterexample(breaks=_SAFE, steps=7, states=1_338),
+            Counterexample(breaks=_AGREEMENT, steps=9, states=8_661),
         ),
     ),
 )

@@ -5,9 +5,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.instruments.simulation.campaign import CampaignPlan, RunReport
-from multipaxos.instruments.simulation.campaign_dask import installed_version
-from multipaxos.instruments.simulation.search import Search
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, RunReport
+from multipaxos.instruments.simulation.campaigns.dask_cluster import installed_version
+from multipaxos.instruments.simulation.campaigns.search import Search
 
 PROGRESS = "campaign.json"
 

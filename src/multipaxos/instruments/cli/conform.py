@@ -109,7 +109,7 @@ def conform(  # noqa: PLR0917 - click passes them by name
         "--porcupine": porcupine_path,
     }
     refuse_overwriting(outputs, paths)
-    verdict = _judge(paths, state, extra=extra, without=without)
+    verdict = _check(paths, state, extra=extra, without=without)
     if merge_path is not None:
         _write(merge_path, lambda: write_trace(merge_path, verdict.merged))
     if edn_path is not None:
@@ -127,7 +127,7 @@ def conform(  # noqa: PLR0917 - click passes them by name
         context.exit(EXIT_UNDECIDED)
 
 
-def _judge(
+def _check(
     paths: tuple[Path, ...],
     state: str | None,
     *,

@@ -20,9 +20,10 @@ from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.composition import needs_of
 from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
 from multipaxos.instruments.cli.processes import interrupt_at_end
-from multipaxos.instruments.simulation.fault_plan import LEVELS, PARTS
-from multipaxos.instruments.simulation.faults import SERVERS_MAX
-from multipaxos.instruments.simulation.focus import FOCUSES
+from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS, PARTS
+from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
+from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
+from multipaxos.instruments.simulation.nemesis.swarm import VARIETY_MAX
 from multipaxos.instruments.simulation.plan import (
     CLIENTS_MAX,
     SESSIONS_MAX,
@@ -31,12 +32,11 @@ from multipaxos.instruments.simulation.plan import (
     RunPlan,
     parse_numbers,
 )
-from multipaxos.instruments.simulation.variety import VARIETY_MAX
 from multipaxos.trace import printable
 
 if TYPE_CHECKING:
     # A campaign's code is imported only when needed, so that --help stays quick.
-    from multipaxos.instruments.simulation.campaign import CampaignPlan
+    from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 
 SEED_MAX = 999_999_999
 RUNS_MAX = 999_999_999
@@ -371,7 +371,7 @@ def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
 
 def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> "CampaignPlan":
     """Return a campaign that varies everything no option fixes; for a bug, only the seeds."""
-    from multipaxos.instruments.simulation.campaign import (
+    from multipaxos.instruments.simulation.campaigns.campaign import (
         COMBINATIONS,
         FREE,
         RATES,

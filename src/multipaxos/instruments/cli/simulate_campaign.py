@@ -23,7 +23,7 @@ from multipaxos.instruments.cli.simulate_report import (
 )
 from multipaxos.instruments.cli.simulate_run import tell_smallest
 from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
-from multipaxos.instruments.simulation.campaign import (
+from multipaxos.instruments.simulation.campaigns.campaign import (
     CampaignPlan,
     CampaignRun,
     RunReport,
@@ -31,13 +31,13 @@ from multipaxos.instruments.simulation.campaign import (
     in_order,
     play,
 )
-from multipaxos.instruments.simulation.campaign_dask import (
+from multipaxos.instruments.simulation.campaigns.dask_cluster import (
     ClusterError,
     ClusterLostError,
     reports_of_cluster,
 )
-from multipaxos.instruments.simulation.campaign_workers import WorkerLostError, Workers
-from multipaxos.instruments.simulation.search import Search
+from multipaxos.instruments.simulation.campaigns.search import Search
+from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError, Workers
 from multipaxos.trace.colours import AMBER, GREEN, RED
 
 RUNS_ALONE = 5

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from multipaxos.cli.entry import BadInputError
 from multipaxos.instruments.cli.simulate_report import Page
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaign_workers import Workers
+from multipaxos.instruments.simulation.campaigns.workers import Workers
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 from multipaxos.instruments.simulation.recipes.run import RecipeRun
 from multipaxos.trace import printable

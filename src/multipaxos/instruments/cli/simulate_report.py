@@ -12,10 +12,10 @@ from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaign import CampaignPlan, Tally
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, Tally
+from multipaxos.instruments.simulation.campaigns.search import Search
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RunResult
-from multipaxos.instruments.simulation.search import Search
 from multipaxos.instruments.simulation.statistics import MEANINGS, Sometimes, Statistics
 from multipaxos.machines.register import Register
 from multipaxos.trace.colours import AMBER, GREEN, RED
@@ -80,8 +80,8 @@ def tell_plan(page: Page, plan: RunPlan) -> None:
     words += ["with an operator"] if plan.operations else []
     words.append(f"faults: {plan.faults}")
     page.say(f"seed {plan.seed}: {', '.join(words)}", style="bold")
-    variety = plan.draw_variety()
-    varied = () if variety is None else variety.describe(plan.strategies)
+    swarm = plan.draw_swarm_config()
+    varied = () if swarm is None else swarm.describe(plan.strategies)
     for line in (*plan.fault_plan().describe(), *varied):
         label, _, text = line.partition(": ")
         page.label(label, text)

@@ -19,9 +19,9 @@ from multipaxos.instruments.cli.simulate_report import (
 )
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.campaigns.shrink import shrink
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.shrink import shrink
 from multipaxos.instruments.simulation.statistics import Counting
 from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER

@@ -9,7 +9,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import own_messages
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config, ServerConfig
-from multipaxos.instruments.simulation.addresses import Ask, Configuration
+from multipaxos.instruments.simulation.servers.addresses import Ask, Configuration
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.runtime.peers.resolver import SocketAddress
 from multipaxos.runtime.peers.stream_sender import Message

@@ -7,13 +7,13 @@ from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.simulation.addresses import Ask, Configuration, Messenger
 from multipaxos.instruments.simulation.cluster import CLUSTER
-from multipaxos.instruments.simulation.disk import Disk, SimulatedDisk
-from multipaxos.instruments.simulation.file_disk import FileDisk
-from multipaxos.instruments.simulation.file_system import SimulatedFileSystem
+from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.disks.file_disk import FileDisk
+from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.instruments.simulation.servers.addresses import Ask, Configuration, Messenger
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.ports import Storage
 from multipaxos.runtime.storage import JsonStorage, LogStorage

@@ -23,7 +23,7 @@ from multipaxos.instruments.attack.protocol import (
 )
 from multipaxos.instruments.course.starters.python.node import Body, Node, run
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.staging import CLUSTER
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime import codec

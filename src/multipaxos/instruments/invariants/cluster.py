@@ -114,9 +114,9 @@ class Invariants:
         self, uid: PeerID, command: Command, answer: Answer, *, earlier: Outcome | None
     ) -> None:
         """Check an acknowledgement: it is in the chain, on the disk, and the same each time."""
-        self.judge(partial(self.answers.check, uid, command, answer, earlier=earlier))
+        self.run_check(partial(self.answers.check, uid, command, answer, earlier=earlier))
 
-    def judge(self, check: Callable[[], None]) -> None:
+    def run_check(self, check: Callable[[], None]) -> None:
         """Run *check*, and report any violation that it raises."""
         try:
             check()
@@ -156,7 +156,7 @@ class ServerCheck:
         self._count_votes(state, outbox)
         self._check_position(state)
         if outbox.save.decided or before is None or before.snapshot is not state.snapshot:
-            self.cluster.judge(partial(self._check_applied, outbox.save, before))
+            self.cluster.run_check(partial(self._check_applied, outbox.save, before))
         self.before = state
         self._counted = (state.instance, state.acceptor)
         self.cluster.seen[self.uid] = (self.disk.life, state)

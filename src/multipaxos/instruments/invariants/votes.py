@@ -124,7 +124,7 @@ class Votes:
         record = self.records[link]
         promised = record.promised.get(uid, LOWEST)
         if proposal_id < promised and record.voted.get(uid, life) == life:
-            self._judge(partial(check_binding, link, promised, proposal_id, value, uid))
+            self._run_check(partial(check_binding, link, promised, proposal_id, value, uid))
         suffices = self.quorums_on(link, ballot.value).chosen
         was_chosen = suffices[ballot.accepted_by]
         ballot.accepted_by |= bit
@@ -142,7 +142,7 @@ class Votes:
             if proposal_id.number == 1:
                 self._check_owner(link, proposal_id, record)
         elif known is not value:
-            self._judge(partial(check_one_value, link, proposal_id, known, value))
+            self._run_check(partial(check_one_value, link, proposal_id, known, value))
         return ballot
 
     def counted(self, link: int, vote: Accepted, learner: PeerID) -> None:
@@ -180,7 +180,7 @@ class Votes:
         )
         for higher, other in self.records[link].ballots.items():
             if higher > proposal_id and other.is_asked:
-                self._judge(
+                self._run_check(
                     partial(
                         check_meet,
                         self.quorums_on(link),
@@ -195,7 +195,7 @@ class Votes:
             self.on_chosen(now)
         elif before.value != now.value:
             self.on_chosen(now)
-            self._judge(partial(check_agreement, before, now))
+            self._run_check(partial(check_agreement, before, now))
 
     # -- promises ----------------------------------------------------------------------------------
 
@@ -213,7 +213,7 @@ class Votes:
         if before == promised_id:
             return
         if promised_id < before and record.voted.get(uid) == life:
-            self._judge(partial(check_kept, link, before, promised_id, uid))
+            self._run_check(partial(check_kept, link, before, promised_id, uid))
         if promised_id > before:
             record.promised[uid] = promised_id
 
@@ -251,13 +251,13 @@ class Votes:
         ballot.is_asked = True
         if proposal_id.number <= 1 or proposal_id.uid not in self.quorums.bits:
             return
-        self._judge(
+        self._run_check(
             partial(
                 check_asked, self.quorums_on(link, value), self.records[link], link, proposal_id
             )
         )
 
-    def _judge(self, check: Callable[[], None]) -> None:
+    def _run_check(self, check: Callable[[], None]) -> None:
         try:
             check()
         except InvariantViolation as violation:

@@ -24,7 +24,7 @@ IN_FLIGHT_MAX = 40
 VALUE_LENGTH_MAX = 300
 
 
-class Wish(msgspec.Struct):
+class ViewRequest(msgspec.Struct):
     """What the page asks for: a *run* at a *step*, by default its last; or a *fork* from there."""
 
     run: int = 0
@@ -48,17 +48,17 @@ class AttackService(Service):
     def call(self, name: str, body: Body) -> object:
         if name != "attack":
             return super().call(name, body)
-        wish = msgspec.convert(body, Wish)
-        if not 0 <= wish.run < len(self._runs):
+        request = msgspec.convert(body, ViewRequest)
+        if not 0 <= request.run < len(self._runs):
             raise BadRequestError("There is no such run.")
-        run, scene = self._runs[wish.run]
+        run, scene = self._runs[request.run]
         last = sum(event.kind == "step" for event in run.events)
-        step = last if wish.step is None else min(max(wish.step, 0), last)
-        if wish.fork is not None:
-            self._add_fork(run, step, wish.fork)
+        step = last if request.step is None else min(max(request.step, 0), last)
+        if request.fork is not None:
+            self._add_fork(run, step, request.fork)
             return self.call(name, {"run": len(self._runs) - 1, "step": step + 1})
         return {
-            "run": wish.run,
+            "run": request.run,
             "step": step,
             "steps": last,
             "forks": run.is_lockstep,

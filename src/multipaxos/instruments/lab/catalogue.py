@@ -8,7 +8,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, ON_REQUEST, STRATEGIES
 from multipaxos.instruments.bugs import BUGS, Bug
-from multipaxos.instruments.simulation.fault_plan import LEVELS
+from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.stage import COMMANDS, SETTINGS
 
 

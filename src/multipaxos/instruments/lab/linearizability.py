@@ -16,8 +16,8 @@ from multipaxos.instruments.invariants.linearizability import (
 )
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.clients import history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.workloads.clients import history_of
 
 CALLS_MAX = 60
 """Maximum calls to check; the search could take too long for more."""

@@ -89,7 +89,7 @@ def go_on(played: Played, command: str) -> Played:
 def with_calls_checked(played: Played) -> Played:
     """Check the finished run *played* for linearizability, and return it."""
     cluster = played.stage.cluster
-    cluster.invariants.judge(lambda: check_calls(cluster))
+    cluster.invariants.run_check(lambda: check_calls(cluster))
     return played
 
 

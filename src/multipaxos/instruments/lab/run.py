@@ -64,7 +64,7 @@ def run_of(played: Played) -> Run:
     stage = played.stage
     events = votes_first(stage.events)
     run = _run(events, explain(events), title=title_of(played.script), source="script")
-    under_way = {stage.hand.number(envelope) for envelope in stage.hand.on_their_way()}
+    under_way = {stage.delivery.number(envelope) for envelope in stage.delivery.on_their_way()}
     run["messages"] = [m for m in run["messages"] if m["ended"] is not None or m["id"] in under_way]
     offstage = _offstage(played)
     run["messages"] = [m | {"offstage": m["ended"] in offstage} for m in run["messages"]]

@@ -143,8 +143,8 @@ def _commands(stage: Stage, event: Event, later: Sequence[Event]) -> list[str]:
 def _selector(stage: Stage, sent: Sent, receiver: PeerID) -> str:
     """Return how a script names the message *sent* on its way to *receiver*."""
     wanted = f"{sent.sender}->{receiver} {type(sent.message).__name__}"
-    alike = [each for each in stage.hand.on_their_way() if way_of(each) == wanted]
+    alike = [each for each in stage.delivery.on_their_way() if way_of(each) == wanted]
     for envelope in alike:
         if getattr(envelope.message, "proposal_id", None) == sent.message.proposal_id:
-            return wanted if envelope is alike[0] else f"#{stage.hand.number(envelope)}"
+            return wanted if envelope is alike[0] else f"#{stage.delivery.number(envelope)}"
     raise _OtherwiseError(wanted)

@@ -6,16 +6,16 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, RequestID, Unknown
 from multipaxos.instruments.invariants.model import holds
-from multipaxos.instruments.simulation.calls import ClientCall
-from multipaxos.instruments.simulation.server import SimulatedServer
-from multipaxos.instruments.simulation.staging import CLUSTER, FOUNDED_CHAIN
-from multipaxos.instruments.simulation.troubles import Troubles
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER, FOUNDED_CHAIN
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.fault_injection import FaultInjection
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.machines.state_machine import Command
 
 __all__ = ["CLUSTER", "FOUNDED_CHAIN", "ClientCall", "SimulatedCluster", "SimulatedServer"]
 
 
-class SimulatedCluster(Troubles):
+class SimulatedCluster(FaultInjection):
     """
     Servers, network, disks and clocks, with fault injection and invariant checks.
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from composable_paxos import PeerID
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.simulation.network import LostBecause, Postal, Wires
+from multipaxos.instruments.simulation.network import LostBecause, NetworkObserver, Wires
 
 
 class NoSuchMessageError(Exception):
@@ -32,12 +32,14 @@ class ManualNetwork:
     deliver; what it keeps back stays held, as in a network that is merely slow.
     """
 
-    def __init__(self, *, deliver: Callable[[Envelope], bool], postal: Postal[Envelope]) -> None:
+    def __init__(
+        self, *, deliver: Callable[[Envelope], bool], observer: NetworkObserver[Envelope]
+    ) -> None:
         """Begin with nothing in flight."""
         self.wires = Wires()
         self.held: list[Envelope] = []
         self._deliver = deliver
-        self._postal = postal
+        self._observer = observer
 
     def send(self, envelope: Envelope) -> None:
         """Hold *envelope*."""
@@ -61,16 +63,16 @@ class ManualNetwork:
         check_wire(self.wires, envelope)
         self.take(envelope)
         if not self._deliver(envelope):
-            self._postal.dropped(envelope, LostBecause.RECEIVER_DOWN)
+            self._observer.dropped(envelope, LostBecause.RECEIVER_DOWN)
 
     def drop(self, envelope: Envelope) -> None:
         """Lose the held *envelope*."""
         self.take(envelope)
-        self._postal.dropped(envelope, LostBecause.LOSS)
+        self._observer.dropped(envelope, LostBecause.LOSS)
 
     def duplicate(self, envelope: Envelope) -> None:
         """Duplicate the held *envelope*; the copy is held right behind it."""
-        self._postal.duplicated(envelope)
+        self._observer.duplicated(envelope)
         self.held.insert(self._index(envelope) + 1, envelope)
 
     def holds(self, envelope: Envelope) -> bool:

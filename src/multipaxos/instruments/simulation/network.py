@@ -12,13 +12,13 @@ from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 from composable_paxos import PeerID
 from multipaxos.instruments.simulation.clock import Planned, VirtualTime
-from multipaxos.instruments.simulation.weather import (
+from multipaxos.instruments.simulation.network_model import (
     CALM,
     CRUEL,
     NONE,
     ROUGH,
     DelayLaw,
-    Weather,
+    NetworkModel,
     heavy_tail,
 )
 
@@ -71,7 +71,7 @@ E = TypeVar("E", bound=Addressed)
 E_contra = TypeVar("E_contra", bound=Addressed, contravariant=True)
 
 
-class Postal(Protocol[E_contra]):
+class NetworkObserver(Protocol[E_contra]):
     """Sees what the network does to messages; changes nothing."""
 
     def dropped(self, envelope: E_contra, reason: str) -> None:
@@ -79,6 +79,11 @@ class Postal(Protocol[E_contra]):
 
     def duplicated(self, envelope: E_contra) -> None:
         """Report that *envelope* was duplicated."""
+
+
+Postal = NetworkObserver
+Weather = NetworkModel
+"""The public names of these two classes."""
 
 
 class Wires:
@@ -122,8 +127,9 @@ class Wires:
 
 class SimulatedNetwork(Generic[E]):
     """
-    Carries envelopes after a delay, or loses, doubles and reorders them, as its *weather* is.
+    Carries envelopes after a delay, or loses, duplicates and reorders them.
 
+    *weather* is the network model, and *postal* observes losses and duplicates.
     *deliver* hands an envelope to its receiver and returns False if the receiver is down.
     Partitions are checked on departure and on arrival. Each wire, from one server to another, has
     its own random source derived from *seed*, so traffic on one does not affect another.
@@ -137,11 +143,11 @@ class SimulatedNetwork(Generic[E]):
         time: VirtualTime,
         *,
         seed: str,
-        weather: Weather,
+        weather: NetworkModel,
         deliver: Callable[[E], bool],
-        postal: Postal[E],
+        postal: NetworkObserver[E],
     ) -> None:
-        """Carry messages in *weather*."""
+        """Start with no message in flight."""
         self.weather = weather
         self.wires = Wires()
         self.in_flight = 0
@@ -149,20 +155,20 @@ class SimulatedNetwork(Generic[E]):
         self._time = time
         self._seed = seed
         self._deliver = deliver
-        self._postal = postal
+        self._observer = postal
         self._chances: dict[Wire, Chance] = {}
         self._stopped_until: dict[Wire, float] = {}
         self._spells: dict[type, tuple[float, bool]] = {}
         self._spell_chance = Random(f"{seed}/jams").random
 
     @property
-    def weather(self) -> Weather:
+    def weather(self) -> NetworkModel:
         """How the network behaves; it may change at any time."""
-        return self._weather
+        return self._model
 
     @weather.setter
-    def weather(self, weather: Weather) -> None:
-        self._weather = weather
+    def weather(self, weather: NetworkModel) -> None:
+        self._model = weather
         self._least = weather.delay_seconds_min
         self._spread = weather.delay_seconds_max - weather.delay_seconds_min
         self._is_eventful = (
@@ -187,7 +193,7 @@ class SimulatedNetwork(Generic[E]):
         self._arrive(envelope, (envelope.sender, envelope.receiver))
 
     def carry(self, envelope: E, *, delay_seconds: float | None = None) -> None:
-        """Deliver *envelope* after *delay_seconds*; by default the weather sets the delay."""
+        """Deliver *envelope* after *delay_seconds*; by default the network model sets the delay."""
         wire = (envelope.sender, envelope.receiver)
         if delay_seconds is None:
             self._post(envelope, wire, self._chances.get(wire) or self._new_chances(wire))
@@ -200,13 +206,13 @@ class SimulatedNetwork(Generic[E]):
         """Send *envelope* on its way, or lose it."""
         wire = (envelope.sender, envelope.receiver)
         if wire in self.wires.blocked:
-            self._postal.dropped(envelope, LostBecause.PARTITION)
+            self._observer.dropped(envelope, LostBecause.PARTITION)
             return
         chance = self._chances.get(wire) or self._new_chances(wire)
         if self._is_eventful:
             self._send_eventfully(envelope, wire, chance)
             return
-        # Fast path for weather that only delays.
+        # Fast path for a network that only delays.
         time = self._time
         self.in_flight += 1
         delay_seconds = self._least + self._spread * chance() if self._spread else self._least
@@ -221,34 +227,34 @@ class SimulatedNetwork(Generic[E]):
         ]
 
     def _send_eventfully(self, envelope: E, wire: Wire, chance: Chance) -> None:
-        weather = self._weather.hindrances.get(type(envelope.message), self._weather)
-        if weather.loss and chance() < weather.loss:
-            self._postal.dropped(envelope, LostBecause.LOSS)
+        model = self._model.hindrances.get(type(envelope.message), self._model)
+        if model.loss and chance() < model.loss:
+            self._observer.dropped(envelope, LostBecause.LOSS)
             return
         self._post(envelope, wire, chance)
-        if weather.duplication and chance() < weather.duplication:
-            self._postal.duplicated(envelope)
+        if model.duplication and chance() < model.duplication:
+            self._observer.duplicated(envelope)
             self._post(envelope, wire, chance)
 
     def _post(self, envelope: E, wire: Wire, chance: Chance) -> None:
-        weather, time = self._weather, self._time
+        model, time = self._model, self._time
         arrives_at = time.now + self._draw_delay(chance)
-        own = weather.hindrances.get(type(envelope.message), weather)
+        own = model.hindrances.get(type(envelope.message), model)
         if own.detour:
             luck = chance()
             if luck < own.detour:
                 # The draw is still uniform below the threshold, so reuse it for the length.
                 arrives_at += own.detour_seconds_max * (luck / own.detour)
-        if own is not weather:
+        if own is not model:
             arrives_at += self._jam_seconds(type(envelope.message))
-        if weather.law is DelayLaw.BURSTS:
+        if model.law is DelayLaw.BURSTS:
             arrives_at = self._wait_for_burst(arrives_at, wire, chance)
         self.in_flight += 1
         time.call_at(arrives_at, partial(self._arrive, envelope, wire))
 
     def _jam_seconds(self, kind: type) -> float:
         """Return for how much longer all messages of this *kind* are held up."""
-        own, now = self._weather.hindrances.get(kind), self._time.now
+        own, now = self._model.hindrances.get(kind), self._time.now
         if own is None or not own.jam:
             return 0.0
         until, is_jammed = self._spells.get(kind, (0.0, False))
@@ -259,27 +265,27 @@ class SimulatedNetwork(Generic[E]):
         return until - now if is_jammed else 0.0
 
     def _draw_delay(self, chance: Chance) -> float:
-        weather = self._weather
-        if weather.law is DelayLaw.HEAVY_TAIL:
-            return heavy_tail(chance(), weather.delay_seconds_min, weather.delay_seconds_max)
+        model = self._model
+        if model.law is DelayLaw.HEAVY_TAIL:
+            return heavy_tail(chance(), model.delay_seconds_min, model.delay_seconds_max)
         return self._least + self._spread * chance() if self._spread else self._least
 
     def _wait_for_burst(self, arrives_at: float, wire: Wire, chance: Chance) -> float:
         until = self._stopped_until.get(wire, 0.0)
         luck = chance()
-        if self._time.now >= until and luck < self._weather.burst:
-            until = self._time.now + self._weather.burst_seconds_max * (luck / self._weather.burst)
+        if self._time.now >= until and luck < self._model.burst:
+            until = self._time.now + self._model.burst_seconds_max * (luck / self._model.burst)
             self._stopped_until[wire] = until
         return max(arrives_at, until)
 
     def _arrive(self, envelope: E, wire: Wire) -> None:
         self.in_flight -= 1
         if wire in self.wires.blocked:
-            self._postal.dropped(envelope, LostBecause.PARTITION)
+            self._observer.dropped(envelope, LostBecause.PARTITION)
         elif self._deliver(envelope):
             self.delivered += 1
         else:
-            self._postal.dropped(envelope, LostBecause.RECEIVER_DOWN)
+            self._observer.dropped(envelope, LostBecause.RECEIVER_DOWN)
 
     def _new_chances(self, wire: Wire) -> Chance:
         chance = self._chances[wire] = Random(f"{self._seed}/{wire[0]}->{wire[1]}").random

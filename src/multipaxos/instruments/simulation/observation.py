@@ -14,8 +14,8 @@ class ClusterObserver:
     Sees what happens to all servers of a cluster; changes nothing.
 
     The methods of :class:`~multipaxos.runtime.driver.Observer` and of
-    :class:`~multipaxos.instruments.simulation.network.Postal`: override those of interest. The
-    others are never called, so that they cost nothing.
+    :class:`~multipaxos.instruments.simulation.network.NetworkObserver`: override those of
+    interest. The others are never called, so that they cost nothing.
     """
 
     def delivered(self, envelope: Envelope) -> None:

@@ -10,21 +10,21 @@ from composable_paxos import PeerID
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.simulation.commands import NoCommandError, commands_of
-from multipaxos.instruments.simulation.dice import Dice
-from multipaxos.instruments.simulation.fault_plan import (
+from multipaxos.instruments.simulation.nemesis.fault_plan import (
     HARD_LEVELS,
     LEVELS,
     PARTS,
     FaultPlan,
     draw_fault_plan,
 )
-from multipaxos.instruments.simulation.faults import SERVERS_MAX, Fault, draw_faults
-from multipaxos.instruments.simulation.focus import FOCUSES, focused
-from multipaxos.instruments.simulation.steps import Step, draw_steps
-from multipaxos.instruments.simulation.variety import Variety, draw_variety
-from multipaxos.instruments.simulation.weather import CALM
-from multipaxos.instruments.simulation.workload import (
+from multipaxos.instruments.simulation.nemesis.focus import FOCUSES, focused
+from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX, Fault, draw_faults
+from multipaxos.instruments.simulation.nemesis.swarm import SwarmConfig, draw_swarm_config
+from multipaxos.instruments.simulation.network_model import CALM
+from multipaxos.instruments.simulation.operations.schedule import OperatorStep, draw_steps
+from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.instruments.simulation.workloads.commands import NoCommandError, commands_of
+from multipaxos.instruments.simulation.workloads.schedule import (
     Request,
     churning,
     draw_requests,
@@ -137,7 +137,7 @@ class RunPlan:
 
     @property
     def strategies(self) -> tuple[str, ...]:
-        """The strategies that the servers are woven from. Raises UnknownStrategyError."""
+        """The strategies that the servers are composed of. Raises UnknownStrategyError."""
         return strategy_names(master=self.master, without=self.without, extra=self.extra)
 
     @property
@@ -172,62 +172,62 @@ class RunPlan:
         plan = self.chances or draw_fault_plan(self.seed, self.faults)
         if self.focus is not None and self.faults in HARD_LEVELS and self.chances is None:
             # The level's faults last for seconds. They would stop the part that is in focus.
-            plan = replace(plan, weather=CALM, chances={})
-        variety = self.draw_variety()
-        if variety is not None:
-            plan = replace(plan, weather=variety.weather_of(plan.weather))
+            plan = replace(plan, network=CALM, chances={})
+        swarm = self.draw_swarm_config()
+        if swarm is not None:
+            plan = replace(plan, network=swarm.network_model(plan.network))
         return plan.without(*self.switched_off)
 
-    def draw_variety(self) -> Variety | None:
-        """Return this run's variety, if it has one."""
-        return self._variety
+    def draw_swarm_config(self) -> SwarmConfig | None:
+        """Return this run's swarm configuration, if it has one."""
+        return self._swarm_config
 
     @cached_property
-    def _variety(self) -> Variety | None:
+    def _swarm_config(self) -> SwarmConfig | None:
         if self.variety is None and self.focus is None:
             return None
         number = self.seed if self.variety is None else self.variety
-        variety = draw_variety(number, self.uids, self.strategies)
+        swarm = draw_swarm_config(number, self.uids, self.strategies)
         if self.focus is not None:
-            variety = focused(variety, FOCUSES[self.focus], Dice(f"{number}/focus"))
+            swarm = focused(swarm, FOCUSES[self.focus], RandomSource(f"{number}/focus"))
         if self.changes_members:
             # Without it, a server hears only the members that its own files name.
-            variety = variety.keeping("strangers")
+            swarm = swarm.keeping("strangers")
         if self.faults == "none":
-            variety = replace(variety, distance=0.0)
+            swarm = replace(swarm, distance=0.0)
         if self.faults not in HARD_LEVELS:
-            variety = replace(variety, straggler_seconds=0.0, tempo=1, hindrances={})
+            swarm = replace(swarm, straggler_seconds=0.0, tempo=1, hindrances={})
         if "duplication" in self.switched_off:
-            variety = replace(variety, straggler_seconds=0.0)
+            swarm = replace(swarm, straggler_seconds=0.0)
         # Without these, a server may never get to answer: its clients must go elsewhere.
-        if not self._all_have(variety, "forwarding", "courtesy"):
-            variety = replace(variety, are_loyal=False)
+        if not self._all_have(swarm, "forwarding", "courtesy"):
+            swarm = replace(swarm, are_loyal=False)
         # While a master holds its lease, no other server can gather an enlarged acceptance quorum,
         # so all must forward. With changing members, too few may remain for such a quorum.
-        all_forward = self._all_have(variety, "forwarding")
-        can_shift = not self.changes_members and (variety.shifted >= 0 or all_forward)
-        return variety if can_shift else replace(variety, shifted=0)
+        all_forward = self._all_have(swarm, "forwarding")
+        can_shift = not self.changes_members and (swarm.shifted >= 0 or all_forward)
+        return swarm if can_shift else replace(swarm, shifted=0)
 
-    def _all_have(self, variety: Variety, *strategies: str) -> bool:
+    def _all_have(self, swarm: SwarmConfig, *strategies: str) -> bool:
         """Tell whether all servers have *strategies*, or need none because they elect nobody."""
-        lacks = [server.without for server in variety.servers.values()]
+        lacks = [server.without for server in swarm.servers.values()]
         return not self.master or set(self.without).union(*lacks).isdisjoint(strategies)
 
     def fault_schedule(self) -> tuple[Fault, ...]:
         """Return the faults that are kept."""
-        variety = self.draw_variety()
-        tempo = 1 if variety is None else variety.tempo
+        swarm = self.draw_swarm_config()
+        tempo = 1 if swarm is None else swarm.tempo
         drawn = tuple(
             replace(fault, at=fault.at / tempo, seconds=fault.seconds / tempo)
             for fault in draw_faults(self.seed, self.fault_plan(), self.seconds * tempo)
         )
-        if variety is not None and self.faults in HARD_LEVELS:
-            drawn += variety.aimed
+        if swarm is not None and self.faults in HARD_LEVELS:
+            drawn += swarm.aimed
         if self.kept_faults is None:
             return drawn
         return tuple(fault for fault in drawn if fault.number in self.kept_faults)
 
-    def step_schedule(self) -> tuple[Step, ...]:
+    def step_schedule(self) -> tuple[OperatorStep, ...]:
         """Return the operator's steps that are kept."""
         drawn = draw_steps(self.seed, self.seconds) if self.operations else ()
         if self.kept_faults is None:
@@ -243,13 +243,13 @@ class RunPlan:
             reads=self.reads,
             seconds=self.seconds,
         )
-        variety = self.draw_variety()
-        if variety is not None:
-            if variety.churns:
-                drawn = tuple(churning(each, self.machine, variety.entries) for each in drawn)
-            drawn = (*filling_requests(self.machine, variety.entries), *drawn)
+        swarm = self.draw_swarm_config()
+        if swarm is not None:
+            if swarm.churns:
+                drawn = tuple(churning(each, self.machine, swarm.entries) for each in drawn)
+            drawn = (*filling_requests(self.machine, swarm.entries), *drawn)
             drawn = tuple(
-                replace(request, retry_seconds=variety.patience * request.retry_seconds)
+                replace(request, retry_seconds=swarm.patience * request.retry_seconds)
                 for request in drawn
             )
         if self.kept_requests is None:

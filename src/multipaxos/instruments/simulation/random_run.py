@@ -3,7 +3,7 @@ A whole run from one seed: clients and faults, then a quiet period in which all 
 
 First the safety phase: whatever happens, the invariants hold. Then the liveness phase: the faults
 stop, a majority heals, and every open call must be answered (I12). At the end what the clients saw
-is judged (I11).
+is checked (I11).
 """
 
 import gc
@@ -20,23 +20,23 @@ from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
-from multipaxos.instruments.simulation.addresses import MessengerFactory
-from multipaxos.instruments.simulation.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.commands import Commands, commands_of
-from multipaxos.instruments.simulation.dice import Dice
-from multipaxos.instruments.simulation.disk import Disk, SimulatedDisk
-from multipaxos.instruments.simulation.fault_plan import FaultKind, Gone
-from multipaxos.instruments.simulation.faults import Fault
-from multipaxos.instruments.simulation.mischief import Mischief
-from multipaxos.instruments.simulation.moments import Lookout
-from multipaxos.instruments.simulation.operator import OnCall, Operator
+from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
+from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.nemesis.schedule import Fault
+from multipaxos.instruments.simulation.nemesis.stragglers import Stragglers
+from multipaxos.instruments.simulation.nemesis.triggers import TriggerWatcher
+from multipaxos.instruments.simulation.network_model import CALM, NONE
+from multipaxos.instruments.simulation.operations.operator import OnCall, Operator
+from multipaxos.instruments.simulation.operations.runbook import Runbook
+from multipaxos.instruments.simulation.operations.schedule import StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
-from multipaxos.instruments.simulation.runbook import Runbook
-from multipaxos.instruments.simulation.steps import StepKind
-from multipaxos.instruments.simulation.stragglers import Stragglers
-from multipaxos.instruments.simulation.weather import CALM, NONE
-from multipaxos.instruments.simulation.workload import Request
+from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
+from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
+from multipaxos.instruments.simulation.workloads.commands import Commands, commands_of
+from multipaxos.instruments.simulation.workloads.schedule import Request
 from multipaxos.runtime.driver import Driver
 
 __all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult", "collecting_seldom"]
@@ -93,7 +93,7 @@ class RunResult:
 
 class RandomRun:
     """
-    One run: its *cluster*, its *clients*, its *mischief*. Everything follows from the plan.
+    One run: its *cluster*, its *clients*, its *nemesis*. Everything follows from the plan.
 
     *replica_class* and *driver_class* replace the default classes, to plant mistakes. *disks*
     creates the servers' disks, and *observers* see every event. Unless it is *audited*, a run
@@ -117,33 +117,33 @@ class RandomRun:
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
         error = plan.settings.clock_rate_error * self.fault_plan.clock_error
-        variety = self.variety = plan.draw_variety()
-        lookout = Lookout(fault.aim for fault in self.faults if fault.aim is not None)
-        if lookout.waits:
-            observers = (*observers, lookout)
+        swarm = self.swarm = plan.draw_swarm_config()
+        watcher = TriggerWatcher(fault.aim for fault in self.faults if fault.aim is not None)
+        if watcher.waits:
+            observers = (*observers, watcher)
         on_call = OnCall(is_strict=plan.operations)
         if plan.changes_members:
             observers = (*observers, on_call)
-        late = variety.straggler_seconds if variety else 0.0
+        late = swarm.straggler_seconds if swarm else 0.0
         stragglers = Stragglers(
-            Dice(f"{plan.seed}/stragglers"), delay_seconds_max=late, until=plan.seconds
+            RandomSource(f"{plan.seed}/stragglers"), delay_seconds_max=late, until=plan.seconds
         )
         replica_class = replica_class or compose_with(plan.strategies, plan.bug)
         self.cluster = stragglers.cluster = on_call.cluster = SimulatedCluster(
             plan.uids,
             seed=plan.seed,
-            replica_class=variety.with_quorums(replica_class) if variety else replica_class,
+            replica_class=swarm.with_quorums(replica_class) if swarm else replica_class,
             driver_class=driver_class,
             settings=plan.sized_settings,
-            equipment=variety
-            and variety.equipment(
+            equipment=swarm
+            and swarm.equipment(
                 plan.strategies, plan.sized_settings, bug=plan.bug, inherited=plan.inherited
             ),
             machine=plan.machine,
             founded=plan.founded or plan.inherited,
             inherited=plan.inherited,
             founders=plan.founders,
-            weather=self.fault_plan.weather,
+            weather=self.fault_plan.network,
             rates=draw_rates(plan, error),
             traced=plan.traced,
             about={"command": plan.command_line(), "bug": plan.bug},
@@ -167,31 +167,34 @@ class RandomRun:
         self.listeners = [
             SimulatedClient(self.cluster, f"listener-{uid}", ()) for uid in self.cluster.uids
         ]
-        self.mischief = Mischief(self.cluster, self.faults, clock_error=error)
+        self.nemesis = Nemesis(self.cluster, self.faults, clock_error=error)
         self.operator = self.runbook = None
         if plan.operations:
             self.runbook = Runbook(
-                self.cluster, plan.step_schedule(), mischief=self.mischief, truce=self._truce
+                self.cluster,
+                plan.step_schedule(),
+                nemesis=self.nemesis,
+                quiet_period=self._quiet_period,
             )
         elif plan.spares:
             self.operator = Operator(self.cluster, seed=plan.seed)
-        lookout.on_moment = self.mischief.meet
-        lookout.acting = lambda: self.cluster.acting
+        watcher.on_trigger = self.nemesis.meet
+        watcher.acting = lambda: self.cluster.acting
 
         self.undecided: str | None = None
         """The reason why the check of I11 gave up, if it did."""
 
     def play(self) -> RunResult:
         """
-        Run both phases and judge; return what happened.
+        Run both phases and the checks; return what happened.
 
         Raises InvariantViolation, also for an assertion of the protocol's own that names one.
         """
         try:
             with collecting_seldom():
                 self._disturb()
-                self._make_peace()
-                self._judge()
+                self._end_faults()
+                self._check_results()
         except AssertionError as error:
             raise violation_of(error) from error
         return self.result()
@@ -206,7 +209,7 @@ class RandomRun:
             return sum(isinstance(call.outcome, kind) for call in calls)
 
         return RunResult(
-            happened=dict(self.mischief.happened),
+            happened=dict(self.nemesis.happened),
             steps_taken=+self.runbook.taken if self.runbook else {},
             links=len(cluster.invariants.chosen),
             requests=len(calls),
@@ -228,7 +231,7 @@ class RandomRun:
         self._start_servers()
         for client in self.clients:
             client.start()
-        self.mischief.start()
+        self.nemesis.start()
         if self.operator is not None:
             self.operator.start()
         if self.runbook is not None:
@@ -236,42 +239,42 @@ class RandomRun:
         self.cluster.run_for(self.plan.seconds)
 
     def _start_servers(self) -> None:
-        cluster, variety = self.cluster, self.variety
+        cluster, swarm = self.cluster, self.swarm
         for uid in cluster.uids:
-            starts_at = 0.0 if variety is None else variety.servers[uid].starts_at
+            starts_at = 0.0 if swarm is None else swarm.servers[uid].starts_at
             if starts_at:
                 cluster.time.call_at(starts_at, partial(cluster.start, uid))
             else:
                 cluster.start(uid)
 
     def _set_conditions(self, *, are_calm: bool) -> None:
-        """Set the weather and the disks' speed as planned, or as they are without faults."""
+        """Set the network and the disks' speed as planned, or as they are without faults."""
         calm = NONE if self.plan.faults == "none" else CALM
-        self.cluster.network.weather = calm if are_calm else self.fault_plan.weather
-        for uid, own in self.variety.servers.items() if self.variety else ():
+        self.cluster.network.weather = calm if are_calm else self.fault_plan.network
+        for uid, own in self.swarm.servers.items() if self.swarm else ():
             seconds_max = HEALTHY_SAVE_SECONDS_MAX if are_calm else own.save_seconds
             self.cluster.servers[uid].disk.save_seconds = min(own.save_seconds, seconds_max)
 
     @contextmanager
-    def _truce(self) -> Iterator[None]:
+    def _quiet_period(self) -> Iterator[None]:
         """Repair all faults, and skip those that are due meanwhile."""
         self._set_conditions(are_calm=True)
-        self.mischief.stop()
+        self.nemesis.stop()
         yield
         if self.cluster.time.now < self.plan.seconds:
             self._set_conditions(are_calm=False)
-            self.mischief.resume()
+            self.nemesis.resume()
 
     def _echo_of(self, request: Request) -> float | None:
         """Return after how many seconds *request* is asked once more; None if it is not."""
-        if self.variety is None or not self.variety.echoes:
+        if self.swarm is None or not self.swarm.echoes:
             return None
         rng = Random(f"{self.plan.variety}/echo/{request.number}")
-        return rng.uniform(0.0, ECHO_SECONDS_MAX) if rng.random() < self.variety.echoes else None
+        return rng.uniform(0.0, ECHO_SECONDS_MAX) if rng.random() < self.swarm.echoes else None
 
     def _deserves_loyalty(self, uid: PeerID) -> bool:
         """Tell whether clients are loyal, and *uid* is a member that is not cut off for good."""
-        if self.variety is None or not self.variety.are_loyal or uid in self.mischief.gone:
+        if self.swarm is None or not self.swarm.are_loyal or uid in self.nemesis.gone:
             return False
         return self.cluster.servers[uid].replica.is_member
 
@@ -281,12 +284,12 @@ class RandomRun:
 
     def _spread_news(self, request: Request) -> None:
         """
-        Read at every server right away, if the variety has listeners.
+        Read at every server right away, if the swarm configuration has listeners.
 
         A client may tell others of its update, and none of them may then read an older value.
         """
         is_news = not self.plan.machine.is_read(request.command)
-        if self.variety is None or not self.variety.has_listeners or not is_news:
+        if self.swarm is None or not self.swarm.has_listeners or not is_news:
             return
         time = self.cluster.time
         read = self._reads.draw(request.number, is_read=True)
@@ -294,7 +297,7 @@ class RandomRun:
             news = replace(request, command=read, server_draw=place)
             time.call_at(time.now + NEWS_SECONDS, partial(listener.ask_now, news))
 
-    def _make_peace(self) -> None:
+    def _end_faults(self) -> None:
         """
         Go through the liveness phase.
 
@@ -308,9 +311,9 @@ class RandomRun:
             self.operator.stop()
             if self.operator.asked and self.fault_plan.gone is not Gone.NOBODY:
                 # Let pending changes finish, or one might add a server that is about to go.
-                self.mischief.stop()
+                self.nemesis.stop()
                 cluster.run_for(CHANGE_SECONDS_MAX)
-        self.mischief.stop(self.fault_plan.gone)
+        self.nemesis.stop(self.fault_plan.gone)
         for client in (*self.clients, *self.listeners):
             client.stop()
         if not self.plan.demands_progress:
@@ -322,7 +325,7 @@ class RandomRun:
     def _complete_step(self, runbook: Runbook) -> None:
         """I12: without faults, the operator completes the step in progress."""
         runbook.stop()
-        self.mischief.stop()
+        self.nemesis.stop()
         self._wait_until(
             lambda: not runbook.doing,
             lambda: f"the operator's {runbook.doing} is not complete",
@@ -372,7 +375,7 @@ class RandomRun:
             server.uid
             for server in self.cluster.live()
             if (server.replica.instance <= newest or self._keeps_another_chain(server.replica))
-            and server.uid not in self.mischief.gone
+            and server.uid not in self.nemesis.gone
             and not self._is_stranded(server.replica)
         ]
 
@@ -391,7 +394,7 @@ class RandomRun:
             return False
         if cluster.addresses.are_real or self._keeps_another_chain(replica):
             return True
-        reachable = {*cluster.listed_by(replica.uid)} - {*self.mischief.gone}
+        reachable = {*cluster.listed_by(replica.uid)} - {*self.nemesis.gone}
         return replica.founding is None and all(charter.member(uid) is None for uid in reachable)
 
     def _tell_unanswered(self) -> str:
@@ -407,7 +410,7 @@ class RandomRun:
         ]
         return f"link {newest} is chosen, and {', '.join(at)}"
 
-    def _judge(self) -> None:
+    def _check_results(self) -> None:
         """I11: what the clients saw fits one order of single steps."""
         try:
             check_linearizable(history_of(self.cluster), self.cluster.machine)

@@ -10,7 +10,7 @@ from composable_paxos import LOWEST, Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.invariants.cluster import ChosenLink
-from multipaxos.instruments.simulation.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.random_run import RunResult
 

@@ -26,7 +26,7 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     Operation,
     Status,
 )
-from multipaxos.instruments.invariants.linearizability.processes import Moment, Phase, moments
+from multipaxos.instruments.invariants.linearizability.processes import HistoryEntry, Phase, entries
 from multipaxos.machines.state_machine import Failure, StateMachine
 
 OTHER_VALUE = ":met-another-value"
@@ -35,18 +35,18 @@ OTHER_VALUE = ":met-another-value"
 
 def edn_lines(history: History, machine: StateMachine) -> Iterator[str]:
     """Yield the *history* of *machine* in Jepsen's format, as lines without newlines."""
-    told = moments([_as_told(operation, machine) for operation in history])
+    told = entries([_as_told(operation, machine) for operation in history])
     # A trace that begins in the midst of a call does not know its beginning.
-    start = next((moment.at for moment in told if moment.at > -math.inf), 0.0)
-    for index, moment in enumerate(told):
-        time = round((max(moment.at, start) - start) * 1e9)
-        what = asked(moment.operation.command, machine)
-        ending, error = _ending(moment, what)
-        value = _value(moment, what)
+    start = next((entry.at for entry in told if entry.at > -math.inf), 0.0)
+    for index, entry in enumerate(told):
+        time = round((max(entry.at, start) - start) * 1e9)
+        what = asked(entry.operation.command, machine)
+        ending, error = _ending(entry, what)
+        value = _value(entry, what)
         if what.key is not None:
             value = f"[{_edn(what.key)} {value}]"
         yield (
-            f"{{:process {moment.process}, :type :{ending}, :f :{what.function}, :value {value}, "
+            f"{{:process {entry.process}, :type :{ending}, :f :{what.function}, :value {value}, "
             f":time {time}, :index {index}{error}}}"
         )
 
@@ -59,9 +59,9 @@ def _as_told(operation: Operation, machine: StateMachine) -> Operation:
     return operation
 
 
-def _ending(moment: Moment, what: Asked) -> tuple[str, str]:
-    operation = moment.operation
-    if moment.phase is Phase.INVOKE:
+def _ending(entry: HistoryEntry, what: Asked) -> tuple[str, str]:
+    operation = entry.operation
+    if entry.phase is Phase.INVOKE:
         return "invoke", ""
     if operation.status is Status.OK:
         if what.function == "cas" and operation.result is False:
@@ -70,9 +70,9 @@ def _ending(moment: Moment, what: Asked) -> tuple[str, str]:
     return ("fail" if operation.status is Status.REFUSED else "info"), ""
 
 
-def _value(moment: Moment, what: Asked) -> str:
-    operation = moment.operation
-    told = moment.phase is Phase.RETURN and operation.status is Status.OK
+def _value(entry: HistoryEntry, what: Asked) -> str:
+    operation = entry.operation
+    told = entry.phase is Phase.RETURN and operation.status is Status.OK
     # A completion carries the result; a write has none, so it repeats its value.
     if told and what.function not in ("write", "cas"):
         return _edn(None if operation.result is UNTOLD else operation.result)

@@ -21,7 +21,7 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     Operation,
     Status,
 )
-from multipaxos.instruments.invariants.linearizability.processes import Phase, moments
+from multipaxos.instruments.invariants.linearizability.processes import Phase, entries
 from multipaxos.machines.state_machine import Failure, StateMachine
 
 NAMES = {"read": "get", "write": "put", "delete": "put", "append": "append"}
@@ -37,17 +37,17 @@ def porcupine_lines(history: History, machine: StateMachine) -> Iterator[str]:
 
     Raises NotExpressibleError at a command that the form does not know.
     """
-    for moment in moments([o for o in history if _is_told(o, machine)]):
-        operation = moment.operation
+    for entry in entries([o for o in history if _is_told(o, machine)]):
+        operation = entry.operation
         what = asked(operation.command, machine)
-        if moment.phase is Phase.RETURN and operation.status is not Status.OK:
+        if entry.phase is Phase.RETURN and operation.status is not Status.OK:
             continue
         value: object = what.value
         if what.function == "read":
-            value = operation.result if moment.phase is Phase.RETURN else None
-        is_begin = moment.phase is Phase.INVOKE
+            value = operation.result if entry.phase is Phase.RETURN else None
+        is_begin = entry.phase is Phase.INVOKE
         yield (
-            f"{{:process {moment.process}, :type :{'invoke' if is_begin else 'ok'}, "
+            f"{{:process {entry.process}, :type :{'invoke' if is_begin else 'ok'}, "
             f":f :{NAMES[what.function]}, :key {_text(what.key)}, "
             f":value {'nil' if is_begin and what.function == 'read' else _text(value)}}}"
         )

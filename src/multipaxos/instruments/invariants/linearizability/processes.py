@@ -15,7 +15,7 @@ class Phase(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Moment:
+class HistoryEntry:
     """What happened *at* a time: the *phase* of an *operation* that *process* called."""
 
     at: float
@@ -24,7 +24,7 @@ class Moment:
     operation: Operation
 
 
-def moments(history: History) -> list[Moment]:
+def entries(history: History) -> list[HistoryEntry]:
     """
     Return the beginnings and ends of all calls in the order of time.
 
@@ -42,13 +42,13 @@ def moments(history: History) -> list[Moment]:
             process = len(idle_since)
             idle_since.append(math.inf)
             own.append(process)
-        found.append(Moment(operation.called_at, Phase.INVOKE, process, operation))
+        found.append(HistoryEntry(operation.called_at, Phase.INVOKE, process, operation))
         idle_since[process] = _ended_at(operation)
         if operation.status is Status.UNKNOWN or idle_since[process] == math.inf:
             own.remove(process)
         if idle_since[process] < math.inf:
-            found.append(Moment(idle_since[process], Phase.RETURN, process, operation))
-    return sorted(found, key=lambda moment: (moment.at, moment.phase.value, moment.process))
+            found.append(HistoryEntry(idle_since[process], Phase.RETURN, process, operation))
+    return sorted(found, key=lambda entry: (entry.at, entry.phase.value, entry.process))
 
 
 def _ended_at(operation: Operation) -> float:

@@ -9,8 +9,8 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen
 from multipaxos.instruments.lab.story.history import History
 from multipaxos.instruments.lab.story.words import word_of, word_of_order, words_of_message
-from multipaxos.instruments.simulation.calls import ClientCall
-from multipaxos.instruments.simulation.server import SimulatedServer
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.instruments.simulation.stage import Stage
 from multipaxos.trace import plain
 
@@ -135,15 +135,15 @@ class Onlooker:
         return slots.get(newest, [])
 
     def _under_way(self) -> list[dict[str, Any]]:
-        hand = self._stage.hand
+        delivery = self._stage.delivery
         return [
             {
-                "id": hand.number(envelope),
+                "id": delivery.number(envelope),
                 "from": envelope.sender,
                 "to": envelope.receiver,
                 **words_of_message(_fields(plain(envelope.message))),
             }
-            for envelope in hand.on_their_way()
+            for envelope in delivery.on_their_way()
             if self._shows(envelope.instance) or type(envelope.message).__name__ not in ROUND
         ]
 

@@ -1,5 +1,5 @@
 """
-What the recipes promise, judged in true time from what the programs were told.
+What the recipes promise, checked in true time from what the programs were told.
 
 FLUSHDB, a restore and a recovery can erase a hold. Its holder is then excused for one lease, in
 which it must notice; tokens must grow all the same.

@@ -11,6 +11,8 @@ from random import Random
 
 from typing_extensions import override
 
+from multipaxos.instruments.simulation.operations.runbook import Runbook
+from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.recipes.checker import LEASE_MARGIN, TRUTH, Checker
@@ -23,8 +25,6 @@ from multipaxos.instruments.simulation.recipes.workloads import (
     Workload,
     World,
 )
-from multipaxos.instruments.simulation.runbook import Runbook
-from multipaxos.instruments.simulation.steps import Step, StepKind
 
 SECONDS = 25.0
 CALM_SECONDS = 12.0
@@ -67,10 +67,12 @@ class RecipeRun(RandomRun):
         super().__init__(plan, observers=(self._feed,), audited=False)
         self._feed.cluster = self.cluster
         steps = [
-            Step(number=number, at=at, kind=rng.choice(DISASTERS), seed=rng.getrandbits(32))
+            OperatorStep(number=number, at=at, kind=rng.choice(DISASTERS), seed=rng.getrandbits(32))
             for number, at in enumerate(sorted(self._moments(rng.choice((0, 2, 4)))))
         ]
-        self.runbook = Runbook(self.cluster, steps, mischief=self.mischief, truce=self._truce)
+        self.runbook = Runbook(
+            self.cluster, steps, nemesis=self.nemesis, quiet_period=self._quiet_period
+        )
         drawn = rng.sample(sorted(SUBJECTS), rng.randint(1, 2))
         self.subjects = drawn if mistake is None else [mistake.subject]
         self.checker = Checker(self._feed)
@@ -92,7 +94,7 @@ class RecipeRun(RandomRun):
         super()._disturb()
 
     @override
-    def _judge(self) -> None:
+    def _check_results(self) -> None:
         cluster = self.cluster
         # What the faults have left behind must first expire.
         ends = [max(each.paused_until, each.cut_off_until) for each in self.programs]

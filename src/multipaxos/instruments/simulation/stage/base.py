@@ -9,8 +9,8 @@ from typing import Any, ClassVar
 from composable_paxos import PeerID
 from multipaxos.chain.links import DurableState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.hand import Hand
-from multipaxos.instruments.simulation.narration import narrate
+from multipaxos.instruments.simulation.stage.manual_delivery import ManualDelivery
+from multipaxos.instruments.simulation.stage.narration import narrate
 from multipaxos.instruments.simulation.stage.setup import Setup
 from multipaxos.trace import TraceEvent
 
@@ -81,9 +81,9 @@ class StageBase:
         return self._started
 
     @property
-    def hand(self) -> Hand:
+    def delivery(self) -> ManualDelivery:
         """Manual control of the messages, on either network."""
-        return Hand(self.cluster)
+        return ManualDelivery(self.cluster)
 
     @property
     def events(self) -> list[TraceEvent]:
@@ -129,7 +129,7 @@ class StageBase:
             # Settings that do not go together, such as quorums that need not meet.
             self._started = None
             raise BadCommandError(str(error)) from error
-        self._started.invariants.judge(self._started.invariants.quorums.check)
+        self._started.invariants.run_check(self._started.invariants.quorums.check)
         if self.setup.founded:
             # Greetings and first timers are the same in every scenario. So is how newcomers learn
             # the chain.

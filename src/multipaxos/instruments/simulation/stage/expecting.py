@@ -114,7 +114,7 @@ class ExpectCommand(StageBase):
         return names or [NOTHING]
 
     def _in_flight(self, _details: list[str]) -> list[str]:
-        return [way_of(envelope) for envelope in self.hand.on_their_way()] or [NOTHING]
+        return [way_of(envelope) for envelope in self.delivery.on_their_way()] or [NOTHING]
 
     def _link(self, details: list[str]) -> int:
         return self._count(details[0] if details else "", 0, 10**9, "the number of a link")

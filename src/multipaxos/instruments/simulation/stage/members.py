@@ -1,7 +1,7 @@
 """The commands of a script that change who the members are."""
 
 from composable_paxos import PeerID
-from multipaxos.instruments.simulation.server import SimulatedServer
+from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 

@@ -18,25 +18,25 @@ class MessageCommands(StageBase):
             return
         for selector in rest.split(","):
             for envelope in self._select(selector):
-                number = self.hand.number(envelope)
-                self.hand.deliver(envelope)
+                number = self.delivery.number(envelope)
+                self.delivery.deliver(envelope)
                 self._step(f"deliver #{number}")
 
     def drop(self, rest: str) -> None:
         """``drop A->C Prepare, #12``: lose it; ``drop all``: lose everything that is held."""
         if rest == "all":
             for envelope in list(self.cluster.manual.held):
-                self.hand.drop(envelope)
+                self.delivery.drop(envelope)
             return
         for selector in rest.split(","):
             for envelope in self._select(selector):
-                self.hand.drop(envelope)
+                self.delivery.drop(envelope)
 
     def duplicate(self, rest: str) -> None:
         """``duplicate A->B Accept, #12``: it will arrive once more."""
         for selector in rest.split(","):
             for envelope in self._select(selector):
-                self.hand.duplicate(envelope)
+                self.delivery.duplicate(envelope)
 
     def delay(self, rest: str) -> None:
         """``delay #12 500ms``: the message arrives 500 ms from now."""
@@ -45,17 +45,17 @@ class MessageCommands(StageBase):
             raise BadCommandError("write: delay #12 500ms, or: delay A->B Accept 500ms")
         seconds = self._seconds(duration)
         for envelope in self._select(selector):
-            self.hand.delay(envelope, seconds)
+            self.delivery.delay(envelope, seconds)
 
     def hold(self, rest: str) -> None:
         """Hold all messages from now on, also those under way: a person delivers them."""
         self._no_more(rest)
-        self.hand.hold()
+        self.delivery.hold()
 
     def flow(self, rest: str) -> None:
         """Let the network carry messages again, also those that are held."""
         self._no_more(rest)
-        self.hand.flow()
+        self.delivery.flow()
 
     def partition(self, rest: str) -> None:
         """``partition A B | C D E``: nothing passes between the groups."""
@@ -87,7 +87,7 @@ class MessageCommands(StageBase):
         while (envelope := self._first_deliverable()) is not None:
             self._tell()
             self.lines.append(f"  > {way_of(envelope)}")
-            number = self.hand.number(envelope)
+            number = self.delivery.number(envelope)
             manual.deliver(envelope)
             self._step(f"deliver #{number}")
             count += 1
@@ -102,7 +102,7 @@ class MessageCommands(StageBase):
         wanted = selector.strip()
         if wanted.startswith("#"):
             number = self._count(wanted[1:], 1, NUMBER_MAX, "the number of a message")
-            return [self.hand.find(number)]
+            return [self.delivery.find(number)]
         pair, _, kind = wanted.partition(" ")
         sender, receiver = self._pair(pair, anyone=True)
         manual = self.cluster.manual

@@ -2,7 +2,7 @@
 
 from composable_paxos import LOWEST
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
 from multipaxos.trace import describe_link, describe_state, plain
 

@@ -6,8 +6,8 @@ from typing import Any
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import UnknownStrategyError, strategy_names
 from multipaxos.instruments.bugs import UnknownBugError, find_bug
-from multipaxos.instruments.simulation.fault_plan import LEVELS
-from multipaxos.instruments.simulation.faults import SERVERS_MAX
+from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
+from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
 from multipaxos.instruments.simulation.stage.setup import RandomClients, RandomFaults
 from multipaxos.machines import UnknownMachineError, find_machine
@@ -47,13 +47,13 @@ class SettingCommands(StageBase):
 
     def without(self, rest: str) -> None:
         """``without brevity group-commit``: leave out these strategies."""
-        self._weave(without=(*self.setup.without, *rest.split()), extra=self.setup.extra)
+        self._set_strategies(without=(*self.setup.without, *rest.split()), extra=self.setup.extra)
 
     def with_(self, rest: str) -> None:
         """``with fixed-order``: add these strategies; ``with package.module:Class`` of your own."""
-        self._weave(without=self.setup.without, extra=(*self.setup.extra, *rest.split()))
+        self._set_strategies(without=self.setup.without, extra=(*self.setup.extra, *rest.split()))
 
-    def _weave(self, *, without: Sequence[str], extra: Sequence[str]) -> None:
+    def _set_strategies(self, *, without: Sequence[str], extra: Sequence[str]) -> None:
         try:
             strategy_names(master=True, without=without, extra=extra)
         except UnknownStrategyError as error:

@@ -9,13 +9,13 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names, with_quorums
 from multipaxos.instruments.bugs import compose_with
-from multipaxos.instruments.simulation.clients import SimulatedClient
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.instruments.simulation.fault_plan import FaultPlan, draw_fault_plan
-from multipaxos.instruments.simulation.faults import draw_faults
-from multipaxos.instruments.simulation.mischief import Mischief
-from multipaxos.instruments.simulation.weather import CALM
-from multipaxos.instruments.simulation.workload import draw_requests
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultPlan, draw_fault_plan
+from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.nemesis.schedule import draw_faults
+from multipaxos.instruments.simulation.network_model import CALM
+from multipaxos.instruments.simulation.workloads.clients import SimulatedClient
+from multipaxos.instruments.simulation.workloads.schedule import draw_requests
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 
@@ -75,7 +75,7 @@ class Setup:
             founded=self.founded,
             machine=self.machine,
             manual=self.manual,
-            weather=CALM if chances is None else chances.weather,
+            weather=CALM if chances is None else chances.network,
             rates=self._rates(chances),
             engine="scenario",
             about=self._about(),
@@ -90,10 +90,10 @@ class Setup:
         chances = self._chances()
         if self.faults is not None and chances is not None:
             schedule = draw_faults(self.seed, chances, self.faults.seconds)
-            mischief = Mischief(cluster, schedule, clock_error=self._clock_error(chances))
-            mischief.start()
+            nemesis = Nemesis(cluster, schedule, clock_error=self._clock_error(chances))
+            nemesis.start()
             # Afterwards, servers restart and partitions heal.
-            cluster.time.call_at(self.faults.seconds, mischief.stop)
+            cluster.time.call_at(self.faults.seconds, nemesis.stop)
 
     def _about(self) -> dict[str, object]:
         """Return the non-default settings, for the trace's header."""
@@ -107,11 +107,11 @@ class Setup:
     def _replica_class(self) -> type[BaseReplicatedValue]:
         strategies = strategy_names(master=self.master, without=self.without, extra=self.extra)
         needless = {*NEEDLESS} - {*self.extra}
-        woven = compose_with([name for name in strategies if name not in needless], self.bug)
+        composed = compose_with([name for name in strategies if name not in needless], self.bug)
         if self.quorums is None:
-            return woven
+            return composed
         promise_size, accept_size = self.quorums
-        return with_quorums(woven, promise_size=promise_size, accept_size=accept_size)
+        return with_quorums(composed, promise_size=promise_size, accept_size=accept_size)
 
     def _chances(self) -> FaultPlan | None:
         return None if self.faults is None else draw_fault_plan(self.seed, self.faults.level)

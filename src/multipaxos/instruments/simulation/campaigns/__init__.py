@@ -1,0 +1,1 @@
+"""Many runs: drawing them, playing them in parallel, and shrinking those that fail."""

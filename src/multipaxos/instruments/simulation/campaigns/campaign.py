@@ -1,0 +1,374 @@
+"""
+A campaign: many seeded runs across all fault levels and many combinations of strategies.
+
+A campaign plays the same runs and gives the same totals with any number of processes. Each run
+depends only on the campaign's seed, the run's number, and the results of earlier generations.
+"""
+
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeAlias
+
+from typing_extensions import override
+
+from composable_paxos import PeerID
+from multipaxos.composition import MASTER_ONLY
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.campaigns.search import Search, generation_of
+from multipaxos.instruments.simulation.disks.disk import Disk
+from multipaxos.instruments.simulation.nemesis.fault_plan import HARD_LEVELS, LEVELS
+from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
+from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
+from multipaxos.instruments.simulation.nemesis.swarm import VARIETY_MAX
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun, collecting_seldom
+from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
+from multipaxos.instruments.simulation.situations import Situation, Witness
+from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
+from multipaxos.machines import MACHINES
+
+DisksOf: TypeAlias = Callable[[RunPlan], Callable[[PeerID], Disk]]
+
+SEEDS = 1_000_000_000
+"""The exclusive upper bound of a run's seed."""
+
+RATES = (0.1, 0.2, 1.0, 4.0)
+"""
+Requests per second: idle clusters, where only a takeover finishes a dead proposer's link; the
+default rate; and one at which servers compete.
+"""
+
+VARIED = 0.75
+"""The share of runs that have a swarm configuration."""
+
+PACES = ((30.0, 0.3), (20.0, 1.0), (12.0, 4.0), (5.0, 15.0), (2.0, 50.0))
+"""The length of a varied run in seconds, and its requests per second."""
+
+FAULTLESS_LENGTH = 0.25
+"""A varied run without faults soon repeats itself, so it gets only this share of its time."""
+
+FOCUSED = 0.85
+"""The share of runs without faults that get a focus instead, and with it faults."""
+DECIDED_BY_FOCUS = ("focus", "variety", "seconds")
+"""A campaign adds no focus if the user has set one of these."""
+
+STATES = ("register", "dictionary", "dictionary", "dictionary")
+"""The state machines of varied runs. Ordinary runs already cover the register."""
+
+CROWDS: Final[tuple[tuple[int | None, int], ...]] = ((None, 3), (None, 8), (1, 3), (2, 6), (3, 12))
+"""How many clients the chain of a varied run remembers (None: all), and how many there are."""
+
+STORAGES = (*["simulated"] * 6, "log", "json")
+"""The storages of varied runs; the real ones are slower."""
+
+SPARES = (0, 0, 0, 1, 2)
+"""The number of spare servers in a varied run. With spares, an operator changes the members."""
+
+OPERATIONS = 0.1
+"""The share of runs in which an operator follows a runbook, among the levels with any fault."""
+DECIDED_BY_OPERATIONS = ("focus", "seconds", "spares", "storage")
+"""A campaign adds no such operator if the user has set one of these."""
+OPERATIONS_SECONDS = 40.0
+FOUNDERS = (1, 1, 2, 3, 3)
+"""The size of an operator's cluster at first. Few founders soon become a minority."""
+MACHINES_OF_OPERATOR = 5
+
+INHERITED = 0.1
+"""The share of varied runs that begin with a chain founded by the previous version."""
+
+FREE = ("variety", "seconds", "sessions", "clients", "state", "storage", "spares", "inherited")
+"""The fields of a plan that a varied run draws, unless the user has set them."""
+
+_USUAL = RunPlan(seed=0)
+
+DEMANDING_RUNS_MIN = 500
+"""A shorter campaign may miss a required event by chance."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Combination:
+    """A cluster size and a set of strategies."""
+
+    servers: int = 3
+    master: bool = False
+    without: tuple[str, ...] = ()
+
+    def has(self, *strategies: str) -> bool:
+        """Tell whether its servers seek mastership and have these *strategies*."""
+        return self.master and not {*strategies} & {*self.without}
+
+    @property
+    def name(self) -> str:
+        """A short label for a table."""
+        words = ["master" if self.master else "plain", str(self.servers)]
+        words += [f"no {name}" for name in self.without]
+        return ", ".join(words)
+
+
+COMBINATIONS = (
+    Combination(),
+    Combination(master=True),
+    Combination(servers=5),
+    Combination(servers=5, master=True),
+    Combination(master=True, without=("reads",)),
+    Combination(master=True, without=("forwarding",)),
+    Combination(master=True, without=("master",)),
+)
+"""
+The stacks to test: with and without a master, and with single optional strategies left out.
+
+All include resolution and synchronization, because progress depends on them.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CampaignPlan:
+    """
+    Everything that determines a campaign: the number of *runs* and their *seed*.
+
+    Runs start from *pattern* and vary the fault level, the combination of strategies and the
+    request rate. Most also vary the fields in FREE, except those that the pattern changes or that
+    *settled* names.
+    """
+
+    seed: int
+    runs: int
+    levels: Sequence[str] = LEVELS
+    combinations: Sequence[Combination] = COMBINATIONS
+    rates: Sequence[float] = RATES
+    pattern: RunPlan = field(default_factory=lambda: RunPlan(seed=0))
+    settled: frozenset[str] = frozenset()
+
+    def run(self, number: int, search: Search | None = None) -> "CampaignRun":
+        """Return run *number*, counting from zero; *search* may steer it."""
+        source = RandomSource(f"{self.seed}/campaign/{number}")
+        rest, place = divmod(number, len(self.levels))
+        rest, which = divmod(rest, len(self.combinations))
+        combination = self.combinations[which]
+        plan = replace(
+            self.pattern,
+            seed=source.choice("seed", range(SEEDS)),
+            faults=self.levels[place],
+            servers=combination.servers,
+            master=combination.master,
+            without=combination.without,
+            founded=self.pattern.founded or rest % 2 == 1,
+            rate=source.choice("rate", self.rates),
+        )
+        if self._draws_operations(plan, source):
+            plan = self._operate(plan, source)
+        elif source.happens("focused", FOCUSED):
+            plan = self._focus(plan, source)
+        if plan.focus is not None or source.happens("varied", VARIED):
+            plan = self._vary(plan, source)
+        if search is not None and not plan.operations:
+            plan = search.lead(number, plan, source.stream("search"))
+        combination = Combination(servers=plan.servers, master=plan.master, without=plan.without)
+        name = "with an operator" if plan.operations else combination.name
+        return CampaignRun(number=number, combination=name, plan=plan)
+
+    def _draws_operations(self, plan: RunPlan, source: RandomSource) -> bool:
+        if plan.operations:
+            return True
+        is_free = plan.demands_progress and all(map(self._is_free, DECIDED_BY_OPERATIONS))
+        return is_free and plan.faults != "none" and source.happens("operations", OPERATIONS)
+
+    def _operate(self, plan: RunPlan, source: RandomSource) -> RunPlan:
+        """Return *plan* with an operator, and with what it needs in the fields that are free."""
+        servers = source.choice("founders", FOUNDERS) if self._is_free("servers") else plan.servers
+        drawn: dict[str, Any] = {
+            "servers": servers,
+            "spares": min(max(1, MACHINES_OF_OPERATOR - servers), SERVERS_MAX - servers),
+            "storage": source.choice("storage", ("log", "log", "log", "json")),
+            "seconds": OPERATIONS_SECONDS,
+        }
+        free: dict[str, Any] = {name: drawn[name] for name in drawn if self._is_free(name)}
+        rate = min(plan.rate, 1.0) if self.rates == RATES else plan.rate
+        return replace(plan, operations=True, rate=rate, **free)
+
+    def _vary(self, plan: RunPlan, source: RandomSource) -> RunPlan:
+        """Return *plan* with random values in the fields that the user has not set."""
+        seconds, rate = source.choice("pace", PACES)
+        sessions, clients = source.choice("crowd", CROWDS)
+        drawn: dict[str, Any] = {
+            "variety": source.choice("variety", range(VARIETY_MAX + 1)),
+            "seconds": seconds if plan.faults in HARD_LEVELS else FAULTLESS_LENGTH * seconds,
+            "rate": rate,
+            "sessions": sessions,
+            "clients": clients,
+            "state": source.choice("state", STATES),
+            "storage": source.choice("storage", STORAGES),
+            "spares": source.choice("spares", SPARES),
+            "inherited": source.happens("inherited", INHERITED),
+        }
+        if plan.focus is not None:
+            drawn |= {"storage": "simulated", "spares": 0, **FOCUSES[plan.focus].plan}
+        kept = DECIDED_BY_OPERATIONS if plan.operations else ()
+        free = {name: drawn[name] for name in FREE if self._is_free(name) and name not in kept}
+        if "seconds" in free and self.rates == RATES:
+            free["rate"] = drawn["rate"]
+        return replace(plan, **free)
+
+    def _focus(self, plan: RunPlan, source: RandomSource) -> RunPlan:
+        """Return *plan* with a focus and faults, if it has none and the user's options allow."""
+        hard = [level for level in self.levels if level in HARD_LEVELS]
+        if not hard or plan.faults in hard or not all(map(self._is_free, DECIDED_BY_FOCUS)):
+            return plan
+        present = set(plan.strategies)
+        names = [name for name, focus in FOCUSES.items() if present.issuperset(focus.strategies)]
+        return replace(plan, faults=hard[0], focus=source.choice("focus", names), founded=True)
+
+    def _is_free(self, name: str) -> bool:
+        return name not in self.settled and getattr(self.pattern, name) == getattr(_USUAL, name)
+
+    def all_runs(self, first: int = 0) -> Iterator["CampaignRun"]:
+        """Yield the runs from number *first* on, without steering by a search."""
+        return map(self.run, range(first, self.runs))
+
+    def generations(self, search: Search, first: int = 0) -> Iterator[Iterator["CampaignRun"]]:
+        """
+        Yield the runs from number *first* on, led by *search*, generation by generation.
+
+        Report all runs of a generation to *search* before requesting the next generation.
+        """
+        while first < self.runs:
+            end = min(generation_of(first).stop, self.runs)
+            yield (self.run(number, search) for number in range(first, end))
+            first = end
+
+    @property
+    def demanded(self) -> tuple[Sometimes, ...]:
+        """The events that must occur at least once in this campaign."""
+        is_hard = any(level in HARD_LEVELS for level in self.levels)
+        if self.pattern.bug is not None or self.runs < DEMANDING_RUNS_MIN or not is_hard:
+            return ()
+        stacks = [c for c in self.combinations if c.servers >= RIVALS_MIN]
+        possible = {
+            Sometimes.LEASE_LOSS: any(c.has(*MASTER_ONLY) for c in stacks),
+            Sometimes.LOCAL_READ: any(c.has(*MASTER_ONLY) for c in stacks),
+            Sometimes.FORWARDED: any(c.has("forwarding", "master") for c in stacks),
+            # A custom state machine may have no conditional commands.
+            Sometimes.FAILED_CONDITION: self.pattern.state in MACHINES,
+        }
+        return tuple(each for each in Sometimes if stacks and possible.get(each, True))
+
+
+RIVALS_MIN = 3
+"""A smaller cluster tolerates no failure and rarely refuses a proposal."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CampaignRun:
+    """One run of a campaign: its *number*, the name of its *combination*, its *plan*."""
+
+    number: int
+    combination: str
+    plan: RunPlan
+
+    @override
+    def __str__(self) -> str:
+        """Return the run's number and the command that repeats it."""
+        return f"run {self.number + 1}: {self.plan.command_line()}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunReport:
+    """
+    The result of *run*.
+
+    *situations* are the rare ones it reached. *violation* is the invariant it broke, and *fault*
+    the traceback of an unexpected exception; both are None if it passed. *undecided* gives the
+    reason if the linearizability check gave up.
+    """
+
+    run: CampaignRun
+    statistics: Statistics
+    situations: tuple[Situation, ...] = ()
+    violation: InvariantViolation | None = None
+    fault: str | None = None
+    undecided: str | None = None
+
+    @property
+    def failed(self) -> bool:
+        """Whether anything was wrong."""
+        return self.violation is not None or self.fault is not None
+
+
+@collecting_seldom()
+def play(
+    run: CampaignRun,
+    *,
+    disks_of: DisksOf,
+    messengers: MessengerFactory | None = None,
+    audited: bool = True,
+) -> RunReport:
+    """
+    Play *run* and report on it. Campaign workers call this.
+
+    *disks_of* makes the servers' disks for the storage that a plan names, and *messengers*
+    their messengers for a run with operations.
+    """
+    counting, witness = Counting(), Witness()
+    random_run = RandomRun(
+        run.plan,
+        observers=(counting, witness),
+        disks=disks_of(run.plan),
+        messengers=messengers,
+        audited=audited,
+    )
+    witness.cluster = random_run.cluster
+    violation: InvariantViolation | None = None
+    fault: str | None = None
+    try:
+        random_run.play()
+    except InvariantViolation as error:
+        violation = error
+    except Exception:  # noqa: BLE001 - whatever it is, it is this run's, and is reported with it
+        fault = traceback.format_exc()
+    statistics = counting.result(random_run.cluster.invariants.chosen, random_run.result())
+    return RunReport(
+        run=run,
+        statistics=statistics,
+        situations=tuple(situation for situation, count in witness.counts.items() if count),
+        violation=violation,
+        fault=fault,
+        undecided=random_run.undecided,
+    )
+
+
+def in_order(reports: Iterable[RunReport], first: int = 0) -> Iterator[RunReport]:
+    """Yield *reports* by run number, starting at *first*, whatever order they arrive in."""
+    early: dict[int, RunReport] = {}
+    expected = first
+    for report in reports:
+        early[report.run.number] = report
+        while expected in early:
+            yield early.pop(expected)
+            expected += 1
+
+
+@dataclass(slots=True)
+class Tally:
+    """
+    Running totals: overall, by fault level, and by combination.
+
+    *undecided* counts the runs on which the linearizability check gave up.
+    """
+
+    total: Statistics = field(default_factory=Statistics)
+    by_level: dict[str, Statistics] = field(default_factory=dict)
+    by_combination: dict[str, Statistics] = field(default_factory=dict)
+    undecided: int = 0
+
+    def add(self, report: RunReport) -> None:
+        """Add one run."""
+        statistics = report.statistics
+        self.total += statistics
+        self.undecided += report.undecided is not None
+        for sums, key in (
+            (self.by_level, report.run.plan.faults),
+            (self.by_combination, report.run.combination),
+        ):
+            sums[key] = sums.get(key, Statistics()) + statistics

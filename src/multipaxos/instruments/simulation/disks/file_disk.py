@@ -1,0 +1,107 @@
+"""A disk on which a real server's storage keeps its files, in a simulated file system."""
+
+import errno
+import os
+from collections.abc import Callable, Sequence
+from typing import TypeAlias
+
+from typing_extensions import override
+
+from composable_paxos import PeerID
+from multipaxos.chain.effects import Save
+from multipaxos.chain.links import DurableState
+from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.disks.disk import Disk, PowerCut
+from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
+from multipaxos.runtime.ports import Storage, StorageError
+
+StorageFactory: TypeAlias = Callable[[SimulatedFileSystem, PeerID], Storage]
+"""Creates a real server's storage on a given file system."""
+
+STEPS_OF_A_SAVE = range(1, 9)
+"""The steps that a fault may hit; one that is due after a save's last step does not happen."""
+
+
+class FileDisk(Disk):
+    """
+    A disk that holds the files written by a real storage, and loads a copy after each save.
+
+    State beyond the base class's: the *files*, and the storage of the process that holds them.
+    """
+
+    def __init__(
+        self, uid: PeerID, make_storage: StorageFactory, steps: Sequence[int] = STEPS_OF_A_SAVE
+    ) -> None:
+        """Keep the state of *uid*; a fault hits one of the *steps* of a save."""
+        super().__init__()
+        self.files = SimulatedFileSystem()
+        self._uid = uid
+        self._steps = steps
+        self._make_storage = make_storage
+        self._storage: Storage | None = None
+
+    @override
+    def lose_power(self, amount: float) -> str:
+        return self.files.lose_power(amount)
+
+    @override
+    def _load(self) -> DurableState | None:
+        self._storage = self._make_storage(self.files, self._uid)
+        return self._storage.load()
+
+    @override
+    def _write(self, save: Save, *, dies: bool, fails: bool) -> None:
+        if self._storage is None:
+            self._load()
+        assert self._storage is not None
+        self.files.before_step = self._plan(dies=dies, fails=fails)
+        try:
+            self._storage.save(save)
+        finally:
+            self.files.before_step = lambda: None
+        self._check_durable(save.state)
+
+    def _check_durable(self, state: DurableState) -> None:
+        """I8: if the power failed now, the next process would load *state*."""
+        storage = self._make_storage(self.files.after_power_cut(), self._uid)
+        try:
+            found = storage.load()
+        except StorageError as error:
+            why = f"could not load it: {error}"
+        else:
+            if found == state:
+                return
+            why = f"would load {found}, not {state}"
+        raise InvariantViolation(
+            SAVED_BEFORE_SENT,
+            state.instance,
+            f"{self._uid} has saved its state, but after a restart it {why}",
+        )
+
+    @override
+    def _wipe(self) -> None:
+        self.files.wipe()
+
+    @override
+    def _release(self) -> None:
+        storage, self._storage = self._storage, None
+        if storage is not None:
+            storage.close()
+        self.files.release()
+
+    def _plan(self, *, dies: bool, fails: bool) -> Callable[[], None]:
+        """Return a hook that runs before each step of a save, and crashes or fails at one."""
+        due = self.files.steps + self._steps[int(self.amount * len(self._steps))]
+
+        def before_step() -> None:
+            if self.full:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            if self.files.steps < due:
+                return
+            if dies:
+                raise PowerCut
+            if fails and self.files.steps == due:
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+        return before_step

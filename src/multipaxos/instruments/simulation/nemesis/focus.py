@@ -1,0 +1,178 @@
+"""
+A focus: a short run in which one part of the protocol works all the time, and is always disturbed.
+
+Swarm testing draws each trait alone. So a state that goes in parts, a server that needs it and a
+fault during the transfer seldom meet in one run. A focus draws them together. It knows the part's
+messages, moments and limits, and adds no check.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from composable_paxos import Accepted, Nack, PeerID, Promise
+from multipaxos.chain.messages import Forward
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
+from multipaxos.instruments.simulation.nemesis.swarm import AIMED_FROM, ServerConfig, SwarmConfig
+from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
+from multipaxos.instruments.simulation.network_model import Hindrance
+from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.speed.parts import FetchPart, SnapshotPart
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Focus:
+    """
+    One part of the protocol, and what keeps it busy.
+
+    All servers get its *settings*, *limits* and *strategies*, except that one may lack a strategy.
+    Most lack its *rivals*, which would do its work. A dictionary has *entries* that every write
+    changes. The part's *messages* are hindered for up to *delay_seconds*. A share *aimed* of its
+    *triggers* get one of its *faults* again and again, which lasts for one of its *outages*. *plan*
+    holds the arguments with which a campaign runs it.
+    """
+
+    settings: Mapping[str, float]
+    limits: Mapping[str, int] = field(default_factory=dict)
+    strategies: tuple[str, ...] = ()
+    rivals: tuple[str, ...] = ()
+    entries: int = 0
+    messages: tuple[type, ...]
+    delay_seconds: float
+    aimed: float = 1.0
+    triggers: tuple[Trigger, ...]
+    faults: tuple[FaultKind, ...]
+    outages: tuple[float, ...]
+    plan: Mapping[str, Any]
+
+
+FOCUSES: Final[Mapping[str, Focus]] = {
+    "transfers": Focus(
+        settings={"retransmit_seconds": 0.02, "catch_up_seconds": 0.02, "rejoin_seconds": 0.02},
+        limits={"part_characters": 1, "kept_links_max": 0},
+        strategies=("parts",),
+        rivals=("replay",),
+        entries=3,
+        messages=(SnapshotPart, FetchPart),
+        delay_seconds=0.02,
+        triggers=(Trigger.ACCEPTS, Trigger.FETCHES_PART, Trigger.SENDS_PART),
+        faults=(FaultKind.CRASH, FaultKind.LOST_DISK),
+        outages=(0.02, 0.06, 0.15),
+        plan={"state": "dictionary", "seconds": 0.8, "rate": 20.0, "clients": 2},
+    ),
+    "elections": Focus(
+        settings={
+            "lease_seconds": 0.3,
+            "renewal_head_start_seconds": 0.02,
+            "election_seconds_max": 0.01,
+            "rejoin_seconds": 0.05,
+        },
+        strategies=("master",),
+        messages=(Promise, Accepted),
+        delay_seconds=0.2,
+        aimed=0.4,
+        triggers=(Trigger.BIDS, Trigger.IS_MASTER, Trigger.RESPECTS),
+        faults=(FaultKind.CRASH, FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.PAUSE),
+        outages=(0.01, 0.2, 0.6),
+        plan={"seconds": 1.2, "rate": 5.0},
+    ),
+    "rounds": Focus(
+        settings={
+            "retransmit_seconds": 0.1,
+            "takeover_seconds": 0.1,
+            "election_seconds_max": 0.01,
+            "rejoin_seconds": 0.05,
+        },
+        messages=(Promise, Accepted, Nack, Forward),
+        delay_seconds=0.05,
+        triggers=(Trigger.ASKS_FOR_PROMISES, Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS),
+        faults=(FaultKind.CRASH_IN_SAVE, FaultKind.CRASH_IN_SAVE, FaultKind.LOST_DISK),
+        outages=(0.001, 0.005, 0.05),
+        plan={"seconds": 1.0, "rate": 20.0, "clients": 3},
+    ),
+}
+"""The focuses by name."""
+
+HINDERED = 0.7
+"""The average share of a part's kinds of message that are hindered."""
+LOSSES = (0.0, 0.0, 0.3)
+DUPLICATIONS = (0.0, 0.5)
+DETOURS = (0.0, 0.3)
+JAMS = (0.0, 0.5, 0.5, 0.7)
+
+COUNTS = (3, 5, 8)
+"""Every so many occurrences of a moment, a fault strikes."""
+DELAYS = (0.0, 0.0, 0.005)
+"""Seconds from a moment to its fault: none, or a round trip."""
+
+PATIENCE = 0.02
+"""A client that waited two seconds for a dead server would sit out the whole run."""
+
+ODD = 0.3
+"""The share of runs in which one server lacks one of the part's strategies."""
+UNRIVALLED = 0.9
+"""The share of servers that lack a rival of the part."""
+
+
+def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConfig:
+    """Return *swarm* with a *focus*. The traits that do not matter to it stay as drawn."""
+    return replace(
+        swarm,
+        limits={**swarm.limits, **focus.limits},
+        servers=dict(_draw_servers(focus, swarm.servers, source.of("servers"))),
+        aimed=tuple(_draw_aimed(focus, source.of("aims"))),
+        hindrances=dict(_draw_hindrances(focus, source.of("messages"))),
+        straggler_seconds=focus.delay_seconds,
+        entries=focus.entries,
+        churns=focus.entries > 0,
+        patience=PATIENCE,
+        are_loyal=True,
+        distance=0.0,
+        tempo=1,
+    )
+
+
+def _draw_servers(
+    focus: Focus, servers: Mapping[PeerID, ServerConfig], source: RandomSource
+) -> Iterator[tuple[PeerID, ServerConfig]]:
+    has_odd = focus.strategies and source.happens("odd", ODD)
+    odd = min(servers, key=source.fraction) if has_odd else None
+    for uid, server in servers.items():
+        without = server.without.difference(focus.strategies)
+        without |= {name for name in focus.rivals if source.happens(f"{uid}/{name}", UNRIVALLED)}
+        if uid == odd:
+            without |= {source.choice("lacks", focus.strategies)}
+        settings = {**server.settings, **focus.settings}
+        yield uid, ServerConfig(settings=settings, without=without, starts_at=0.0)
+
+
+def _draw_aimed(focus: Focus, source: RandomSource) -> Iterator[Fault]:
+    triggers = [trigger for trigger in focus.triggers if source.happens(trigger.name, focus.aimed)]
+    for number, trigger in enumerate(triggers):
+        own = source.of(trigger.name)
+        count, hits = own.choice("count", COUNTS), own.happens("hits", 0.7)
+        outage_seconds = own.choice("outage", focus.outages)
+        fault = draw_fault(
+            own.stream("fault"),
+            number=AIMED_FROM + number,
+            at=own.choice("delay", DELAYS),
+            kind=own.choice("kind", focus.faults),
+            outage_seconds_max=outage_seconds,
+            aim=Aim(trigger, count=count, hits=hits, again=True),
+        )
+        yield replace(fault, seconds=outage_seconds)
+
+
+def _draw_hindrances(focus: Focus, source: RandomSource) -> Iterator[tuple[type, Hindrance]]:
+    for kind in focus.messages:
+        own = source.of(kind.__name__)
+        if own.happens("hindered", HINDERED):
+            hindrance = Hindrance(
+                loss=own.choice("loss", LOSSES),
+                duplication=own.choice("duplication", DUPLICATIONS),
+                detour=own.choice("detour", DETOURS),
+                detour_seconds_max=focus.delay_seconds,
+                jam=own.choice("jam", JAMS),
+            )
+            yield kind, hindrance

@@ -1,0 +1,309 @@
+"""Injects scheduled faults into a cluster, and repairs each when its time is up."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+
+from composable_paxos import PeerID
+from multipaxos.composition import rules_in
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
+from multipaxos.instruments.simulation.nemesis.majorities import can_decide, draw_majority
+from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between
+from multipaxos.instruments.simulation.nemesis.stale_disks import StaleDisks
+from multipaxos.instruments.simulation.nemesis.triggers import Aim
+from multipaxos.machines.charter import quorums_of
+
+READINGS_MAX = 4
+"""An event reads its clock a few times; a stall may come at any of them."""
+
+LOOK_SECONDS = 0.02
+"""The shortest interval at which to check whether a doomed process has died."""
+
+FATAL = frozenset(
+    (
+        FaultKind.CRASH,
+        FaultKind.CRASH_IN_SAVE,
+        FaultKind.POWER_FAILURE,
+        FaultKind.LOST_DISK,
+        FaultKind.POWER_CUT,
+        FaultKind.FULL_DISK,
+        FaultKind.FAILING_WRITE,
+    )
+)
+"""Faults that kill processes, and with them all state in memory."""
+
+
+class Nemesis:
+    """
+    Injects each of *faults* when it is due, until stopped.
+
+    Clocks drift by up to *clock_error* of true time. State: whether it is *stopped*, and which
+    servers are *gone* for good; how often each kind of fault *happened* (a server that is down
+    cannot crash); the wires that each active partition cuts; and *copies* of disks. It
+    *spares disks* while an operator counts on the servers that have their state.
+    """
+
+    def __init__(
+        self, cluster: SimulatedCluster, faults: Sequence[Fault], *, clock_error: float = 0.0
+    ) -> None:
+        """Prepare the faults without scheduling them."""
+        self.stopped = False
+        self.spares_disks = False
+        self._stops = 0
+        self.gone: tuple[PeerID, ...] = ()
+        self.happened: dict[FaultKind, int] = {}
+        self._cluster = cluster
+        self._faults = tuple(faults)
+        self._clock_error = clock_error
+        self._cuts: dict[int, tuple[Pair, ...]] = {}
+        self._stale_disks = StaleDisks(cluster)
+        if any(fault.aim and fault.kind is FaultKind.LOST_DISK for fault in self._faults):
+            cluster.observers += (self._stale_disks,)
+        self._strikes: dict[FaultKind, Callable[[Fault], bool]] = {
+            FaultKind.CRASH: self._crash,
+            FaultKind.CRASH_IN_SAVE: self._crash_in_save,
+            FaultKind.POWER_FAILURE: self._fail_power,
+            FaultKind.LOST_DISK: self._lose_disk,
+            FaultKind.POWER_CUT: self._cut_power,
+            FaultKind.FULL_DISK: self._fill_disk,
+            FaultKind.FAILING_WRITE: self._fail_write,
+            FaultKind.PAUSE: self._pause,
+            FaultKind.STALL: self._stall,
+            FaultKind.PARTITION: self._partition,
+            FaultKind.ONE_WAY: self._partition,
+            FaultKind.BRIDGE: self._partition,
+            FaultKind.CLOCK: self._change_clock,
+        }
+
+    @property
+    def in_doubt(self) -> bool:
+        """Whether a server has yet to discover that its disk is an older copy."""
+        return self._stale_disks.in_doubt
+
+    def start(self) -> None:
+        """Plan all faults; those with an aim wait for their moment."""
+        for fault in self._faults:
+            if fault.aim is None:
+                self._cluster.time.call_at(fault.at, partial(self._strike, fault))
+
+    def meet(self, uid: PeerID, aim: Aim) -> None:
+        """
+        Schedule the faults that waited for this moment of *uid*, to strike after the event.
+
+        A crash in a save that has no delay is armed at once: the event itself may have yet to save.
+        """
+        time = self._cluster.time
+        for fault in self._faults:
+            if fault.aim is aim:
+                aimed = fault.aimed_at(uid, self._cluster.uids)
+                if fault.kind is FaultKind.CRASH_IN_SAVE and not fault.at:
+                    self._strike(aimed)
+                else:
+                    time.call_at(time.now + fault.at, partial(self._strike, aimed))
+
+    def stop(self, gone: Gone = Gone.NOBODY) -> None:
+        """Restart all servers and heal the network, except for a minority that stays *gone*."""
+        self.stopped = True
+        self._stops += 1
+        cluster = self._cluster
+        victims = self.gone = self._choose_victims() if gone is not Gone.NOBODY else ()
+        self._cuts.clear()
+        if gone is Gone.CUT_OFF:
+            rest = tuple(uid for uid in cluster.uids if uid not in victims)
+            self._cuts[0] = between(victims, rest)
+        self._cut_wires()
+        for server in cluster.servers.values():
+            cluster.mend_disk(server.uid)
+            cluster.cancel_stalls(server.uid)
+            if gone is Gone.DEAD and server.uid in victims:
+                cluster.crash(server.uid)
+                continue
+            if server.gate.closed and not server.stalled:
+                cluster.resume(server.uid)
+            cluster.start(server.uid)
+
+    def resume(self) -> None:
+        """Go on with the faults that are still to come."""
+        self.stopped = False
+
+    def _choose_victims(self) -> tuple[PeerID, ...]:
+        """
+        Return as many servers as the cluster can do without, drawn at random.
+
+        They include servers that lost their memory and do not vote yet, since these already count
+        against the failures that the cluster tolerates.
+        """
+        if self.in_doubt:
+            return ()
+        majority = draw_majority(self._cluster, self._cluster.rng)
+        return tuple(uid for uid in self._cluster.enabled() if uid not in majority)
+
+    def _strike(self, fault: Fault) -> None:
+        if self.stopped or (fault.kind in FATAL and self.in_doubt):
+            return
+        if self._strikes[fault.kind](fault):
+            self.happened[fault.kind] = self.happened.get(fault.kind, 0) + 1
+
+    def _mend_after(self, fault: Fault, mend: Callable[[], None]) -> None:
+        stops = self._stops
+
+        def act() -> None:
+            if self._stops == stops:
+                mend()
+
+        self._cluster.time.call_at(self._cluster.time.now + fault.seconds, act)
+
+    # -- processes and disks -----------------------------------------------------------------------
+
+    def _crash(self, fault: Fault) -> bool:
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        if not cluster.servers[uid].up:
+            return False
+        cluster.crash(uid)
+        self._stale_disks.take(uid)
+        self._mend_after(fault, partial(cluster.start, uid))
+        return True
+
+    def _crash_in_save(self, fault: Fault) -> bool:
+        """Kill the process at its next save; half of the time, cut the power too."""
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        if not cluster.servers[uid].up:
+            return False
+        when, power = divmod(fault.draw // len(cluster.uids) % (2 * len(Cut)), 2)
+        cluster.cut_at_save(uid, tuple(Cut)[when], amount=fault.amount, power=power == 1)
+
+        def restart() -> None:
+            # An aimed fault may be so brief that the save has yet to come.
+            if fault.aim is not None and cluster.servers[uid].disk.cut is not None:
+                self._mend_after(replace(fault, seconds=max(fault.seconds, LOOK_SECONDS)), restart)
+            cluster.start(uid)
+
+        self._mend_after(fault, restart)
+        return True
+
+    def _fail_power(self, fault: Fault) -> bool:
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        cluster.fail_power(uid, amount=fault.amount)
+        self._mend_after(fault, partial(cluster.start, uid))
+        return True
+
+    def _cut_power(self, fault: Fault) -> bool:
+        cluster = self._cluster
+        for uid in cluster.uids:
+            cluster.fail_power(uid, amount=fault.amount)
+            self._mend_after(fault, partial(cluster.start, uid))
+        return True
+
+    def _lose_disk(self, fault: Fault) -> bool:
+        """
+        Crash a server and lose its disk, if those with memory can decide without it.
+
+        The disk may be replaced by an older copy, which is just as bad. For an aimed fault, that is
+        a copy from just before its moment.
+        """
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        others = [other for other in cluster.enabled() if other != uid]
+        if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
+            return False
+        cluster.crash(uid)
+        is_rolled_back = fault.aim is not None and self._stale_disks.roll_back(uid)
+        if not is_rolled_back and not self._stale_disks.put_back(uid):
+            cluster.wipe(uid)
+        self._mend_after(fault, partial(cluster.start, uid))
+        return True
+
+    def _fill_disk(self, fault: Fault) -> bool:
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        if cluster.servers[uid].disk.full:
+            return False
+
+        def make_room() -> None:
+            cluster.mend_disk(uid)
+            cluster.start(uid)
+
+        cluster.fill_disk(uid)
+        self._mend_after(fault, make_room)
+        return True
+
+    def _fail_write(self, fault: Fault) -> bool:
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        if not cluster.servers[uid].up:
+            return False
+        cluster.fail_next_save(uid, amount=fault.amount)
+        self._mend_after(fault, partial(cluster.start, uid))
+        return True
+
+    # -- time --------------------------------------------------------------------------------------
+
+    def _pause(self, fault: Fault) -> bool:
+        """Pause a process, or its machine, which also loses messages from its peers."""
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        server = cluster.servers[uid]
+        if not server.up or server.gate.closed:
+            return False
+        driver = server.driver
+
+        def resume() -> None:
+            if server.driver is driver:
+                cluster.resume(uid)
+
+        cluster.pause(uid)
+        if fault.companions[0]:
+            deaf = tuple((other, uid) for other in cluster.uids if other != uid)
+            self._cut_for_a_while(fault, deaf)
+        self._mend_after(fault, resume)
+        return True
+
+    def _stall(self, fault: Fault) -> bool:
+        cluster, uid = self._cluster, fault.server(self._cluster.uids)
+        choice = fault.draw // len(cluster.uids) % (2 * READINGS_MAX)
+        if choice < READINGS_MAX:
+            cluster.stall_at_reading(uid, choice + 1, fault.seconds)
+        else:
+            cluster.stall_at_save(uid, fault.seconds)
+        return True
+
+    def _change_clock(self, fault: Fault) -> bool:
+        rate = 1.0 + self._clock_error * (2.0 * fault.amount - 1.0)
+        self._cluster.set_clock_rate(fault.server(self._cluster.uids), rate)
+        return self._clock_error > 0.0
+
+    # -- wires -------------------------------------------------------------------------------------
+
+    def _partition(self, fault: Fault) -> bool:
+        return self._cut_for_a_while(fault, fault.cuts(self._cluster.uids))
+
+    def _cut_for_a_while(self, fault: Fault, pairs: tuple[Pair, ...]) -> bool:
+        def mend() -> None:
+            # A repeating fault may have been repaired already.
+            self._cuts.pop(fault.number, None)
+            self._cut_wires()
+
+        if not pairs:
+            return False
+        self._cuts[fault.number] = pairs
+        self._cut_wires()
+        self._mend_after(fault, mend)
+        return True
+
+    def _cut_wires(self) -> None:
+        """Block every wire that an active partition cuts."""
+        self._cluster.set_blocked(pair for pairs in self._cuts.values() for pair in pairs)
+
+    def _can_found(self, uids: Sequence[PeerID]) -> bool:
+        """Tell whether enough of *uids* will vote after link 0, whichever lives that names."""
+        disks = {uid: self._cluster.servers[uid].disk for uid in self._cluster.uids}
+        if any(disk.state is None or disk.state.founding is not None for disk in disks.values()):
+            return False
+        in_first_life = [uid for uid in uids if disks[uid].life == 0]
+        cluster = self._cluster
+        rules = rules_in(cluster.replica_class, cluster.founders, cluster.settings, cluster.machine)
+        return all(
+            quorums.can_decide(in_first_life)
+            for quorums in (
+                cluster.invariants.quorums.of(None),
+                quorums_of(cluster.founders, rules),
+            )
+        )

@@ -1,0 +1,56 @@
+"""Which sets of servers must be able to decide, based on their disks and the chosen links."""
+
+from collections.abc import Collection, Iterator
+from random import Random
+
+from composable_paxos import PeerID
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.machines.charter import Charter
+
+
+def votes(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bool:
+    """Tell whether *charter* of the current chain names *uid* in the life that its disk records."""
+    state = cluster.servers[uid].disk.state
+    if state is None or charter is None or state.chain_id != cluster.chains.current.name:
+        return False
+    return charter.names(uid, state.birth)
+
+
+def can_decide(cluster: SimulatedCluster, uids: Collection[PeerID]) -> bool:
+    """
+    Tell whether *uids* can decide without any other server.
+
+    They need a quorum under every membership that none of them has left behind. If only other
+    servers know of a change, the old members must decide it again before the new ones can continue.
+    """
+    return all(
+        cluster.invariants.quorums.of(charter).can_decide(
+            [uid for uid in uids if votes(cluster, uid, charter)]
+        )
+        for charter in _charters_ahead(cluster, uids)
+    )
+
+
+def draw_majority(cluster: SimulatedCluster, rng: Random) -> list[PeerID]:
+    """Return a smallest set of enabled servers that can decide; all of them if there is none."""
+    left = cluster.enabled()
+    if can_decide(cluster, left):
+        for uid in rng.sample(left, len(left)):
+            rest = [other for other in left if other != uid]
+            left = rest if can_decide(cluster, rest) else left
+    return left
+
+
+def _charters_ahead(
+    cluster: SimulatedCluster, uids: Collection[PeerID]
+) -> Iterator[Charter | None]:
+    """Yield the charters from the newest back to that of the most advanced voter among *uids*."""
+    model, charter = cluster.invariants.applied.model, cluster.charter
+    while True:
+        yield charter
+        if charter is None or charter.since < max(1, model.first):
+            return
+        states = (cluster.servers[uid].disk.state for uid in uids if votes(cluster, uid, charter))
+        if any(state is not None and state.instance > charter.since for state in states):
+            return
+        charter = model.charter_before(charter.since)

@@ -1,0 +1,157 @@
+"""
+The schedule of a run's faults: drawn from the seed before the run, one by one.
+
+This lets a run be shrunk by leaving faults out. A fault does not name its server; it holds a number
+that selects one in a cluster of any size.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from random import Random
+
+from composable_paxos import PeerID
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, FaultPlan
+from multipaxos.instruments.simulation.nemesis.triggers import Aim
+from multipaxos.instruments.simulation.network_model import often_short
+
+DRAWS = 2520
+"""Divisible by every cluster size up to ten, so that a draw picks each server equally often."""
+
+SERVERS_MAX = 9
+"""The maximum cluster size, the same as for real servers."""
+
+GROUP_SHARE = 0.3
+"""The probability that a server is on the same side of a partition as its target."""
+
+Pair = tuple[PeerID, PeerID]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fault:
+    """
+    One fault: what happens, *at* which second, to whom (*draw*), and for how many *seconds*.
+
+    *amount*, from zero to one, depends on the kind: how much of a torn write reaches the disk, or
+    how fast a clock runs. *companions* marks the servers on the target's side of a partition.
+
+    A fault with an *aim* strikes *at* seconds after the moment it waits for.
+    """
+
+    number: int
+    at: float
+    kind: FaultKind
+    draw: int
+    seconds: float
+    amount: float
+    companions: tuple[bool, ...]
+    aim: Aim | None = None
+
+    def aimed_at(self, uid: PeerID, uids: Sequence[PeerID]) -> "Fault":
+        """Return this fault aimed at *uid*, or at a random server if its aim does not hit."""
+        assert self.aim is not None
+        place = uids.index(uid) + (0 if self.aim.hits else self.draw)
+        return replace(self, draw=self.draw - self.draw % len(uids) + place % len(uids))
+
+    def server(self, uids: Sequence[PeerID]) -> PeerID:
+        """Return the target among *uids*."""
+        return uids[self.draw % len(uids)]
+
+    def other(self, uids: Sequence[PeerID]) -> PeerID:
+        """Return a server other than the target. The cluster must have one."""
+        step = 1 + self.draw // len(uids) % (len(uids) - 1)
+        return uids[(self.draw + step) % len(uids)]
+
+    def group(self, uids: Sequence[PeerID]) -> tuple[PeerID, ...]:
+        """Return the target and the servers that are cut off with it."""
+        first = self.server(uids)
+        return tuple(
+            uid for uid, joins in zip(uids, self.companions, strict=False) if joins or uid == first
+        )
+
+    def sides(self, uids: Sequence[PeerID]) -> tuple[tuple[PeerID, ...], tuple[PeerID, ...]]:
+        """Return the two sides of a bridge. Both reach the target, which is in neither."""
+        hinge = self.draw % len(uids)
+        others = (*uids[hinge + 1 :], *uids[:hinge])
+        joins = (True, *self.companions)
+        left = tuple(uid for uid, join in zip(others[:-1], joins, strict=False) if join)
+        return left, tuple(uid for uid in others if uid not in left)
+
+    def cuts(self, uids: Sequence[PeerID]) -> tuple[Pair, ...]:
+        """Return the wires that this partition, bridge or one-way fault blocks."""
+        if self.kind is FaultKind.BRIDGE:
+            return between(*self.sides(uids))
+        if self.kind is FaultKind.ONE_WAY:
+            return ((self.server(uids), self.other(uids)),) if len(uids) > 1 else ()
+        group = self.group(uids)
+        return between(group, [uid for uid in uids if uid not in group])
+
+    def describe(self, uids: Sequence[PeerID]) -> str:
+        """Return the fault in words."""
+        if self.aim is not None:
+            return (
+                f"{self.number}: {self.at:.3f} s after {self.aim}: {self.kind}, "
+                f"{self.seconds:.3f} s"
+            )
+        whom = {
+            FaultKind.POWER_CUT: "of all",
+            FaultKind.PARTITION: f"around {'+'.join(self.group(uids))}",
+            FaultKind.BRIDGE: f"over {self.server(uids)}",
+        }.get(self.kind, f"of {self.server(uids)}")
+        if self.kind is FaultKind.ONE_WAY and len(uids) > 1:
+            whom = f"from {self.server(uids)} to {self.other(uids)}"
+        return f"{self.number}: at {self.at:.3f} s {self.kind} {whom}, {self.seconds:.3f} s"
+
+
+def between(left: Sequence[PeerID], right: Sequence[PeerID]) -> tuple[Pair, ...]:
+    """Return the wires between two groups of servers, in both directions."""
+    return tuple(pair for one in left for other in right for pair in ((one, other), (other, one)))
+
+
+def draw_faults(seed: int, plan: FaultPlan, seconds: float) -> tuple[Fault, ...]:
+    """
+    Draw the faults for a run of *seconds* from *plan*, in time order.
+
+    Each kind is drawn independently. A longer run begins with the same faults as a shorter one.
+    """
+    drawn = [
+        fault
+        for kind, chance in plan.chances.items()
+        for fault in _draw_kind(Random(f"{seed}/{kind}"), kind, chance, plan, seconds)
+    ]
+    drawn.sort(key=lambda fault: (fault.at, fault.kind))
+    return tuple(replace(fault, number=number) for number, fault in enumerate(drawn, 1))
+
+
+def _draw_kind(
+    rng: Random, kind: FaultKind, chance: float, plan: FaultPlan, seconds: float
+) -> Iterator[Fault]:
+    for second in range(math.ceil(seconds)):
+        if rng.random() >= chance:
+            continue
+        at = second + rng.random()
+        fault = draw_fault(rng, at=at, kind=kind, outage_seconds_max=plan.outage_seconds_max)
+        if fault.at < seconds:
+            yield fault
+
+
+def draw_fault(
+    rng: Random,
+    *,
+    at: float,
+    kind: FaultKind,
+    outage_seconds_max: float,
+    number: int = 0,
+    aim: Aim | None = None,
+) -> Fault:
+    """Return a fault whose remaining fields are drawn from *rng*."""
+    return Fault(
+        number=number,
+        at=at,
+        kind=kind,
+        draw=rng.randrange(DRAWS),
+        seconds=often_short(rng.random(), outage_seconds_max),
+        amount=rng.random(),
+        companions=tuple(rng.random() < GROUP_SHARE for _ in range(SERVERS_MAX)),
+        aim=aim,
+    )

@@ -1,0 +1,95 @@
+"""
+Stragglers: copies of messages that arrive after their round, transfer or sender is gone.
+
+Some arrive after a random delay. Others arrive when they are easiest to mistake: just ahead of a
+lookalike, a newer message of the same kind and number on the same wire, but about another link.
+And when a proposer begins another round, the votes of its earlier rounds may all arrive again.
+
+Random faults treat all messages alike, so they mostly hit common kinds. Here the n-th message of
+each kind is copied with probability ALWAYS_COPIED / n, so that rare kinds get their share.
+"""
+
+from collections import Counter
+
+from typing_extensions import override
+
+from composable_paxos import Accepted, PeerID, Prepare, Promise
+from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.network_model import often_short
+from multipaxos.instruments.simulation.observation import ClusterObserver
+from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.speed.parts import FetchPart, SnapshotPart
+
+ALWAYS_COPIED = 8
+"""The number of messages of each kind that are copied before the probability starts to fall."""
+
+
+class Stragglers(ClusterObserver):
+    """
+    Sends late copies of messages. The code that builds the *cluster* sets that attribute.
+
+    State: how many messages of each kind could have been copied; the latest of each group of
+    lookalikes, with the link that it is about; and the votes for each proposer, by link.
+    """
+
+    cluster: SimulatedCluster
+
+    def __init__(self, source: RandomSource, *, delay_seconds_max: float, until: float) -> None:
+        """Delay each copy by up to *delay_seconds_max*; send none after the time *until*."""
+        self._rng = source.stream("copies")
+        self._delay_seconds_max = delay_seconds_max
+        self._until = until
+        self._candidates = Counter[str]()
+        self._latest: dict[object, tuple[int, Envelope]] = {}
+        self._votes: dict[tuple[PeerID, int], list[Envelope]] = {}
+
+    @override
+    def sent(self, envelope: Envelope) -> None:
+        """Decide whether *envelope* arrives again later, and whether a lookalike precedes it."""
+        cluster, message = self.cluster, envelope.message
+        wire = (envelope.sender, envelope.receiver)
+        if cluster.time.now >= self._until or not cluster.network.wires.carry(*wire):
+            return
+        kind, link = type(message).__name__, envelope.instance
+        if self._is_copied(kind):
+            late = often_short(self._rng.random(), self._delay_seconds_max)
+            self._copy(envelope, cluster.network.weather.delay_seconds_min + late)
+        self._repeat_old_votes(envelope)
+        if isinstance(message, (FetchPart, SnapshotPart)):
+            kind, link = f"{kind} {message.number}", message.at
+        group = (wire, kind, getattr(message, "proposal_id", None))
+        older_link, older = self._latest.get(group, (link, envelope))
+        self._latest[group] = (link, envelope)
+        is_lookalike = older_link != link and not self._would_vouch_for_a_copy(older, envelope)
+        if is_lookalike and self._is_copied(f"lookalike {kind}"):
+            self._copy(older, 0.0)
+
+    def _repeat_old_votes(self, envelope: Envelope) -> None:
+        message = envelope.message
+        if isinstance(message, (Promise, Accepted)):
+            if message.proposal_id.uid == envelope.receiver:
+                self._votes.setdefault((envelope.receiver, envelope.instance), []).append(envelope)
+        elif isinstance(message, Prepare):
+            votes = self._votes.pop((envelope.sender, envelope.instance), None)
+            if votes and self._is_copied("old votes"):
+                for vote in votes:
+                    self._copy(vote, 0.0)
+
+    def _would_vouch_for_a_copy(self, older: Envelope, newer: Envelope) -> bool:
+        """Tell whether *older* may predate the restoring of a disk: see :class:`Copies`."""
+        return (
+            isinstance(older.message, IAmAt)
+            and isinstance(newer.message, IAmAt)
+            and older.message.asked_in == newer.message.asked_in
+            and self.cluster.servers[newer.receiver].disk.life > 0
+        )
+
+    def _is_copied(self, kind: str) -> bool:
+        self._candidates[kind] += 1
+        count = self._candidates[kind]
+        return self._rng.random() * count < ALWAYS_COPIED
+
+    def _copy(self, envelope: Envelope, delay_seconds: float) -> None:
+        self.cluster.duplicated(envelope)
+        self.cluster.network.carry(envelope, delay_seconds=delay_seconds)

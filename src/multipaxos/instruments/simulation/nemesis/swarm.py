@@ -1,0 +1,354 @@
+"""
+Swarm configurations: unusual conditions for a run, such as tight limits and mixed servers.
+
+Many bugs hide behind a limit that an ordinary run never reaches, or between two servers that
+differ. So a varied run has limits of one or two instead of thousands, servers with different
+strategies and settings, and aimed faults. Each configuration has only some of these, because they
+can mask each other (Groce et al., Swarm Testing, 2012). ``--variety`` selects one by number.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from composable_paxos import PeerID
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.settings import Settings
+from multipaxos.composition import (
+    INDISPENSABLE,
+    MASTER_ONLY,
+    NOT_PLAIN,
+    left_of,
+    needs_of,
+    with_quorums,
+)
+from multipaxos.instruments.bugs import compose_with
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
+from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
+from multipaxos.instruments.simulation.network_model import Hindrance, NetworkModel
+from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.instruments.simulation.servers.server import Equipment
+
+VARIETY_MAX = 999_999_999
+"""The highest number of a configuration."""
+
+LIVELY = ("resolution", "sync")
+"""The strategies that every server needs for the cluster to make progress."""
+
+LIMITS: Final[Mapping[str, tuple[int, ...]]] = {
+    "part_characters": (1, 1, 12),
+    "kept_links_max": (1, 1, 2, 5),
+    "message_characters_max": (1, 60),
+    "forwards_at_once_max": (1, 2),
+    "link_characters_max": (1, 80),
+    "decided_links_max": (0, 1, 3),
+    "link_bytes_max": (1500, 4000),
+}
+"""Tight values for the strategies' limits, by class attribute."""
+
+SETTINGS: Final[Mapping[str, tuple[float, ...]]] = {
+    "retransmit_seconds": (0.1, 0.3),
+    "takeover_seconds": (0.2, 1.0),
+    "backoff_seconds_max": (0.02, 0.2),
+    "sync_seconds": (0.5, 3.0),
+    "catch_up_seconds": (0.01, 0.1),
+    "settle_seconds": (0.001, 1.0),
+    "tell_seconds": (0.0001, 0.05, 0.5),
+    "election_seconds_max": (0.001, 0.01),
+    "queue_max": (1, 3),
+    "sessions_max": (2, 50),
+}
+"""Non-default values for each setting."""
+
+LEASES = ((0.3, 0.1), (1.0, 0.5), (1.0, 0.9), (1.0, 0.05), (3.0, 0.5), (3.0, 0.05))
+"""Lengths of leases, each with the head start of its renewal."""
+
+SHARES = (0.0, 0.15, 0.4)
+"""The average share of optional strategies that a server lacks."""
+
+PLAIN = 0.15
+"""The share of plain servers in a mixed cluster."""
+
+TIGHTNESS = (0.2, 0.6, 1.0, 1.0)
+"""The average share of limits that are tight."""
+
+AIMED_FROM = 1_000_001
+"""The first number of an aimed fault, above that of any scheduled fault."""
+AIMED = (0.0, 0.3, 0.6)
+"""The average share of moments that have a fault aimed at them."""
+DELAYS = (0.0, 0.0005, 0.002, 0.01, 0.1, 0.3, 0.9)
+"""Seconds from a moment to its fault: from none, through a round trip, to about a lease."""
+OUTAGES = (0.001, 0.01, 0.3, 0.3, 1.5, 5.0)
+COUNTS = (1, 1, 2, 2, 3, 3, 5, 8, 13, 21, 34, 55)
+"""Which occurrence of a moment triggers its fault."""
+BRIEF_SECONDS = 0.3
+"""A fault this brief may repeat without blocking progress."""
+
+DISTANCES = (0.0, 0.0, 0.1)
+"""
+The minimum network delay in seconds; 0 keeps the default.
+
+Between distant servers, a message can outlive its round, its lease or its sender.
+"""
+
+HASTE = 0.7
+"""The share of configurations with distant servers in which these are also hasty."""
+HASTY: Final[Mapping[str, float]] = {
+    "retransmit_seconds": 0.2,
+    "takeover_seconds": 0.4,
+    "backoff_seconds_min": 0.2,
+    "backoff_seconds_max": 1.0,
+}
+"""
+The settings of hasty servers, which retransmit and take over before an answer can arrive.
+
+Rounds of one link then overlap, and a proposer may still get votes for a round it has abandoned.
+"""
+
+ENTRIES = (0, 0, 3, 9)
+"""The number of extra entries that a dictionary starts with."""
+
+PATIENCE = (1.0, 1.0, 0.1, 0.02)
+"""The factor on the time that a client waits before it tries the next server."""
+
+STRAGGLERS = (0.0, 1.0, 5.0, 15.0)
+"""The longest delay of a late copy of a message, in seconds; 0: there are no such copies."""
+
+SAVES = (0.0, 0.0, 0.002, 0.011, 0.011, 0.05, 1.5)
+"""The seconds that a save takes: slow only for a master with readers, slow, and nearly hung."""
+
+TEMPOS = (1, 1, 3, 8)
+"""Factors by which faults are more frequent and shorter, so that a short run has many too."""
+
+SHIFTS = (0, 0, 0, -1, 1)
+"""How far the promise quorum exceeds a majority; the acceptance quorum shrinks to match."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerConfig:
+    """
+    One server: *settings* that differ, strategies it is *without*, when it *starts_at* first.
+
+    A save takes its disk *save_seconds*.
+    """
+
+    settings: Mapping[str, float]
+    without: frozenset[str]
+    starts_at: float
+    save_seconds: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SwarmConfig:
+    """
+    The unusual conditions of a run: its servers, network, faults and clients.
+
+    *limits* are class attributes of all servers. With *shifted* quorums, one phase needs more than
+    a majority and the other fewer. *aimed* faults wait for their moment; the others are sped up by
+    *tempo*. Servers are *distance* seconds apart and may be hasty. Copies of messages arrive up to
+    *straggler_seconds* late. *echoes* is the share of requests that are sent again long after they
+    ended. Listeners read at every server after each acknowledged update. A dictionary starts with
+    *entries* extra keys, and *patience* scales the clients' retry interval.
+
+    Only a focus adds *hindrances* for some kinds of message, clients that *are loyal* to a server
+    that works, and a workload that *churns* the entries.
+    """
+
+    limits: Mapping[str, int]
+    shifted: int
+    servers: Mapping[PeerID, ServerConfig]
+    aimed: tuple[Fault, ...]
+    echoes: float
+    has_listeners: bool
+    distance: float
+    are_hasty: bool
+    entries: int
+    patience: float
+    straggler_seconds: float = 0.0
+    tempo: int = 1
+    hindrances: Mapping[type, Hindrance] = field(default_factory=dict)
+    are_loyal: bool = False
+    churns: bool = False
+
+    def equipment(
+        self, strategies: Sequence[str], settings: Settings, *, bug: str | None, inherited: bool
+    ) -> dict[PeerID, Equipment]:
+        """
+        Return each server's class and settings, given the default *strategies* and *settings*.
+
+        An *inherited* chain takes its rules from each server's settings, so those must agree.
+        """
+        composed: dict[frozenset[str], type[BaseReplicatedValue]] = {}
+        equipment = {}
+        for uid, server in self.servers.items():
+            without = server.without
+            if without not in composed:
+                usual = self.with_quorums(compose_with(left_of(strategies, without), bug))
+                composed[without] = type("VariedReplicatedValue", (usual,), dict(self.limits))
+            changed: dict[str, Any] = {**server.settings, **self.haste}
+            if inherited:
+                changed.pop("sessions_max", None)
+            equipment[uid] = Equipment(composed[without], replace(settings, **changed))
+        return equipment
+
+    def keeping(self, strategy: str) -> "SwarmConfig":
+        """Return this configuration, except that no server lacks *strategy*."""
+        servers = {
+            uid: replace(server, without=server.without - {strategy})
+            for uid, server in self.servers.items()
+        }
+        return replace(self, servers=servers)
+
+    @property
+    def haste(self) -> Mapping[str, float]:
+        """The settings that all servers have, because they are hasty and far apart."""
+        return HASTY if self.are_hasty and self.distance else {}
+
+    def with_quorums(self, replica_class: type[BaseReplicatedValue]) -> type[BaseReplicatedValue]:
+        """Return *replica_class* with this configuration's quorums, unless it has a bug's."""
+        servers = len(self.servers)
+        promise_size = min(max(1, servers // 2 + 1 + self.shifted), servers)
+        if not self.shifted or "choose_quorums" in vars(replica_class):
+            return replica_class
+        return with_quorums(
+            replica_class, promise_size=promise_size, accept_size=servers + 1 - promise_size
+        )
+
+    def network_model(self, usual: NetworkModel) -> NetworkModel:
+        """Return the *usual* model, with the hindrances and the distance between the servers."""
+        usual = replace(usual, hindrances=self.hindrances) if self.hindrances else usual
+        if not self.distance:
+            return usual
+        return replace(
+            usual,
+            delay_seconds_min=self.distance,
+            delay_seconds_max=max(usual.delay_seconds_max, 3 * self.distance),
+        )
+
+    def describe(self, strategies: Sequence[str]) -> Iterator[str]:
+        """Yield the configuration in words, a line for each concern."""
+        if self.limits:
+            yield f"limits: {_in_words(self.limits)}"
+        if self.shifted:
+            fewer, more = ("promises", "acceptances")[:: -self.shifted]
+            yield f"quorums: fewer {fewer} than a majority, and more {more}"
+        if self.haste:
+            yield f"hasty: {_in_words(self.haste)}"
+        for uid, server in self.servers.items():
+            words = [_in_words(server.settings)] if server.settings else []
+            words += [f"without {name}" for name in strategies if name in server.without]
+            words += [f"starts at {server.starts_at:g} s"] if server.starts_at else []
+            words += [f"saves in {server.save_seconds:g} s"] if server.save_seconds else []
+            yield f"server {uid}: {', '.join(words) or 'as usual'}"
+        yield from self._describe_surroundings()
+
+    def _describe_surroundings(self) -> Iterator[str]:
+        if self.tempo > 1:
+            yield f"tempo: faults come and go {self.tempo} times as fast"
+        if self.straggler_seconds:
+            yield f"stragglers: up to {self.straggler_seconds:g} s late, or ahead of lookalikes"
+        if self.entries:
+            yield f"entries: a dictionary has {self.entries} more from the beginning"
+        if self.churns:
+            yield "churn: each write changes all of these entries"
+        if self.patience < 1:
+            yield f"patience: clients ask the next server after {self.patience:.0%} of the time"
+        if self.are_loyal:
+            yield "loyalty: clients ask the next server only if theirs has failed"
+        if self.has_listeners:
+            yield "listeners: somebody reads at each server whenever an update was answered"
+        if self.echoes:
+            yield f"echoes: {self.echoes:.0%} of the requests are asked once more, much later"
+
+
+def _in_words(numbers: Mapping[str, float]) -> str:
+    return ", ".join(f"{name} {number:g}" for name, number in numbers.items())
+
+
+def draw_swarm_config(
+    number: int, uids: Sequence[PeerID], strategies: Sequence[str]
+) -> SwarmConfig:
+    """
+    Return the configuration with that *number*, for servers *uids* with *strategies*.
+
+    Every trait is drawn by name, so one more server, strategy, limit, setting or moment changes
+    nothing else.
+    """
+    source = RandomSource(f"{number}/variety")
+    tightness, share = source.choice("tightness", TIGHTNESS), source.choice("share", SHARES)
+    are_alike, has_late = source.happens("alike", 0.5), source.happens("late", 0.3)
+    servers = {}
+    for uid in uids:
+        own = source.of(uid)
+        traits = source.of("all") if are_alike else own
+        is_plain = not are_alike and own.happens("plain", PLAIN)
+        is_late = has_late and own.happens("late", 0.4)
+        servers[uid] = ServerConfig(
+            settings=_draw_settings(traits.of("settings")),
+            without=_draw_missing(traits.of("without"), strategies, share=share, is_plain=is_plain),
+            starts_at=round(20.0 * own.fraction("start"), 1) if is_late else 0.0,
+            save_seconds=traits.choice("save", SAVES),
+        )
+    distance = source.choice("distance", DISTANCES)
+    return SwarmConfig(
+        limits={n: source.choice(n, LIMITS[n]) for n in LIMITS if source.happens(n, tightness)},
+        shifted=source.choice("shift", SHIFTS),
+        servers=servers,
+        aimed=tuple(_draw_aimed(source.of("aims"))),
+        echoes=source.choice("echoes", (0.0, 0.1, 0.5)),
+        has_listeners=source.happens("listeners", 0.5),
+        distance=distance,
+        are_hasty=distance > 0 and source.happens("haste", HASTE),
+        entries=source.choice("entries", ENTRIES),
+        patience=source.choice("patience", PATIENCE),
+        straggler_seconds=source.choice("stragglers", STRAGGLERS),
+        tempo=source.choice("tempo", TEMPOS),
+    )
+
+
+def _draw_missing(
+    source: RandomSource, strategies: Sequence[str], *, share: float, is_plain: bool
+) -> frozenset[str]:
+    # The express lane extends the other strategies, so it is dropped along with any of them.
+    strategies = [name for name in strategies if name != "express"]
+    optional = [name for name in strategies if name not in (*INDISPENSABLE, *LIVELY)]
+    missing = {name for name in optional if source.happens(name, share)}
+    if is_plain:
+        missing.update(name for name in NOT_PLAIN if name in strategies)
+    if source.happens("--elect-master", share / 2):
+        missing.update(name for name in MASTER_ONLY if name in strategies)
+    for name in strategies:
+        if name not in missing:
+            missing.difference_update(needs_of(name))
+    return frozenset(missing)
+
+
+def _draw_settings(source: RandomSource) -> dict[str, float]:
+    drawn = {n: source.choice(n, SETTINGS[n]) for n in SETTINGS if source.happens(n, 0.3)}
+    if source.happens("lease", 0.6):
+        drawn["lease_seconds"], drawn["renewal_head_start_seconds"] = source.choice("lease", LEASES)
+    return drawn
+
+
+def _draw_aimed(source: RandomSource) -> Iterator[Fault]:
+    kinds, share = sorted(FaultKind, key=source.fraction)[:4], source.choice("share", AIMED)
+    # Most of these moments never come in a run, and then nothing happens.
+    triggers = [trigger for trigger in Trigger if source.happens(trigger.name, share)]
+    for number, trigger in enumerate(triggers):
+        own = source.of(trigger.name)
+        outage_seconds_max = own.choice("outage", OUTAGES)
+        aim = Aim(
+            trigger,
+            count=own.choice("count", COUNTS),
+            hits=own.happens("hits", 0.7),
+            again=outage_seconds_max <= BRIEF_SECONDS,
+        )
+        yield draw_fault(
+            own.stream("fault"),
+            number=AIMED_FROM + number,
+            at=own.choice("delay", DELAYS),
+            kind=own.choice("kind", kinds),
+            outage_seconds_max=outage_seconds_max,
+            aim=aim,
+        )

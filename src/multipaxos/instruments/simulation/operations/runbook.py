@@ -1,0 +1,405 @@
+"""
+An operator who follows the manual, one procedure at a time, while the faults go on.
+
+A procedure is a generator that yields the seconds to wait. It does only what docs/running.md
+allows, and skips a step that the cluster cannot afford. So it must always complete once the faults
+stop, and must leave a cluster in which any majority can decide.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from itertools import islice
+from random import Random
+from typing import TypeAlias
+
+from composable_paxos import PeerID, Quorums
+from multipaxos.chain.links import Chosen, DurableState, Outcome, Refused
+from multipaxos.instruments.invariants.names import AGREEMENT, PROGRESS
+from multipaxos.instruments.invariants.quorums import in_words
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.nemesis.injector import Nemesis
+from multipaxos.instruments.simulation.nemesis.majorities import can_decide, draw_majority, votes
+from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
+from multipaxos.instruments.simulation.workloads.commands import commands_of
+from multipaxos.machines.charter import MULTIPAXOS, Charter
+from multipaxos.machines.state_machine import Command
+from multipaxos.strategies.recovery import Recovering
+from multipaxos.strategies.vouching import UNSAVED_LINKS
+
+Procedure: TypeAlias = Iterator[float]
+
+LOOK_SECONDS = 0.1
+RETRY_SECONDS = 2.0
+"""How long the operator waits for an answer before it asks another server."""
+STOP_SECONDS_MAX = 1.0
+"""The grace period of a server that is told to stop."""
+TRUCE_SECONDS_MAX = 60.0
+"""Much longer than a majority needs to decide without faults."""
+SETTLE_SECONDS = 3.0
+"""Longer than servers take to find each other, or to found a chain."""
+PAUSES = (0.0, 0.0, 0.05, 0.7, 3.0)
+"""The seconds between two stops or starts."""
+LARGE_BYTES_MAX = 4000
+SMALL = 3
+"""A cluster grows at least to this size."""
+
+
+class Runbook:
+    """
+    Takes *steps* on a *cluster*. During a *quiet_period* there are no faults.
+
+    State: what the operator is *doing*, in words; how often each kind of step was *taken*; the
+    numbers of requests and of failed ones; and the newest backup.
+    """
+
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        steps: Sequence[OperatorStep],
+        *,
+        nemesis: Nemesis,
+        quiet_period: Callable[[], AbstractContextManager[None]],
+    ) -> None:
+        """Prepare the steps; the spare servers stay down until one of them needs a server."""
+        self.doing = ""
+        self.taken = Counter[StepKind]()
+        self._cluster = cluster
+        self._nemesis = nemesis
+        self._quiet_period = quiet_period
+        self._work = self._take_all(steps)
+        self._is_stopped = False
+        self._rng = Random(0)
+        self._requests = 0
+        self._failures = 0
+        self._backup: DurableState | None = None
+        for uid in cluster.uids:
+            cluster.servers[uid].is_enabled = uid in cluster.founders
+
+    def start(self) -> None:
+        """Work until the next wait, and plan to go on after it."""
+        seconds = next(self._work, None)
+        if seconds is not None:
+            self._cluster.time.call_at(self._cluster.time.now + seconds, self.start)
+
+    def stop(self) -> None:
+        """Begin no further step."""
+        self._is_stopped = True
+
+    def _take_all(self, steps: Sequence[OperatorStep]) -> Procedure:
+        cluster = self._cluster
+        for step in steps:
+            yield max(0.0, step.at - cluster.time.now)
+            yield from self._until(lambda: self._is_stopped or self._can_begin())
+            if self._is_stopped:
+                return
+            self._rng = Random(step.seed)
+            self.doing = f"step {step.number} ({step.kind})"
+            self._nemesis.spares_disks = True
+            procedure: Procedure = getattr(self, f"_{step.kind.name.lower()}")()
+            # A procedure that skips its step never waits.
+            for seconds in islice(procedure, 1):
+                self.taken[step.kind] += 1
+                yield seconds
+            yield from procedure
+            if self._rng.random() < 1 / 3:
+                yield from self._restart()
+            self._nemesis.spares_disks = False
+            self.doing = ""
+
+    def _can_begin(self) -> bool:
+        return not self._nemesis.in_doubt and can_decide(self._cluster, self._cluster.enabled())
+
+    # -- members -----------------------------------------------------------------------------------
+
+    def _grow(self) -> Procedure:
+        size = max(SMALL, len(self._charter.voters) + 1)
+        for uid in self._outsiders()[: size - len(self._charter.voters)]:
+            yield from self._add(uid)
+
+    def _remove(self) -> Procedure:
+        for uid in self._dispensable()[:1]:
+            yield from self._take_out(uid)
+
+    def _replace(self) -> Procedure:
+        for uid in self._outsiders()[:1]:
+            old = self._rng.choice(self._charter.voters)
+            yield from self._add(uid, replaces=old)
+            yield from self._retire(old)
+
+    def _move(self) -> Procedure:
+        for uid in self._dispensable()[:1]:
+            yield from self._take_out(uid)
+            yield from self._add(uid, moves=True)
+
+    def _configure(self) -> Procedure:
+        """Bring one member's configuration file up to date. All others stay as they are."""
+        voters = self._charter.voters
+        self._cluster.addresses.configure(self._rng.choice(voters), voters)
+        yield LOOK_SECONDS
+
+    def _add(self, uid: PeerID, *, replaces: PeerID = "", moves: bool = False) -> Procedure:
+        """Start *uid* with a file that lists all members, or just one; add it before or after."""
+        cluster, rng, addresses = self._cluster, self._rng, self._cluster.addresses
+        yield from self._shut_down([uid])
+        if self._chain_on_disk(uid) != cluster.chains.current.name or rng.random() < 2 / 3:
+            cluster.wipe(uid)
+        if moves or rng.random() < 1 / 2:
+            addresses.move(uid)
+        helpers = [each for each in self._voting() if each != replaces] or [replaces]
+        addresses.configure(uid, rng.choice([self._charter.voters, [rng.choice(helpers)]]))
+        if rng.random() < 1 / 2:
+            yield from self._start_up([uid])
+        known = (",".join((each, *self._addresses_of(each))) for each in self._charter.voters)
+        words = (replaces, uid) if replaces else (uid,)
+        yield from self._change(
+            "REPLACE" if replaces else "ADD",
+            (*words, *self._addresses_of(uid), *known),
+            is_done=lambda: self._charter.member(uid) is not None,
+        )
+        yield from self._start_up([uid])
+        while uid not in self._voting():
+            yield LOOK_SECONDS
+            if self._chain_on_disk(uid) not in ("", cluster.chains.current.name):
+                # A server of an earlier chain has answered it first.
+                yield from self._shut_down([uid])
+                cluster.wipe(uid)
+                yield from self._start_up([uid])
+
+    def _take_out(self, uid: PeerID) -> Procedure:
+        yield from self._change("REMOVE", (uid,), is_done=lambda: uid not in self._charter.voters)
+        yield from self._retire(uid)
+
+    def _retire(self, uid: PeerID) -> Procedure:
+        """Wait until the change is complete; then stop the former member, or forget to."""
+        yield from self._until(lambda: can_decide(self._cluster, self._voting()))
+        if self._rng.random() < 2 / 3:
+            yield from self._shut_down([uid])
+
+    def _change(self, verb: str, words: Command, *, is_done: Callable[[], bool]) -> Procedure:
+        while not is_done():
+            yield from self._ask((MULTIPAXOS, "MEMBERS", verb, str(self._charter.since), *words))
+
+    # -- processes ---------------------------------------------------------------------------------
+
+    def _stop(self) -> Procedure:
+        """Leave a server down, so that it misses the steps that follow."""
+        yield from self._shut_down(self._spared()[:1])
+
+    def _start(self) -> Procedure:
+        """Start the servers that are down, also those of an earlier membership or chain."""
+        servers = self._cluster.servers.values()
+        yield from self._start_up(s.uid for s in servers if s.disk.state and not s.is_enabled)
+
+    def _restart(self) -> Procedure:
+        enabled = self._cluster.enabled()
+        chosen = self._rng.sample(enabled, self._rng.randint(1, len(enabled)))
+        yield from self._shut_down(chosen)
+        yield from self._start_up(chosen)
+
+    def _load(self) -> Procedure:
+        """Let a server miss more links than any server leaves unsaved."""
+        yield from self._stop()
+        with self._quiet_period():
+            for _ in range(UNSAVED_LINKS + 8):
+                yield from self._write()
+        if self._rng.random() < 1 / 2:
+            yield from self._majority()
+
+    def _large_values(self) -> Procedure:
+        """Write and read values of about the size that a link can hold, if that is small."""
+        cluster, rng = self._cluster, self._rng
+        bytes_max = cluster.class_of(cluster.uids[0]).link_bytes_max
+        for share in (rng.uniform(0.4, 1.1), rng.uniform(1.0, 3.0)):
+            # These take one, two and six bytes in a message.
+            character, size = rng.choice((("x", 1), ("\u00e9", 2), ("\0", 6)))
+            text = character * int(share * min(bytes_max, LARGE_BYTES_MAX) / size)
+            for command in (("SET", "large", text), ("MGET", "large", "large", "large")):
+                while cluster.machine.refusal(command) is None:
+                    outcome = yield from self._ask(command)
+                    is_busy = isinstance(outcome, Refused) and outcome.reason.startswith("busy")
+                    if outcome is not None and not is_busy:
+                        break
+
+    def _majority(self) -> Procedure:
+        """Stop all servers, start only a majority, and demand that it decides."""
+        cluster = self._cluster
+        with self._quiet_period():
+            everybody = list(dict.fromkeys((*cluster.enabled(), *self._charter.voters)))
+            yield from self._shut_down(everybody)
+            for uid in everybody:
+                cluster.servers[uid].is_enabled = True
+            majority = draw_majority(cluster, self._rng)
+            for uid in everybody:
+                cluster.servers[uid].is_enabled = False
+            yield from self._start_up(majority)
+            yield from self._write()
+        yield from self._start_up(everybody)
+
+    def _shut_down(self, uids: Iterable[PeerID]) -> Procedure:
+        """Stop *uids* in an orderly way, in any order."""
+        cluster = self._cluster
+        for uid in self._shuffled(uids):
+            server = cluster.servers[uid]
+            server.is_enabled = False
+            if server.up:
+                cluster.prepare_to_stop(uid)
+                end = cluster.time.now + STOP_SECONDS_MAX
+                while server.driver and server.replica.queue and cluster.time.now < end:
+                    yield LOOK_SECONDS
+                cluster.stop(uid)
+                while server.driver:
+                    yield LOOK_SECONDS
+                yield self._rng.choice(PAUSES)
+
+    def _start_up(self, uids: Iterable[PeerID]) -> Procedure:
+        for uid in self._shuffled(uids):
+            if not self._cluster.servers[uid].is_enabled:
+                self._cluster.servers[uid].is_enabled = True
+                self._cluster.start(uid)
+                yield self._rng.choice(PAUSES)
+
+    # -- disasters ---------------------------------------------------------------------------------
+
+    def _wipe(self) -> Procedure:
+        """Start a server without state, with whatever configuration it has, in a calm network."""
+        cluster = self._cluster
+        with self._quiet_period():
+            yield from self._until(lambda: not any(server.stalled for server in cluster.live()))
+            yield SETTLE_SECONDS
+            for uid in self._spared()[:1]:
+                yield from self._shut_down([uid])
+                cluster.wipe(uid)
+                chains = len(cluster.chains.known)
+                yield from self._start_up([uid])
+                yield SETTLE_SECONDS
+                if len(cluster.chains.known) > chains:
+                    raise InvariantViolation(
+                        AGREEMENT,
+                        0,
+                        f"{uid} has lost its state and founded a second chain, although "
+                        f"{in_words(self._voting())} were up and could reach it",
+                    )
+
+    def _back_up(self) -> Procedure:
+        self._backup = self._cluster.servers[self._rng.choice(self._voting())].disk.state
+        yield LOOK_SECONDS
+
+    def _restore(self) -> Procedure:
+        """Stop all servers, move their state away, and begin anew with the last backup."""
+        cluster, rng = self._cluster, self._rng
+        if self._backup is None:
+            yield from self._back_up()
+        assert self._backup is not None, "a voter has a state"
+        founders = sorted(rng.sample(cluster.uids, rng.randint(1, min(SMALL, len(cluster.uids)))))
+        yield from self._shut_down(cluster.uids)
+        for uid in cluster.uids:
+            cluster.wipe(uid)
+        for uid in founders:
+            cluster.addresses.configure(uid, founders)
+        before = cluster.chains.current
+        cluster.restore(rng.choice(founders), self._backup)
+        yield from self._start_up(founders)
+        yield from self._until(
+            lambda: cluster.chains.current is not before and {*self._voting()} == {*founders}
+        )
+
+    def _recover(self) -> Procedure:
+        """Destroy a majority; let a survivor go on alone, restart it at once, or add members."""
+        cluster, before = self._cluster, self._cluster.chains.current
+        able = [uid for uid in self._voting() if issubclass(cluster.class_of(uid), Recovering)]
+        voters = self._charter.voters
+        if not able or len(voters) == 1:
+            return
+        survivor = self._rng.choice(able)
+        lost = self._shuffled({*voters} - {survivor})[: (len(voters) + 1) // 2]
+        for uid in lost:
+            cluster.servers[uid].is_enabled = False
+            cluster.crash(uid)
+            cluster.wipe(uid)
+        while cluster.chains.current is before:
+            cluster.recover(survivor)
+            yield LOOK_SECONDS
+        if self._rng.random() < 1 / 2:
+            yield from self._grow()
+
+    # -- requests ----------------------------------------------------------------------------------
+
+    def _write(self) -> Procedure:
+        """Write until a write is acknowledged. There must be no faults."""
+        cluster = self._cluster
+        commands = commands_of(cluster.machine.of_version(1), self._rng)
+        end = cluster.time.now + TRUCE_SECONDS_MAX
+        while cluster.time.now < end:
+            outcome = yield from self._ask(commands.draw(self._requests, is_read=False))
+            if isinstance(outcome, Chosen):
+                return
+        raise InvariantViolation(
+            PROGRESS,
+            None,
+            f"{in_words(self._voting())} are up with their state, but decided no write in "
+            f"{TRUCE_SECONDS_MAX:g} s without faults, in {self.doing}",
+        )
+
+    def _ask(self, command: Command) -> Generator[float, None, Outcome | None]:
+        """Send *command* to one voter, the next after each failure; return the answer, if any."""
+        cluster = self._cluster
+        self._requests += 1
+        voting = self._voting() or cluster.uids
+        uid = voting[self._failures % len(voting)]
+        call = cluster.submit(uid, command, client=f"operator-{self._requests}")
+        end = cluster.time.now + RETRY_SECONDS
+        yield LOOK_SECONDS / 10
+        yield from self._until(lambda: call.answered or cluster.time.now >= end)
+        self._failures += not isinstance(call.outcome, Chosen)
+        return call.outcome
+
+    # -- what the operator sees --------------------------------------------------------------------
+
+    @property
+    def _charter(self) -> Charter:
+        charter = self._cluster.charter
+        assert charter is not None, "no step begins before the chain knows its members"
+        return charter
+
+    def _voting(self) -> list[PeerID]:
+        """Return the enabled members that have their vote."""
+        return [uid for uid in self._cluster.enabled() if votes(self._cluster, uid, self._charter)]
+
+    def _outsiders(self) -> list[PeerID]:
+        return self._shuffled(u for u in self._cluster.uids if self._charter.member(u) is None)
+
+    def _spared(self) -> list[PeerID]:
+        """Return the enabled members without which the others can decide."""
+        enabled = self._cluster.enabled()
+        members = self._shuffled(uid for uid in enabled if uid in self._charter.voters)
+        return [uid for uid in members if can_decide(self._cluster, {*enabled} - {uid})]
+
+    def _dispensable(self) -> list[PeerID]:
+        """Return the members whose removal leaves a majority that votes."""
+        voters, voting = self._charter.voters, {*self._voting()}
+        return [
+            uid
+            for uid in self._shuffled(voters)
+            if len(voters) > 1
+            and Quorums.majority([each for each in voters if each != uid]).can_decide(
+                voting - {uid}
+            )
+        ]
+
+    def _chain_on_disk(self, uid: PeerID) -> str:
+        state = self._cluster.servers[uid].disk.state
+        return "" if state is None else state.chain_id
+
+    def _addresses_of(self, uid: PeerID) -> tuple[str, str]:
+        peer = self._cluster.addresses.where[uid]
+        return peer, peer.replace(":7", ":6")
+
+    def _shuffled(self, uids: Iterable[PeerID]) -> list[PeerID]:
+        ordered = sorted(uids)
+        return self._rng.sample(ordered, len(ordered))
+
+    def _until(self, condition: Callable[[], bool]) -> Procedure:
+        while not condition():
+            yield LOOK_SECONDS

@@ -1,0 +1,71 @@
+"""The schedule of an operator's steps: drawn from the seed before the run, as faults are."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from itertools import count
+from random import Random
+
+NUMBERED_FROM = 2_000_001
+"""The number of the first step, above that of any fault: one list selects both."""
+
+PAUSE_SECONDS = 2.0
+"""The average time from one step to the next."""
+
+SHARE = 0.7
+"""The average share of the kinds of step that a run has."""
+
+
+class StepKind(StrEnum):
+    """What an operator does."""
+
+    GROW = "grow"
+    REMOVE = "remove"
+    REPLACE = "replace"
+    MOVE = "move"
+    CONFIGURE = "configure"
+    STOP = "stop"
+    START = "start"
+    RESTART = "restart"
+    LOAD = "load"
+    LARGE_VALUES = "large values"
+    WIPE = "wipe"
+    BACK_UP = "back up"
+    RESTORE = "restore"
+    RECOVER = "recover"
+    MAJORITY = "majority"
+
+
+WEIGHTS = dict.fromkeys(StepKind, 1) | {
+    StepKind.GROW: 3,
+    StepKind.STOP: 2,
+    StepKind.WIPE: 2,
+    StepKind.MAJORITY: 2,
+}
+ALWAYS = (StepKind.GROW, StepKind.MAJORITY)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OperatorStep:
+    """One step, taken *at* a second or when the one before is done; *seed* decides its details."""
+
+    number: int
+    at: float
+    kind: StepKind
+    seed: int
+
+
+def draw_steps(seed: int, seconds: float) -> tuple[OperatorStep, ...]:
+    """Return the steps of a run of *seconds*. A longer run begins with the same ones."""
+    rng = Random(f"{seed}/steps")
+    kinds = [kind for kind in StepKind if rng.random() < SHARE or kind in ALWAYS]
+    weights = [WEIGHTS[kind] for kind in kinds]
+    steps: list[OperatorStep] = []
+    at = 0.0
+    for number in count(NUMBERED_FROM):
+        at += 2 * PAUSE_SECONDS * rng.random()
+        if at >= seconds:
+            break
+        # A small cluster cannot do without any server, so most steps would be skipped.
+        (kind,) = rng.choices(kinds, weights) if steps else (StepKind.GROW,)
+        steps.append(OperatorStep(number=number, at=at, kind=kind, seed=rng.getrandbits(32)))
+    return tuple(steps)

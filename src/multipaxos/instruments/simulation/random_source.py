@@ -1,0 +1,36 @@
+"""Random draws by name: adding or removing one draw leaves all the others as they were."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from random import Random
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class RandomSource:
+    """Each result depends only on the *seed* and on the name of what is drawn."""
+
+    seed: str
+
+    def of(self, name: str) -> "RandomSource":
+        """Return an independent source for the parts of *name*."""
+        return RandomSource(f"{self.seed}/{name}")
+
+    def fraction(self, name: str) -> float:
+        """Draw a number from [0, 1)."""
+        return int.from_bytes(sha256(f"{self.seed}/{name}".encode()).digest()[:6]) / 2**48
+
+    def happens(self, name: str, chance: float) -> bool:
+        """Return True with probability *chance*, independently of a choice with the same name."""
+        return self.fraction(f"{name}?") < chance
+
+    def choice(self, name: str, options: Sequence[T]) -> T:
+        """Draw one of *options*."""
+        return options[int(self.fraction(name) * len(options))]
+
+    def stream(self, name: str) -> Random:
+        """Return a generator for something that takes many draws."""
+        return Random(f"{self.seed}/{name}")

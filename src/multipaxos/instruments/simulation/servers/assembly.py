@@ -1,0 +1,261 @@
+"""What a simulated cluster is made of: servers, disks, clocks and wires, before anything runs."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from random import Random
+
+from composable_paxos import PeerID
+from multipaxos.chain.effects import Save
+from multipaxos.chain.ledger import charter_of
+from multipaxos.chain.links import DecidedLink, DurableState, Founding, RequestID, Snapshot
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.settings import Settings
+from multipaxos.composition import choice_in, compose, names_in, rules_in, strategy_names
+from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants
+from multipaxos.instruments.invariants.quorums import QuorumsInUse
+from multipaxos.instruments.invariants.violation import InvariantViolation, raise_it
+from multipaxos.instruments.simulation.clock import Action, Gate, SimulatedClock, VirtualTime
+from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
+from multipaxos.instruments.simulation.disks.save_worker import SimulatedWorker
+from multipaxos.instruments.simulation.manual_network import ManualNetwork
+from multipaxos.instruments.simulation.network import SimulatedNetwork
+from multipaxos.instruments.simulation.network_model import CALM, NetworkModel
+from multipaxos.instruments.simulation.observation import calls_of
+from multipaxos.instruments.simulation.servers.addresses import Addresses, MessengerFactory
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.chains import Chain, Chains
+from multipaxos.instruments.simulation.servers.observers import (
+    NumberingObserver,
+    TraceList,
+    Transmissions,
+)
+from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.machines.charter import Charter
+from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import StateMachine
+from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.monitoring.observers import together, together_with_two
+from multipaxos.trace import Silence, TraceObserver
+from multipaxos.trace.quorums import told_quorums
+
+CLUSTER = "simulated"
+FOUNDED_CHAIN = "chain-1"
+
+
+class ClusterAssembly(ABC):
+    """
+    Servers with their disks and clocks on a network, and what watches them.
+
+    State: the *servers*, by uid, and the *equipment* of those that differ from the rest; the
+    clients' *calls*; the *time*, *trace*, *network* and *addresses*; the *chains*, with their
+    checkers; and, if tolerant, the first of the *violations* for each invariant and link.
+    """
+
+    def __init__(  # noqa: PLR0913 - all that a run depends on
+        self,
+        servers: Sequence[PeerID] = ("A", "B", "C"),
+        *,
+        seed: int | str = 0,
+        strategies: Sequence[str] | None = None,
+        replica_class: type[BaseReplicatedValue] | None = None,
+        driver_class: type[Driver] = Driver,
+        settings: Settings | None = None,
+        equipment: Mapping[PeerID, Equipment] | None = None,
+        founded: bool = False,
+        weather: NetworkModel = CALM,
+        manual: bool = False,
+        rates: Mapping[PeerID, float] | None = None,
+        traced: bool = True,
+        engine: str = "simulation",
+        about: Mapping[str, object] | None = None,
+        machine: StateMachine | None = None,
+        disks: Callable[[PeerID], Disk] = lambda _uid: SimulatedDisk(),
+        observers: Sequence[object] = (),
+        tolerant: bool = False,
+        founders: Sequence[PeerID] | None = None,
+        inherited: bool = False,
+        messengers: MessengerFactory | None = None,
+    ) -> None:
+        """
+        Build the cluster; no server runs before :meth:`start`.
+
+        The *founders*, all servers unless told otherwise, are those that the configuration lists;
+        the others know of these and of themselves, and may be added to the members. An *inherited*
+        chain was founded by an older version, and does not know its members yet.
+
+        All servers share *replica_class* and *settings*, except those in *equipment*. A *tolerant*
+        cluster records violations and keeps running, to show their consequences. With
+        *messengers*, messages pass through a real codec and address book.
+        """
+        self.uids = tuple(servers)
+        self.founders = self.uids if founders is None else tuple(founders)
+        self.seed = seed
+        self.settings = settings or Settings()
+        self.machine = machine or Register()
+        self.replica_class = replica_class or compose(strategies or strategy_names(master=False))
+        self.driver_class = driver_class
+        self.equipment = dict(equipment or {})
+        self.time = VirtualTime()
+        self.rng = Random(f"{seed}/cluster")
+        self.trace = TraceList()
+        self.traced = traced
+        self.disks = disks
+        self.observers = tuple(observers)
+        self._on_dropped = together_with_two(calls_of("dropped", self.observers))
+        self._on_duplicated = together(calls_of("duplicated", self.observers))
+        self.transmissions = Transmissions()
+        choice = choice_in(self.replica_class, self.founders)
+        quorums = choice(self.founders, None)
+        self.observer = self._observe("")
+        self.observer.header(
+            engine,
+            cluster=CLUSTER,
+            servers=self.uids,
+            clock="virtual",
+            about={
+                "seed": seed,
+                "strategies": list(names_in(self.replica_class)),
+                "state": self.machine.kind,
+                "sessions_max": self.settings.sessions_max,
+                **told_quorums(quorums),
+                **(about or {}),
+            },
+        )
+        self.calls: dict[RequestID, ClientCall] = {}
+        self.servers = {
+            uid: self._build_server(uid, (rates or {}).get(uid, 1.0)) for uid in servers
+        }
+        self.addresses = Addresses(self.uids, self.founders, messengers)
+        self.chains = Chains(
+            self.uids,
+            partial(
+                Invariants,
+                {uid: server.disk for uid, server in self.servers.items()},
+                machine=self.machine,
+                sessions_max=self.settings.sessions_max,
+                on_violation=self._violated if tolerant else raise_it,
+                quorums=QuorumsInUse(self.uids, quorums),
+            ),
+            self._chosen,
+        )
+        self.tolerant = tolerant
+        self.violations: dict[tuple[str, int | None], InvariantViolation] = {}
+        self.manual = ManualNetwork(deliver=self._deliver, observer=self)
+        self.network = SimulatedNetwork(
+            self.time,
+            seed=f"{seed}/network",
+            weather=weather,
+            deliver=self._deliver,
+            postal=self,
+        )
+        for uid in self.uids:
+            # Register late starters now too: every server's quorums define what is chosen.
+            self.invariants.quorums.choose(uid, choice)
+        self.is_manual = manual
+        self.is_founded = founded
+        if founded:
+            found(self, knows_members=not inherited)
+
+    @property
+    def invariants(self) -> Invariants:
+        """The checkers of the current chain."""
+        return self.chains.current.invariants
+
+    @property
+    def charter(self) -> Charter | None:
+        """The members and rules after the chosen links of the current chain."""
+        return self.invariants.applied.model.prefixes[-1].charter
+
+    @abstractmethod
+    def dropped(self, envelope: Envelope, reason: str) -> None:
+        """Record that *envelope* did not arrive."""
+
+    @abstractmethod
+    def duplicated(self, envelope: Envelope) -> None:
+        """Record that *envelope* will arrive once more."""
+
+    @abstractmethod
+    def _perform(self, server: SimulatedServer, action: Action) -> None:
+        """Run *action*, an event of *server*."""
+
+    @abstractmethod
+    def _deliver(self, envelope: Envelope) -> bool:
+        """Hand *envelope* to its receiver; False if that one is down."""
+
+    @abstractmethod
+    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
+        """Record that a link of *chain* is chosen."""
+
+    @abstractmethod
+    def _violated(self, violation: InvariantViolation) -> None:
+        """Record that an invariant broke."""
+
+    def listed_by(self, uid: PeerID) -> tuple[PeerID, ...]:
+        """Return the servers in the configuration of *uid*."""
+        return tuple(self.addresses.configurations[uid])
+
+    def class_of(self, uid: PeerID) -> type[BaseReplicatedValue]:
+        """Return the class of the protocol object that *uid* is started with."""
+        equipment = self.equipment.get(uid)
+        return self.replica_class if equipment is None else equipment.replica_class
+
+    def _build_server(self, uid: PeerID, rate: float) -> SimulatedServer:
+        gate = Gate(lambda action: self._perform(self.servers[uid], action))
+        # Clocks have different origins, because nothing may depend on absolute readings.
+        origin_seconds = Random(f"{self.seed}/{uid}/clock").uniform(0, 1e6)
+        clock = SimulatedClock(self.time, rate=rate, origin_seconds=origin_seconds, gate=gate)
+        disk = self.disks(uid)
+        server = SimulatedServer(
+            uid=uid,
+            disk=disk,
+            gate=gate,
+            clock=clock,
+            trace=self._observe(uid),
+            worker=SimulatedWorker(disk, clock),
+        )
+        if rate != 1.0:
+            server.trace.record("clock rate", {"rate": rate})
+        return server
+
+    def _observe(self, uid: PeerID) -> TraceObserver:
+        """Return the trace observer of *uid*; an empty uid stands for the whole cluster."""
+        if not self.traced:
+            return Silence()
+        return NumberingObserver(
+            uid,
+            lambda: self.time.now,
+            [self.trace],
+            transmissions=self.transmissions,
+            began=lambda: self.servers[uid].event_began,
+            # The server is built after its trace.
+            instant=lambda reading: self.servers[uid].clock.true_time(reading),  # noqa: PLW0108
+        )
+
+
+def found(stage: ClusterAssembly, *, knows_members: bool = True) -> None:
+    """Prepare the founders' disks as if they had founded a chain and reached link 1."""
+    founders = tuple((uid, f"birth-of-{uid}") for uid in stage.founders)
+    founding = Founding(
+        chain_id=FOUNDED_CHAIN,
+        machine_kind=stage.machine.kind,
+        founders=founders,
+        rules=rules_in(stage.replica_class, stage.founders, stage.settings, stage.machine)
+        if knows_members
+        else None,
+    )
+    snapshot = Snapshot(value=stage.machine.initial(), charter=charter_of(founding))
+    for uid, birth in founders:
+        state = DurableState(
+            birth=birth,
+            founders=founders,
+            founding=founding,
+            instance=1,
+            snapshot=snapshot,
+        )
+        storage = stage.servers[uid].disk.open()
+        storage.save(Save(state=state, decided=(DecidedLink(number=0, link=founding),)))
+        storage.close()
+    stage.invariants.take_as_chosen(0, founding)
+    stage.chains.founded(stage.chains.current, founding)

@@ -1,0 +1,132 @@
+"""The observers of a simulated server's driver: the invariant checks and the trace."""
+
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from typing import Any
+
+from typing_extensions import override
+
+from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.invariants.cluster import ServerCheck
+from multipaxos.instruments.simulation.disks.disk import Disk
+from multipaxos.instruments.simulation.observation import calls_of
+from multipaxos.runtime.monitoring.observers import Call, together, together_with_two
+from multipaxos.trace import TraceEvent, TraceObserver
+from multipaxos.trace.file import format_line
+
+
+class ServerObserver:
+    """
+    Tells *check*, *trace* and *others* what a driver does, and *on_timer* which timer it planned.
+
+    Events without a listener are skipped. The trace is written before a check runs, so that it
+    includes the event that fails.
+    """
+
+    def __init__(
+        self,
+        check: ServerCheck,
+        trace: TraceObserver,
+        on_timer: Callable[[Timer], None],
+        disk: Disk,
+        others: Sequence[object],
+        check_saved: Callable[[Outbox], None],
+    ) -> None:
+        """Connect the observers; *disk* is the server's, and *check_saved* checks its saves."""
+        traces = (trace,) if trace.sinks else ()
+        watching = (*traces, *others)
+        self.sent: Call = together((*calls_of("sent", watching), check.sent))
+        # If the process dies right after the save, the checkers see the save but nothing is sent.
+        self.saved: Call = together(
+            (*calls_of("saved", watching), check_saved, lambda _outbox: disk.die_if_due())
+        )
+        self.timer_set: Call = together_with_two(
+            (*calls_of("timer_set", watching), lambda timer, _seconds: on_timer(timer))
+        )
+        self.delivered: Call = together((*calls_of("delivered", watching), check.delivered))
+        self.timer_cancelled: Call = together(calls_of("timer_cancelled", watching))
+        self.timer_fired: Call = together(calls_of("timer_fired", watching))
+        self.happened: Call = together(calls_of("happened", watching))
+        self.answered: Call = together(calls_of("answered", watching))
+        self.halted: Call = together(calls_of("halted", watching))
+
+
+class Transmissions:
+    """
+    Numbers the messages that travel: a message has one number from its departure to each arrival.
+
+    State: the latest number, and the number of every envelope, since a copy may arrive at any time.
+    """
+
+    def __init__(self) -> None:
+        """Begin with nothing on its way."""
+        self.newest = 0
+        self._numbers: dict[int, tuple[Envelope, int]] = {}
+
+    def begin(self, envelope: Envelope) -> int:
+        """Assign a number to the departing *envelope*."""
+        self.newest += 1
+        # The entry keeps the envelope alive, so that its id cannot be reused.
+        self._numbers[id(envelope)] = (envelope, self.newest)
+        return self.newest
+
+    def copy(self, envelope: Envelope, decoded: Envelope) -> None:
+        """Give the number of *envelope* to what was *decoded* from it."""
+        self._numbers[id(decoded)] = (decoded, self.number(envelope))
+
+    def number(self, envelope: Envelope) -> int:
+        """Return the number of *envelope*; an injected one, which no server sent, gets one now."""
+        known = self._numbers.get(id(envelope))
+        return self.begin(envelope) if known is None else known[1]
+
+
+class NumberingObserver(TraceObserver):
+    """A server's trace in which each message carries its number from *transmissions*."""
+
+    def __init__(self, *arguments: Any, transmissions: Transmissions, **options: Any) -> None:
+        """Take the number of each message from *transmissions*, which all servers share."""
+        super().__init__(*arguments, **options)
+        self._transmissions = transmissions
+
+    @override
+    def sent(self, envelope: Envelope) -> None:
+        number = self._transmissions.begin(envelope)
+        self.record("sent", {"id": number, **self.traffic(envelope)})
+
+    @override
+    def delivered(self, envelope: Envelope) -> None:
+        number = self._transmissions.number(envelope)
+        self.record("delivered", {"id": number, **self.traffic(envelope)})
+
+    @override
+    def dropped(self, envelope: Envelope, reason: str) -> None:
+        number = self._transmissions.number(envelope)
+        self.record("dropped", {"id": number, **self.traffic(envelope), "reason": reason})
+
+    @override
+    def duplicated(self, envelope: Envelope) -> None:
+        number = self._transmissions.number(envelope)
+        self.record("duplicated", {"id": number, **self.traffic(envelope)})
+
+
+class TraceList:
+    """Keeps the trace in memory."""
+
+    def __init__(self) -> None:
+        """Begin empty."""
+        self.events: list[TraceEvent] = []
+
+    def write(self, event: TraceEvent) -> None:
+        """Keep *event*."""
+        self.events.append(event)
+
+    def close(self) -> None:
+        """Do nothing: memory needs no closing."""
+
+    def digest(self) -> str:
+        """Return a hash of the whole trace: equal for equal runs."""
+        whole = sha256()
+        for event in self.events:
+            whole.update(format_line(event).encode() + b"\n")
+        return whole.hexdigest()

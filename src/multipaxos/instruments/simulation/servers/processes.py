@@ -1,0 +1,388 @@
+"""The servers of a simulated cluster, as processes: they start, take events, stall, and end."""
+
+from functools import partial
+from random import Random
+from typing import Any
+
+from typing_extensions import override
+
+from composable_paxos import PeerID
+from multipaxos.chain.effects import Answer, Outbox
+from multipaxos.chain.messages import SHARED, Envelope
+from multipaxos.chain.settings import Membership
+from multipaxos.composition import check_sendable
+from multipaxos.instruments.invariants.cluster import ChosenLink
+from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
+from multipaxos.instruments.simulation.clock import Action
+from multipaxos.instruments.simulation.disks.disk import PowerCut
+from multipaxos.instruments.simulation.network import LostBecause
+from multipaxos.instruments.simulation.servers.assembly import CLUSTER, ClusterAssembly
+from multipaxos.instruments.simulation.servers.audit import Audit
+from multipaxos.instruments.simulation.servers.chains import Chain
+from multipaxos.instruments.simulation.servers.observers import (
+    ServerObserver,
+)
+from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.runtime.ports import StorageError
+from multipaxos.strategies.vouching import Vouching
+
+
+class Processes(ClusterAssembly):
+    """
+    The servers as processes: they start, take events, stall, and end.
+
+    State: the *acting* server, whose event is in progress or came last; the *audit*, if any; and
+    whether the run *expects stray chains*, which are a violation otherwise.
+    """
+
+    def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:
+        """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
+        super().__init__(*arguments, **options)
+        self.acting = self.uids[0]
+        self.expects_stray_chains = False
+        self.audit = Audit(self.chains, self.servers) if audited else None
+
+    def start(self, *uids: PeerID) -> None:
+        """Start the processes of *uids*; by default, of all that are down. They must be enabled."""
+        for uid in uids or self.uids:
+            if self.servers[uid].is_enabled and not self.servers[uid].up:
+                self._start(self.servers[uid])
+
+    def restart(self, uid: PeerID) -> None:
+        """Start *uid* again, from its disk."""
+        self.start(uid)
+
+    def prepare_to_stop(self, uid: PeerID) -> None:
+        """Tell the process of *uid*, which must be up, that it is about to be stopped."""
+        server = self.servers[uid]
+        assert server.driver is not None, f"{uid} is down"
+        server.gate.run(partial(server.driver.run, server.replica.prepare_to_stop))
+
+    def stop(self, uid: PeerID) -> None:
+        """End the process of *uid* between two events, after any save in the background."""
+        server = self.servers[uid]
+        driver = server.driver
+
+        def end() -> None:
+            assert driver is not None
+            driver.stop()
+            self._end(server, "stopped")
+
+        if driver is not None:
+            server.gate.run(end)
+
+    def crash(self, uid: PeerID) -> None:
+        """End the process of *uid* at once, as ``kill -9`` does: memory is lost, the disk stays."""
+        server = self.servers[uid]
+        if server.up:
+            self._end(server, "crashed")
+
+    def fail_power(self, uid: PeerID, *, amount: float = 0.0) -> None:
+        """
+        Cut the power of *uid*: its process ends, and its disk loses what was not synced.
+
+        A share *amount* of that has reached the platter all the same.
+        """
+        self.crash(uid)
+        server = self.servers[uid]
+        lost = server.disk.lose_power(amount)
+        if lost:
+            server.trace.record("disk", {"fault": lost})
+
+    def pause(self, uid: PeerID) -> None:
+        """Stop the process of *uid* for a while: its events wait, its clock goes on."""
+        server = self.servers[uid]
+        server.gate.closed = True
+        server.trace.record("paused", {})
+
+    def resume(self, uid: PeerID) -> None:
+        """Resume the process of *uid*, starting with its queued events."""
+        server = self.servers[uid]
+        server.trace.record("resumed", {})
+        server.stalled = False
+        server.gate.open()
+
+    def live(self) -> list[SimulatedServer]:
+        """Return the servers that are up."""
+        return [server for server in self.servers.values() if server.up]
+
+    def enabled(self) -> list[PeerID]:
+        """Return the servers that no operator keeps down."""
+        return [uid for uid, server in self.servers.items() if server.is_enabled]
+
+    def chain_of(self, server: SimulatedServer) -> Chain:
+        """Return the chain that *server*, which must be up, keeps or is about to found."""
+        return self.chains.of(server.uid, server.replica.chain_id)
+
+    def trusting(self) -> list[PeerID]:
+        """Return the servers that believe now that they may answer reads alone."""
+        return [server.uid for server in self.servers.values() if server.trusts_lease]
+
+    def send(self, envelope: Envelope) -> None:
+        """Carry *envelope* on the network in use: this is every server's messenger."""
+        if type(envelope.message) not in SHARED:
+            check_sendable(self.servers[envelope.sender].replica, envelope.message)
+        if self.audit is not None:
+            self.audit.sent(envelope)
+        if self.is_manual:
+            self.manual.send(envelope)
+        elif self.addresses.are_real and not self.addresses.post(envelope):
+            self.dropped(envelope, LostBecause.ADDRESS)
+        else:
+            self.network.send(envelope)
+
+    # -- what the network tells --------------------------------------------------------------------
+
+    @override
+    def dropped(self, envelope: Envelope, reason: str) -> None:
+        """Record that *envelope* did not arrive."""
+        self._on_dropped(envelope, reason)
+        self.servers[envelope.receiver].trace.dropped(envelope, str(reason))
+
+    @override
+    def duplicated(self, envelope: Envelope) -> None:
+        """Record that *envelope* will arrive once more."""
+        self._on_duplicated(envelope)
+        self.servers[envelope.sender].trace.duplicated(envelope)
+
+    # -- internals ---------------------------------------------------------------------------------
+
+    def _start(self, server: SimulatedServer) -> None:
+        disk = server.disk
+        observer = self._observer_of(server)
+        try:
+            storage = disk.open()
+            state = storage.load()
+        except StorageError as error:
+            disk.release()
+            server.halted = str(error)
+            server.trace.halted(server.halted)
+            return
+        self._expect_stray_chain(server.uid)
+        server.starts += 1
+        server.halted = None
+        server.trace.started(memory=state is not None)
+        survived, disk.survived = disk.survived, None
+        if survived is not None:
+            # The process that saved it died before anybody was told.
+            observer.saved(survived)
+        equipment = self.equipment.get(server.uid) or Equipment(self.replica_class, self.settings)
+        replica = equipment.replica_class(
+            membership=Membership(
+                cluster=CLUSTER, uid=server.uid, servers=self.listed_by(server.uid)
+            ),
+            settings=equipment.settings,
+            machine=self.machine,
+            state=state,
+            rng=Random(f"{self.seed}/{server.uid}/{server.starts}"),
+        )
+        if replica.founding is not None:
+            server.backup = None
+        replica.backup = replica.backup or server.backup
+        if self.is_founded and server.starts == 1 and isinstance(replica, Vouching):
+            # The run begins in the middle: nobody has just started, or forgotten anything.
+            replica.waits = False
+        if self.audit is not None:
+            self.audit.watch_learner(replica)
+        self.invariants.quorums.choose(server.uid, replica.choose_quorums)
+        server.driver = self.driver_class(
+            replica,
+            storage=storage,
+            messenger=self,
+            clock=server.clock,
+            observer=observer,
+            on_answer=lambda answer: self._answered(server.uid, answer),
+            on_halt=lambda reason: self._halted(server, reason),
+            on_charter=self.addresses.connect(replica, server.ask_where),
+            stopwatch=lambda: disk.busy_seconds,
+            worker=server.worker,
+        )
+        if disk.cut or disk.fails:
+            server.note_outboxes()
+        server.gate.run(server.driver.start)
+
+    def _observer_of(self, server: SimulatedServer) -> ServerObserver:
+        """Return the observer of a new process, whose checkers are those of the chain it saves."""
+        uid, on_disk = server.uid, self.chains.on_disk
+        check = on_disk(uid, server.disk.state).invariants.observer(uid)
+
+        def check_saved(outbox: Outbox) -> None:
+            assert outbox.save is not None
+            state = outbox.save.state
+            before = check.before
+            if before is not None and state.founding and state.founding is before.founding:
+                if state.birth != before.birth and self.audit is not None:
+                    self.audit.began_life(server, before)
+                check.saved(outbox)
+                return
+            check.cluster = on_disk(uid, state).invariants
+            check.saved(outbox)
+            # A vote in this very save may have founded the chain.
+            on_disk(uid, state)
+
+        return ServerObserver(
+            check, server.trace, server.note_timer, server.disk, self.observers, check_saved
+        )
+
+    def _expect_stray_chain(self, uid: PeerID) -> None:
+        """Allow another founding if no server in the configuration of *uid* remembers the last."""
+        if not self.expects_stray_chains:
+            return
+        states = {each: server.disk.state for each, server in self.servers.items()}
+        blank = [each for each, state in states.items() if state is None or state.is_blank]
+        if {*self.listed_by(uid)} <= {*blank}:
+            members = [each for each, state in states.items() if state and state.founding]
+            self.chains.expect_founding([*blank, *members])
+
+    @override
+    def _perform(self, server: SimulatedServer, action: Action) -> None:
+        driver = server.driver
+        server.clock.in_event = True
+        self.acting = server.uid
+        try:
+            action()
+        except AssertionError as error:
+            if not self.tolerant:
+                raise
+            self._found_out(server, error)
+        except PowerCut:
+            if driver is not None and server.driver is driver:
+                loses_power, server.loses_power = server.loses_power, False
+                if loses_power:
+                    self.fail_power(server.uid, amount=server.disk.amount)
+                else:
+                    self.crash(server.uid)
+        server.clock.in_event = False
+        if driver is not None and driver.replica.lease is not None and server.trusts_lease:
+            invariants = self.chain_of(server).invariants
+            invariants.run_check(
+                lambda: invariants.leases.look(server.uid, lambda: server.trusts_lease)
+            )
+        if self.audit is not None:
+            self.audit.after_event(server)
+        if server.stalled:
+            self.resume(server.uid)
+
+    def _end(self, server: SimulatedServer, kind: str) -> None:
+        assert server.driver is not None
+        server.trace.record(kind, {})
+        server.worker.close()
+        server.driver.stop()
+        server.driver = None
+        server.stalled = False
+        server.clock.cancel_all()
+        server.gate.forget()
+        server.mail.clear()
+        server.disk.release()
+
+    def _halted(self, server: SimulatedServer, reason: str) -> None:
+        server.halted = reason
+        server.driver = None
+        server.clock.cancel_all()
+        server.gate.forget()
+        server.mail.clear()
+        server.disk.release()
+
+    def _found_out(self, server: SimulatedServer, error: AssertionError) -> None:
+        """Halt *server* because one of its own assertions failed."""
+        self._violated(violation_of(error))
+        server.trace.halted(str(error))
+        self._halted(server, str(error))
+
+    @override
+    def _violated(self, violation: InvariantViolation) -> None:
+        key = (violation.name, violation.link)
+        if key in self.violations:
+            return
+        self.violations[key] = violation
+        self.servers[self.acting].trace.record(
+            "violated",
+            {
+                "name": violation.name,
+                "link": violation.link,
+                "explanation": violation.explanation,
+                "text": str(violation),
+            },
+        )
+
+    def _stall(self, server: SimulatedServer, seconds: float) -> None:
+        driver = server.driver
+        if driver is None:
+            return  # The targeted process has died; this save restores a copy of its disk.
+        self.pause(server.uid)
+        server.stalled = True
+        server.clock.in_event = False
+        self.time.run_until(self.time.now + seconds)
+        if server.driver is not driver:
+            # Killed while stalled: the rest of the event never happens.
+            raise PowerCut
+        server.clock.in_event = True
+        self.acting = server.uid
+
+    @override
+    def _deliver(self, envelope: Envelope) -> bool:
+        server = self.servers[envelope.receiver]
+        driver = server.driver
+        if driver is None:
+            return False
+        if server.gate.closed:
+            if not server.mail:
+                server.gate.run(partial(self._read_mail, server))
+            server.mail.append(envelope)
+        elif self.addresses.are_real:
+            server.mail.append(envelope)
+            self._perform(server, partial(self._read_mail, server))
+        else:
+            self._perform(server, lambda: driver.receive(envelope))
+        return True
+
+    def _read_mail(self, server: SimulatedServer) -> None:
+        """Deliver in one batch the messages that wait for *server*, as after a pause."""
+        mail, server.mail = server.mail, []
+        assert server.driver is not None, "a process that ended has no mail"
+        if self.addresses.are_real:
+            mail = [opened for envelope in mail if (opened := self._open(envelope))]
+        if mail:
+            server.driver.receive(*mail)
+
+    def _open(self, envelope: Envelope) -> Envelope | None:
+        opened = self.addresses.collect(envelope)
+        if opened is None:
+            self.dropped(envelope, LostBecause.ADDRESS)
+        elif self.traced:
+            self.transmissions.copy(envelope, opened)
+        return opened
+
+    def _answered(self, uid: PeerID, answer: Answer) -> None:
+        call = self.calls[answer.request_id]
+        chain = self.chain_of(self.servers[uid])
+        earlier = call.outcome if call.chain is chain else None
+        chain.invariants.check_return(uid, call.command, answer, earlier=earlier)
+        if call.outcome is None:
+            call.chain = chain
+            call.outcome = answer.outcome
+            call.answered_by = uid
+            call.returned_at = self.time.now
+            self.servers[uid].trace.returned(answer.request_id, call.command, answer.outcome)
+            call.on_return()
+
+    @override
+    def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
+        chooser, began = self.servers[self.acting], self.time.now
+        if chooser.driver is not None:
+            began = chooser.clock.true_time(chooser.event_began)
+        chain.invariants.run_check(
+            partial(
+                chain.time_watch.chosen, chosen.link, chosen.value, began=began, now=self.time.now
+            )
+        )
+        if self.traced:
+            self.servers[chosen.acceptors[-1]].trace.record(
+                "chosen",
+                {
+                    "instance": chosen.link,
+                    "proposal_id": chosen.proposal_id,
+                    "value": chosen.value,
+                    "acceptors": chosen.acceptors,
+                },
+            )

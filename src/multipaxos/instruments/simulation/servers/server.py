@@ -1,0 +1,115 @@
+"""One server of a simulated cluster."""
+
+from dataclasses import dataclass, field
+
+from composable_paxos import PeerID
+from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.links import Backup
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.settings import Settings
+from multipaxos.instruments.simulation.clock import Gate, SimulatedClock
+from multipaxos.instruments.simulation.disks.disk import Disk
+from multipaxos.instruments.simulation.disks.save_worker import SimulatedWorker
+from multipaxos.runtime.driver import Driver
+from multipaxos.trace import TraceObserver
+
+
+@dataclass(frozen=True, slots=True)
+class Equipment:
+    """What a server is started with: the class of its protocol object, and its settings."""
+
+    replica_class: type[BaseReplicatedValue]
+    settings: Settings
+
+
+@dataclass(kw_only=True, eq=False)
+class SimulatedServer:
+    """
+    One server: what outlives its process (*disk*, *clock*), and the process, while it runs.
+
+    *driver* is None while the server is down. *halted* is the reason if it stopped itself. With
+    *loses_power*, the power fails when the process dies. *timers* maps each timer to its call on
+    the clock. *mail* holds the messages that arrived during a pause. An operator keeps a
+    server down unless it *is enabled*, and may give it a *backup* to found a chain with.
+    """
+
+    uid: PeerID
+    disk: Disk
+    gate: Gate
+    clock: SimulatedClock
+    trace: TraceObserver
+    worker: SimulatedWorker
+    starts: int = 0
+    is_enabled: bool = True
+    backup: Backup | None = None
+    driver: Driver | None = None
+    halted: str | None = None
+    stalled: bool = False
+    loses_power: bool = False
+    timers: dict[Timer, int] = field(default_factory=dict)
+    mail: list[Envelope] = field(default_factory=list)
+
+    @property
+    def known_timers(self) -> tuple[Timer, ...]:
+        """The built-in timers, and any that a custom strategy has set."""
+        return tuple(dict.fromkeys((*Timer, *self.timers)))
+
+    @property
+    def up(self) -> bool:
+        """Whether the process runs (it may be paused)."""
+        return self.driver is not None
+
+    @property
+    def replica(self) -> BaseReplicatedValue:
+        """The protocol object. The server must be up."""
+        assert self.driver is not None, f"{self.uid} is down"
+        return self.driver.replica
+
+    @property
+    def event_began(self) -> float:
+        """The clock reading at the start of the current event. The server must be up."""
+        assert self.driver is not None, f"{self.uid} is down"
+        return self.driver.event_began
+
+    @property
+    def trusts_lease(self) -> bool:
+        """Whether this server believes now, by its own clock, that it may answer reads alone."""
+        driver = self.driver
+        return (
+            driver is not None
+            and driver.replica.lease is not None
+            and driver.seconds_left(driver.replica.lease) > 0
+        )
+
+    def true_seconds_left(self, timer: Timer) -> float:
+        """Return the true time until *timer* fires, at the clock's current rate; 0 if it is off."""
+        assert self.driver is not None, f"{self.uid} is down"
+        return max(0.0, self.driver.seconds_left(timer)) / self.clock.rate
+
+    def ask_where(self, uid: PeerID) -> None:
+        """Ask *uid*, a stranger, where it is. The server must be up."""
+        assert self.driver is not None, f"{self.uid} is down"
+        self.driver.run(self.driver.replica.ask_where, uid)
+
+    def note_timer(self, timer: Timer) -> None:
+        """Note that the newest call of the clock is *timer*."""
+        self.timers[timer] = self.clock.last_call
+
+    def note_outboxes(self) -> None:
+        """
+        Let the disk know the outbox of the save that comes next.
+
+        The state of an interrupted save may survive, and the observers then need its outbox.
+        """
+        driver, disk = self.driver, self.disk
+        if driver is None:
+            return
+        take_outbox = driver.replica.take_outbox
+
+        def take_and_note() -> Outbox:
+            outbox = take_outbox()
+            disk.in_flight = outbox if outbox.save is not None else None
+            return outbox
+
+        vars(driver.replica)["take_outbox"] = take_and_note

@@ -1,0 +1,1 @@
+"""Simulated clients, and the requests that they make."""

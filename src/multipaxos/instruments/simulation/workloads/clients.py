@@ -1,0 +1,164 @@
+"""Simulated clients: each makes one request at a time and retries at other servers."""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from composable_paxos import PeerID
+from multipaxos.chain.links import Chosen
+from multipaxos.instruments.invariants.history import operation_of
+from multipaxos.instruments.invariants.linearizability import Operation
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.workloads.schedule import Request
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.runtime.driver import Driver
+
+
+class SimulatedClient:
+    """
+    Makes its *requests* in order, each when it is due and the previous one has ended.
+
+    The client retries an unanswered call at another server under the same request id. When its
+    patience runs out it gives up, and the outcome is unknown. After a refusal it moves on. Each
+    request names the first link that could hold it: the one after the highest the client had heard
+    of. *echo_of* returns the delay after which a finished request is sent again, if at all; that
+    answer is ignored. *on_heard* is called for each request that is in the chain.
+
+    A retry hides a server that has mislaid a request. So there is none while the process that took
+    the call lives, and the client *stays with* its server.
+
+    State: the latest call, its number and the process that took it; the remaining requests; the
+    highest link heard of.
+    """
+
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        name: str,
+        requests: Iterable[Request],
+        *,
+        echo_of: Callable[[Request], float | None] = lambda _request: None,
+        on_heard: Callable[[Request], None] = lambda _request: None,
+        stays_with: Callable[[PeerID], bool] = lambda _uid: False,
+    ) -> None:
+        """Be ready to call."""
+        self.name = name
+        self.call: ClientCall | None = None
+        self.stopped = False
+        self._cluster = cluster
+        self._requests = deque(requests)
+        self._echo_of = echo_of
+        self._on_heard = on_heard
+        self._stays_with = stays_with
+        self._taken_by: Driver | None = None
+        self._asked = 0
+        self._heard_of = -1
+
+    def start(self) -> None:
+        """Plan the first call."""
+        self._plan_next()
+
+    def stop(self) -> None:
+        """Make no more calls, and wait indefinitely for the open one."""
+        self.stopped = True
+
+    def ask_now(self, request: Request) -> None:
+        """Make *request* at once, if nothing else is planned or under way."""
+        if not (self.waits or self._requests):
+            self._requests.append(request)
+            self._ask()
+
+    @property
+    def waits(self) -> bool:
+        """Whether a call is open."""
+        return self.call is not None and not self.call.answered
+
+    def _plan_next(self) -> None:
+        if self._requests:
+            self._cluster.time.call_at(self._requests[0].at, self._ask)
+
+    def _ask(self) -> None:
+        if self.stopped:
+            return
+        request = self._requests.popleft()
+        # A server that stalls in the middle of the call may let it be answered before this returns.
+        self._asked += 1
+        call = self.call = self._cluster.open_call(
+            self.name,
+            self._asked,
+            request.command,
+            since=self._heard_of + 1,
+            on_return=partial(self._hear, request),
+        )
+        time = self._cluster.time
+        time.call_at(time.now + request.patience_seconds, partial(self._give_up, call))
+        self._try(call, request)
+
+    def _hear(self, request: Request) -> None:
+        if self.call is not None and isinstance(self.call.outcome, Chosen):
+            self._heard_of = max(self._heard_of, self.call.outcome.link)
+            self._on_heard(request)
+        echo_seconds = self._echo_of(request)
+        if self.call is not None and echo_seconds is not None:
+            time = self._cluster.time
+            time.call_at(time.now + echo_seconds, partial(self._echo, self.call, request))
+        self._plan_next()
+
+    def _try(self, call: ClientCall, request: Request) -> None:
+        if call.answered:
+            return
+        cluster = self._cluster
+        time = cluster.time
+        time.call_at(time.now + request.retry_seconds, partial(self._try, call, request))
+        if not self._is_in_good_hands(call):
+            uid = self._next_server(call, request)
+            self._taken_by = cluster.servers[uid].driver
+            cluster.retry(call, uid)
+
+    def _is_in_good_hands(self, call: ClientCall) -> bool:
+        driver = self._taken_by
+        if not call.tried or driver is None or driver.halted:
+            return False
+        return self._stays_with(driver.replica.uid)
+
+    def _echo(self, call: ClientCall, request: Request) -> None:
+        if not self.stopped:
+            self._cluster.retry(call, self._next_server(call, request))
+
+    def _next_server(self, call: ClientCall, request: Request) -> PeerID:
+        uids = self._cluster.enabled() or self._cluster.uids
+        return uids[(request.server_draw + len(call.tried)) % len(uids)]
+
+    def _give_up(self, call: ClientCall) -> None:
+        if not (call.answered or self.stopped):
+            self._cluster.give_up(call)
+
+
+def history_of(cluster: SimulatedCluster) -> list[Operation]:
+    """
+    Return what the clients of *cluster* saw: an unanswered call's outcome is unknown.
+
+    Changes to members and rules are left out, because they are not state machine commands. An
+    answer counts as unknown if a recovery or a restore gave up its link, or a stray chain gave it.
+    """
+    done = cluster.invariants.applied.model.done
+    return [
+        operation_of(
+            call.request_id,
+            call.command,
+            call.outcome if _still_counts(call, cluster) else None,
+            called_at=call.called_at,
+            returned_at=call.returned_at if _still_counts(call, cluster) else None,
+            tries=len(call.tried),
+            link=done[call.request_id].link if call.request_id in done else None,
+        )
+        for call in cluster.calls.values()
+        if call.command[0] != MULTIPAXOS
+    ]
+
+
+def _still_counts(call: ClientCall, cluster: SimulatedCluster) -> bool:
+    if not isinstance(call.outcome, Chosen) or call.chain is None or call.returned_at is None:
+        return True
+    return cluster.chains.keeps(call.chain, call.outcome.link, call.returned_at)

@@ -1,0 +1,96 @@
+"""What the clients of a run ask for: drawn from the seed before the run, request by request."""
+
+from dataclasses import dataclass, replace
+from random import Random
+
+from multipaxos.instruments.simulation.nemesis.schedule import DRAWS
+from multipaxos.instruments.simulation.workloads.commands import commands_of, filling
+from multipaxos.machines.state_machine import Command, StateMachine
+
+PATIENCE_SECONDS = (4.0, 30.0, 30.0)
+"""The timeouts after which a client gives up, each equally likely."""
+
+RETRY_SECONDS = (2.0, 2.0, 8.0)
+"""The timeouts after which a client also tries the next server."""
+
+TOGETHER = 0.25
+"""How likely a request is to come at the same instant as the one before: servers then compete."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """
+    One request, made *at* a given second, or later if its client is still waiting.
+
+    *draw* stands for the client, *server_draw* for the server that it asks first. Without an answer
+    it asks the next one every *retry_seconds*, and gives up after *patience_seconds*.
+    """
+
+    number: int
+    at: float
+    command: Command
+    draw: int
+    server_draw: int
+    retry_seconds: float
+    patience_seconds: float
+
+
+def draw_requests(
+    seed: int, *, machine: StateMachine, rate: float, reads: float, seconds: float
+) -> tuple[Request, ...]:
+    """
+    Return the requests of *seconds*: *rate* a second on the average, a share of *reads* in them.
+
+    A longer run begins with the same requests as a shorter one, and every *machine* is asked at the
+    same times.
+    """
+    rng = Random(f"{seed}/requests")
+    commands = commands_of(machine, Random(f"{seed}/commands"))
+    requests: list[Request] = []
+    at = 0.0
+    while True:
+        luck = rng.random()
+        if luck >= TOGETHER:
+            # On the average, all gaps together are 1 / rate.
+            at += 2.0 / rate * (luck - TOGETHER) / (1.0 - TOGETHER) ** 2
+        if at >= seconds:
+            return tuple(requests)
+        number = len(requests) + 1
+        is_read = rng.random() < reads
+        requests.append(
+            Request(
+                number=number,
+                at=at,
+                command=commands.draw(number, is_read=is_read),
+                draw=rng.randrange(DRAWS),
+                server_draw=rng.randrange(DRAWS),
+                retry_seconds=rng.choice(RETRY_SECONDS),
+                patience_seconds=rng.choice(PATIENCE_SECONDS),
+            )
+        )
+
+
+def filling_requests(machine: StateMachine, entries: int) -> tuple[Request, ...]:
+    """Return request 0, which adds *entries* keys to *machine* if it supports that."""
+    command = filling(machine, entries) if entries else None
+    if command is None:
+        return ()
+    return (
+        Request(
+            number=0,
+            at=0.0,
+            command=command,
+            draw=0,
+            server_draw=0,
+            retry_seconds=RETRY_SECONDS[0],
+            patience_seconds=PATIENCE_SECONDS[-1],
+        ),
+    )
+
+
+def churning(request: Request, machine: StateMachine, entries: int) -> Request:
+    """Let *request*, if it writes, set all *entries* keys: no two states then share an entry."""
+    command = filling(machine, entries, f"v{request.number}")
+    if command is None or machine.is_read(request.command):
+        return request
+    return replace(request, command=command)
