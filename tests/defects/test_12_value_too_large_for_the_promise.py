@@ -11,10 +11,10 @@ from composable_paxos import Accept, Accepted, Prepare, Promise, ProposalID
 from multipaxos.chain.fields import CLIENT_LENGTH_MAX, INTEGER_MAX, NUMBER_MAX
 from multipaxos.chain.links import (
     Chosen,
-    ConnectionState,
     Founding,
     NewMaster,
     RequestID,
+    Session,
     Snapshot,
     Update,
     Updates,
@@ -34,8 +34,7 @@ from multipaxos.runtime.codec import (
 )
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.redis.commands import resp
-from multipaxos.runtime.redis.commands.actions import ConnectionState as ClientSession
-from multipaxos.runtime.redis.commands.actions import Propose, Rules, Say
+from multipaxos.runtime.redis.commands.actions import ConnectionState, Propose, Rules, Say
 from multipaxos.runtime.redis.commands.interpreter import interpret
 
 SESSIONS_MAX = Settings().sessions_max
@@ -63,7 +62,7 @@ def messages_with(value: str) -> list[Any]:
     link = Updates(updates=(update,))
     founders = tuple((f"{n}{LONG_UID[1:]}", LONG_NAME) for n in range(wire.SERVERS_MAX))
     sessions = {
-        f"{n:0{CLIENT_LENGTH_MAX}}": ConnectionState(sequence=HIGHEST, link=HIGHEST, result=None)
+        f"{n:0{CLIENT_LENGTH_MAX}}": Session(sequence=HIGHEST, link=HIGHEST, result=None)
         for n in range(SESSIONS_MAX)
     }
     return [
@@ -120,8 +119,8 @@ def test_a_larger_value_is_refused_before_it_is_proposed(text: str) -> None:
     too_large = value_of(LARGEST + value_bytes(text) - value_bytes(""), text).encode()
 
     rules = Rules(machine=Register(), value_bytes_max=LARGEST)
-    taken = interpret([b"SET", fits], session=ClientSession(), rules=rules)
-    refused = interpret([b"SET", too_large], session=ClientSession(), rules=rules)
+    taken = interpret([b"SET", fits], session=ConnectionState(), rules=rules)
+    refused = interpret([b"SET", too_large], session=ConnectionState(), rules=rules)
 
     assert isinstance(taken, Propose)
     assert isinstance(refused, Say)
