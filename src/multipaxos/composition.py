@@ -354,7 +354,7 @@ def _own_messages(replica_class: type) -> tuple[type, ...]:
 
 def check_sendable(replica: BaseReplicatedValue, message: object) -> None:
     """Raise StrategyError unless real servers like *replica* could exchange *message*."""
-    kind = type(message)
+    kind: type = type(message)
     if MESSAGES.get(kind.__name__) is kind:
         return
     fault = fault_in_message(message)

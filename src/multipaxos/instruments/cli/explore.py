@@ -9,7 +9,7 @@ import click
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.output import open_console
-from multipaxos.cli.parameters import FilePath, WholeNumber
+from multipaxos.cli.parameters import FilePath, StateKind, WholeNumber
 from multipaxos.cli.renamed import elect_master_option
 from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.composition import SHORTCUTS
@@ -36,7 +36,7 @@ CHAIN_ONLY = {
     "elected",
 }
 
-Stack: TypeAlias = Mapping[str, Sequence[str]]
+Stack: TypeAlias = Mapping[str, Any]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -72,6 +72,14 @@ def _bound(name: str, text: str) -> Callable[[F], F]:
 @elect_master_option("Chain: let the servers elect a master.")
 @click.option("--elected", is_flag=True, help="Chain: start with an elected master.")
 @strategy_options
+@click.option(
+    "--state-machine",
+    "state",
+    metavar="KIND",
+    type=StateKind(),
+    help="Chain: what the servers replicate: register (the default), dictionary, or your own "
+    "package.module:Class, whose commands the clients take in turn.",
+)
 @click.option("--bug", metavar="NAME", help="Switch on a bug; multipaxos bugs lists them.")
 @click.option(
     "--jobs",
@@ -98,6 +106,7 @@ def explore(  # noqa: PLR0917 - click passes them by name
     model: str | None,
     extra: tuple[str, ...],
     without: tuple[str, ...],
+    state: str | None,
     bug: str | None,
     jobs: int,
     states_max: int | None,
@@ -121,7 +130,14 @@ def explore(  # noqa: PLR0917 - click passes them by name
     given = {name: number for name, number in bounds.items() if number is not None}
     given |= {name: 1 for name, on in (("master", master), ("elected", elected)) if on}
     found = None if bug is None else _find_bug(bug)
-    cases = _cases(model, given, found, _stack(model, found, without=without, extra=extra))
+    stack = _stack(model, found, without=without, extra=extra)
+    if state is not None:
+        _require_chain("--state-machine", model, found)
+        stack = {**stack, "state": state}
+    try:
+        cases = _cases(model, given, found, stack)
+    except ValueError as error:
+        raise BadInputError(_sentence(error)) from error
     if jobs > 1 and cases[0].jobs_max == 1:
         raise BadInputError("The chain model runs in one process: leave out --jobs.")
     page = open_console()
@@ -144,12 +160,15 @@ def _stack(
     """Return the strategies to leave out and to add; the roles model has no strategies."""
     if not (without or extra):
         return {}
-    if "chain" not in (model, bug and bug.model):
-        usual = "--plain" if SHORTCUTS in without else "--without"
-        option = "--with" if extra else usual
-        raise BadInputError(f"{option} needs the chain model: add --model chain.")
+    usual = "--plain" if SHORTCUTS in without else "--without"
+    _require_chain("--with" if extra else usual, model, bug)
     check_strategies(master=True, without=without, extra=extra)
     return {"without": without, "extra": extra}
+
+
+def _require_chain(option: str, model: str | None, bug: Bug | None) -> None:
+    if "chain" not in (model, bug and bug.model):
+        raise BadInputError(f"{option} needs the chain model: add --model chain.")
 
 
 def _cases(
@@ -175,10 +194,7 @@ def _case(model: str | None, given: dict[str, int], bug: Bug | None, stack: Stac
         raise BadInputError(
             f"--{min(wrong)} does not apply to the {model or 'roles'} model: {other}."
         )
-    try:
-        return _case_of(model or "roles")(given, bug, **stack)
-    except ValueError as error:
-        raise BadInputError(_sentence(error)) from error
+    return _case_of(model or "roles")(given, bug, **stack)
 
 
 def _case_of(model: str) -> Callable[..., Case]:

@@ -1,6 +1,11 @@
 """The bounds of the chain model."""
 
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
+from random import Random
+
+from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
@@ -8,10 +13,17 @@ from multipaxos.chain.links import RequestID
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.exploration.chain.clock import LEASE_TIMERS
 from multipaxos.instruments.exploration.roles.bounds import BoundsError
+from multipaxos.instruments.simulation.commands import AnyCommands, NoCommandError
+from multipaxos.machines import find_machine
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.pipelines import inner
+from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import Command, StateMachine
 
 NAMES = "ABCDEFGHI"
+KEY = "k"
+"""The only key in use, so that all commands conflict."""
 
 SERVERS_MAX = 5
 LINKS_MAX = 9
@@ -44,6 +56,8 @@ class ChainBounds:
     An operator adds the last *joins* servers, one per link. *leaves* removes the first server; with
     both, the last server replaces it. After each of the *losses* of memory, a server knows only
     link 0.
+
+    *state* names the state machine. The clients of a user's machine take its commands in turn.
     """
 
     servers: int = 2
@@ -62,6 +76,7 @@ class ChainBounds:
     leaves: int = 0
     losses: int = 0
     master: bool = False
+    state: str = Register.kind
 
     def __post_init__(self) -> None:
         """Raise BoundsError if the bounds cannot be explored."""
@@ -77,6 +92,8 @@ class ChainBounds:
             raise BoundsError("a server can be elected only with --elect-master")
         if self.elected and self.links == 1:
             raise BoundsError("the election takes the first link: links must be 2 or more")
+        if self.swaps and self.state not in (Register.kind, Dictionary.kind):
+            raise BoundsError("only the built-in state machines have swaps: use writes")
 
     def _limits(self) -> dict[str, tuple[int, int]]:
         return {
@@ -101,6 +118,11 @@ class ChainBounds:
     def settings(self) -> Settings:
         """The servers' settings."""
         return Settings() if self.sessions is None else Settings(sessions_max=self.sessions)
+
+    @property
+    def machine(self) -> StateMachine:
+        """The servers' state machine."""
+        return _machine(self.state)
 
     @property
     def acting(self) -> int:
@@ -140,21 +162,52 @@ class ChainBounds:
             (
                 self.servers - 1 - n % self.servers,
                 RequestID(f"writer{n + 1}", 1),
-                ("SET", f"v{n + 1}"),
+                _command(self.state, n, "SET", f"v{n + 1}"),
             )
             for n in range(self.writes)
         )
         reads = tuple(
-            (n % self.servers, RequestID(f"reader{n + 1}", 1), ("GET",)) for n in range(self.reads)
+            (n % self.servers, RequestID(f"reader{n + 1}", 1), _command(self.state, n, "GET"))
+            for n in range(self.reads)
         )
         swaps = tuple(
-            (n % self.servers, RequestID(f"swapper{n + 1}", 1), ("CAS", f"s{n + 1}"))
+            (
+                n % self.servers,
+                RequestID(f"swapper{n + 1}", 1),
+                _command(self.state, n, "CAS", f"s{n + 1}"),
+            )
             for n in range(self.swaps)
         )
         changes = tuple(
             (0, RequestID(f"operator{n + 1}", 1), change) for n, change in enumerate(self.changes)
         )
         return (*writes, *reads, *swaps, *changes)
+
+
+@lru_cache
+def _machine(state: str) -> StateMachine:
+    return Register() if state == Register.kind else find_machine(state)
+
+
+class _OnOneKey(AnyCommands):
+    @override
+    def _argument(self, number: int, *, is_key: bool) -> str:
+        return KEY if is_key else super()._argument(number, is_key=False)
+
+
+@lru_cache
+def _command(state: str, number: int, name: str, *values: str) -> Command:
+    """Return a register's command *name*, or its counterpart for another machine's client."""
+    if state in (Register.kind, Dictionary.kind):
+        return (name, *values) if state == Register.kind else (name, KEY, *values)
+    machine, is_read = inner(_machine(state)), name == "GET"
+    names = [each for each, form in machine.forms.items() if form.reads is is_read]
+    for turn in range(number, number + len(names)):
+        with suppress(NoCommandError):
+            commands = _OnOneKey(machine, Random(number), names=[names[turn % len(names)]])
+            return commands.draw(number + 1, is_read=is_read)
+    what = "reads" if is_read else "writes"
+    raise BoundsError(f"the {machine.kind} accepts no generated command for {what}: use --{what} 0")
 
 
 def _change(verb: str, *words: str) -> Command:

@@ -86,7 +86,11 @@ class CachedChecker:
     def _hear(self, past: History, n: int, outcome: Outcome, shown: int) -> CheckResult:
         sessions_max = self.bounds.settings.sessions_max
         hearing = TransitionChecker(
-            self.quorums, self.founding, past.chosen, sessions_max=sessions_max
+            self.quorums,
+            self.founding,
+            past.chosen,
+            machine=self.bounds.machine,
+            sessions_max=sessions_max,
         )
         earlier = {
             request_id: so_far.outcome

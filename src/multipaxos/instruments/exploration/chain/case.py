@@ -1,7 +1,7 @@
 """Builds an exploration of the chain from a command's options."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from types import MappingProxyType
 
 from multipaxos.composition import NEEDLESS_IN_EXPLORATION, needs_of, strategy_names
@@ -10,8 +10,10 @@ from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel, State
 from multipaxos.instruments.exploration.chain.replay import ChainReplay
 from multipaxos.instruments.exploration.result import Broken, Case, Exploration
+from multipaxos.machines.register import Register
 from multipaxos.trace import TraceEvent
 
+REGISTER = Register.kind
 SERVERS_AT_EASE = 2
 OF_MEMBERS = ("joins", "leaves", "losses")
 """Bounds that are printed only if they are not zero."""
@@ -51,13 +53,12 @@ PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
 """The default explorations. Combining their bounds would give far too many states."""
 
 
-def chain_parts(*, without: Sequence[str] = (), extra: Sequence[str] = ()) -> Sequence[Case]:
+def chain_parts(
+    *, without: Sequence[str] = (), extra: Sequence[str] = (), state: str = REGISTER
+) -> Sequence[Case]:
     """Return the explorations that together take about a minute, the smallest first."""
     return [
-        replace(
-            chain_case(bounds, without=without, extra=extra),
-            title=f"{title}{_in_words(without, extra)}",
-        )
+        chain_case(bounds, without=without, extra=extra, state=state, title=title)
         for title, bounds in PARTS.items()
     ]
 
@@ -68,30 +69,32 @@ def chain_case(
     *,
     without: Sequence[str] = (),
     extra: Sequence[str] = (),
+    state: str = REGISTER,
+    title: str = "",
 ) -> Case:
     """
     Return the exploration of a chain within *bounds*. Raises BoundsError.
 
     A *bug* supplies defaults for the bounds, in which *master* and *elected* are 1 or absent.
-    *without* removes strategies, and *extra* adds some.
+    *without* removes strategies, and *extra* adds some. *state* names the state machine.
     """
     usual: Mapping[str, int] = {"writes": 1}
     if bug is not None:
         usual = {"master": int(bug.master), **bug.bounds}
     numbers = {**usual, **bounds}
     master = bool(numbers.pop("master", 0))
-    whole = ChainBounds(master=master, **numbers)
+    whole = ChainBounds(master=master, state=state, **numbers)
     builder = _Builder(whole, bug, tuple(without), tuple(extra))
     stands_for = {
         name: number
         for name, number in {**asdict(whole), "master": int(whole.master)}.items()
-        if number is not None and (number or name not in OF_MEMBERS)
+        if isinstance(number, int) and (number or name not in OF_MEMBERS)
     }
     with_master = "with masters" if whole.master else "without a master"
+    title = title or f"a few links of a chain, {with_master}, kept by the real servers"
     return Case(
         model=builder.model(),
-        title=f"a few links of a chain, {with_master}, kept by the real servers"
-        f"{_in_words(without, extra)}",
+        title=f"{title}{_in_words(without, extra)}{_commands_in_words(whole)}",
         bounds={**stands_for, "proposers": whole.acting},
         warning=_warning(whole) if bug is None else "",
         tell=builder.tell,
@@ -104,6 +107,14 @@ def _in_words(without: Sequence[str], extra: Sequence[str]) -> str:
     """Describe the added and removed strategies, as in `` with thrifty``."""
     words = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
     return ",".join(words)
+
+
+def _commands_in_words(bounds: ChainBounds) -> str:
+    """Name the state machine and the clients' commands, unless it is the register."""
+    if bounds.state == REGISTER:
+        return ""
+    commands = "; ".join(" ".join(command) for _, _, command in bounds.requests)
+    return f", on a {bounds.machine.kind} ({commands or 'no commands'})"
 
 
 def _warning(bounds: ChainBounds) -> str:
@@ -144,6 +155,8 @@ class _Builder:
             "bug": None if self.bug is None else self.bug.name,
             "broken": None if violation is None else violation.name,
         }
+        if self.bounds.state == REGISTER:
+            del about["state"]
         replay = ChainReplay(self.model(), about)
         replay.play(exploration.path)
         return replay.events

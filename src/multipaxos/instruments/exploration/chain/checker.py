@@ -20,8 +20,7 @@ from multipaxos.instruments.exploration.chain.states import Transition
 from multipaxos.instruments.invariants.cluster import VOTES, Invariants, ServerCheck
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.records import ChosenLink
-from multipaxos.machines.register import Register
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, StateMachine
 
 
 @dataclass(slots=True)
@@ -114,6 +113,7 @@ class TransitionChecker:
         founding: Founding,
         chosen: Iterable[tuple[int, Link]],
         *,
+        machine: StateMachine,
         sessions_max: int,
     ) -> None:
         """Begin after link 0, which is *founding*, and the links that were *chosen* already."""
@@ -121,7 +121,7 @@ class TransitionChecker:
         self.disks = {uid: ShownDisk(None) for uid in quorums.servers}
         self.cluster = Invariants(
             self.disks,
-            machine=Register(),
+            machine=machine,
             sessions_max=sessions_max,
             on_chosen=self._chosen,
             quorums=quorums,

@@ -14,7 +14,6 @@ from multipaxos.composition import check_sendable
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.clock import OWN_LEASE_TIMERS, Turn, Turned, turn_of
 from multipaxos.instruments.exploration.chain.process import Chance, Process, copy_of
-from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 
 CLUSTER = "explored"
@@ -125,7 +124,7 @@ class EventPlayer:
         replica = self.replica_class(
             membership=self.membership,
             settings=self.settings,
-            machine=Register(),
+            machine=self.bounds.machine,
             state=disk,
             rng=chance,
         )
@@ -172,7 +171,7 @@ class EventPlayer:
             birth=f"birth-{process.losses + 2}-of-{self.membership.uid}",
             founding=founding,
             instance=1,
-            snapshot=Snapshot(charter=charter_of(founding)),
+            snapshot=Snapshot(value=self.bounds.machine.initial(), charter=charter_of(founding)),
         )
         played = self.start(disk, life=process.life + 1, losses=process.losses + 1)
         played.turns[:0] = OVER

@@ -100,7 +100,7 @@ def history_of(past: History, bounds: ChainBounds) -> list[Operation]:
 def check_calls(past: History, bounds: ChainBounds) -> InvariantViolation | None:
     """Return the violation of I11 if the clients' history is not linearizable."""
     try:
-        check_linearizable(history_of(past, bounds))
+        check_linearizable(history_of(past, bounds), bounds.machine)
     except InvariantViolation as violation:
         return violation
     return None

@@ -35,7 +35,6 @@ from multipaxos.instruments.exploration.chain.states import Local, Outcome, Tran
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.invariants.leases import check_believers
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.machines.register import Register
 
 State: TypeAlias = tuple[int, ...]
 """The numbers of each server's local state, of the clocks' reading, and of the past."""
@@ -68,9 +67,9 @@ class ChainModel(Model[State, Action]):
         founders = tuple((uid, f"birth-of-{uid}") for uid in bounds.founders)
         self.founding = Founding(
             chain_id=FIRST_CHAIN,
-            machine_kind=Register.kind,
+            machine_kind=bounds.machine.kind,
             founders=founders,
-            rules=rules_in(replica_class, bounds.founders, bounds.settings, Register()),
+            rules=rules_in(replica_class, bounds.founders, bounds.settings, bounds.machine),
         )
         # If the chain forgets clients, they must state that they have seen no link yet.
         since = None if bounds.sessions is None else 1
@@ -96,7 +95,9 @@ class ChainModel(Model[State, Action]):
             founders=self.founding.founders if uid in self.bounds.founders else (),
             founding=self.founding,
             instance=1,
-            snapshot=Snapshot(charter=charter_of(self.founding)),
+            snapshot=Snapshot(
+                value=self.bounds.machine.initial(), charter=charter_of(self.founding)
+            ),
         )
 
     # -- the model ---------------------------------------------------------------------------------

@@ -33,7 +33,6 @@ from multipaxos.instruments.exploration.chain.model import Action, ChainModel
 from multipaxos.instruments.exploration.chain.process import Process
 from multipaxos.instruments.invariants.model import ChainModel as LinksSoFar
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.machines.register import Register
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.events import TraceObserver
 from multipaxos.trace.quorums import told_quorums
@@ -145,7 +144,7 @@ class ChainReplay:
         self.asked: dict[tuple[int, ProposalID], Link] = {}
         self.chosen: set[object] = set()
         self.quorums = quorums_in(model.servers[0].stage.replica_class, model.bounds.founders)
-        self.chain = LinksSoFar(Register(), model.bounds.settings.sessions_max)
+        self.chain = LinksSoFar(model.bounds.machine, model.bounds.settings.sessions_max)
         self.chain.add(model.founding)
         ids: dict[object, int] = {}
         self.everything = self._watcher("", ids)

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
+from multipaxos.composition import TIMERS
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.topics.leases import (
     why_election_fired,
@@ -61,7 +62,7 @@ _FIRED: Mapping[str, str] = {
 }
 
 
-def why_timer_set(now: EventContext) -> Why | None:
+def why_timer_set(now: EventContext) -> Why:
     """Explain what a timer is set for."""
     timer = str(now.fields["timer"])
     if timer == "backoff":
@@ -70,7 +71,7 @@ def why_timer_set(now: EventContext) -> Why | None:
         return why_hourglass_set(now)
     purpose = _PURPOSES.get(timer)
     if purpose is None:
-        return None
+        return _why_of_a_strategy(timer)
     rule, words = purpose
     return rule, (
         f"{now.who} sets its timer {name(timer)!r} for {duration(now.fields['after'])} from now, "
@@ -78,14 +79,14 @@ def why_timer_set(now: EventContext) -> Why | None:
     )
 
 
-def why_timer_cancelled(now: EventContext) -> Why | None:
+def why_timer_cancelled(now: EventContext) -> Why:
     """Explain why a timer is not needed any more."""
     timer = str(now.fields["timer"])
     purpose = _PURPOSES.get(timer)
     if "hourglass" in timer:
         purpose = ("lease-ended", "to know when a lease is over")
     if purpose is None:
-        return None
+        return _why_of_a_strategy(timer)
     rule, words = purpose
     return rule, (
         f"{now.who} had set its timer {name(timer)!r} {words}. It is no longer needed: no timer "
@@ -93,20 +94,28 @@ def why_timer_cancelled(now: EventContext) -> Why | None:
     )
 
 
-def why_timer_fired(now: EventContext) -> Why | None:
+def why_timer_fired(now: EventContext) -> Why:
     """Explain what a timer that fires leads to."""
     timer = str(now.fields["timer"])
     special = _SPECIAL.get(timer)
     if special is not None:
         return special(now)
     if timer not in _PURPOSES:
-        return None
+        return _why_of_a_strategy(timer)
     rule, _ = _PURPOSES[timer]
     server = now.server
     driven = ""
     if timer in ("retransmit", "backoff") and server.round is not None:
         driven = f" Its round in link {server.link} was {number(server.round)}."
     return rule, f"The timer {name(timer)!r} of {now.who} has run out. {_FIRED[timer]}{driven}"
+
+
+def _why_of_a_strategy(timer: str) -> Why:
+    """Explain a timer that has no explanation of its own, by its docstring if that is known."""
+    does = next((doc for known, doc in TIMERS.items() if known == timer), "").partition("\n")[0]
+    if not does:
+        return "strategy-timer", f"The timer {name(timer)!r} belongs to a user's strategy."
+    return "strategy-timer", f"What the timer {name(timer)!r} does when it fires: {does}"
 
 
 _SPECIAL: Mapping[str, Callable[[EventContext], Why]] = {

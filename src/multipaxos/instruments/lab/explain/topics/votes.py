@@ -118,6 +118,13 @@ RULES = (
         mark="snake_name",
     ),
     Rule(
+        id="strategy-timer",
+        title="A strategy may have timers of its own",
+        text="When such a timer fires, it calls the method of its name.",
+        function=f"{_BASE}.timeout",
+        mark="timer_method",
+    ),
+    Rule(
         id="refuse-other-founding",
         title="A chain that began differently is not adopted",
         text="A server that knows link 0 of its chain accepts no state or links based on another "

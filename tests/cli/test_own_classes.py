@@ -1,0 +1,127 @@
+"""The commands that study runs, with a user's messages and a user's state machine."""
+
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from typing import ClassVar
+
+import pytest
+from click.testing import CliRunner
+from typing_extensions import override
+
+from multipaxos import CommandForm, StateMachine
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.cli import main
+from multipaxos.instruments.lab.explain import explain
+from multipaxos.machines.state_machine import Command, Result, State
+from multipaxos.trace import read_trace
+
+HERE = "tests.cli.test_own_classes"
+PRE_VOTING = ("--with", "tests.strategies.pre_vote:PreVoting")
+SIMULATE = ("simulate", "--seed", "1", "--seconds", "2")
+EXPLORE = ("explore", "--model", "chain", "--writes", "1")
+
+
+def run(*arguments: object) -> tuple[int, str]:
+    """Return the command's exit code, and its output on one line."""
+    result = CliRunner().invoke(main, list(map(str, arguments)), catch_exceptions=False)
+    return result.exit_code, " ".join(result.output.split())
+
+
+def test_a_users_messages_are_simulated_drawn_and_explained(tmp_path: Path) -> None:
+    """The readers of the trace are not given the strategy."""
+    trace = tmp_path / "run.ndjson"
+
+    assert run(*SIMULATE, "--faults", "rough", *PRE_VOTING, "--trace", trace)[0] == 0
+
+    assert "Willing link " in run("diagram", trace)[1]
+    assert run("conform", trace)[0] == 0
+    reasons = {why[1] for why in explain(list(read_trace(trace))).why if why is not None}
+    assert "PreVote is not a message of Paxos itself. It comes from a user's strategy." in reasons
+    assert "The timer 'pre vote' belongs to a user's strategy." in reasons
+
+
+def test_a_users_messages_are_explored() -> None:
+    """The search is complete."""
+    code, output = run(*EXPLORE, *PRE_VOTING)
+
+    assert (code, "Complete: no invariant breaks" in output) == (0, True)
+
+
+@dataclass(frozen=True)
+class Height:
+    """Holds a number."""
+
+    number: int
+
+
+class Boasting(BaseReplicatedValue):
+    """Sends a number that is too large for the wire."""
+
+    @override
+    def start_round(self) -> None:
+        self.send(self.peers[0], Height(2**64))
+        super().start_round()
+
+    def receive_height(self, envelope: Envelope, message: Height) -> None:
+        """Do nothing."""
+
+
+@pytest.mark.parametrize("command", [SIMULATE, EXPLORE], ids=["simulate", "explore"])
+def test_a_message_that_real_servers_cannot_send_fails_the_run(command: tuple[str, ...]) -> None:
+    """The output names the field."""
+    code, output = run(*command, "--with", f"{HERE}:Boasting")
+
+    assert code != 0
+    assert "real servers cannot send this message: Height.number cannot hold" in output
+
+
+class Counter(StateMachine):
+    """Counts up."""
+
+    kind = "counter"
+    forms: ClassVar = {"ADD": CommandForm(usage="ADD"), "GET": CommandForm(usage="GET", reads=True)}
+
+    @override
+    def initial(self) -> State:
+        return 0
+
+    @override
+    def apply(self, state: State, command: Command) -> tuple[State, Result]:
+        state += command == ("ADD",)
+        return state, state
+
+
+class Erratic(Counter):
+    """Depends on something besides its state."""
+
+    calls: ClassVar = count()
+
+    @override
+    def apply(self, state: State, command: Command) -> tuple[State, Result]:
+        return next(self.calls), None
+
+
+class Unreadable(Counter):
+    """Has no read."""
+
+    forms: ClassVar = {"ADD": CommandForm(usage="ADD")}
+
+
+@pytest.mark.parametrize(
+    "options, code, words",
+    [
+        (("dictionary", "--swaps", "1"), 0, "on a dictionary (SET k v1; CAS k s1)"),
+        ((f"{HERE}:Counter", "--reads", "1"), 0, "on a counter (ADD; GET)"),
+        ((f"{HERE}:Erratic",), 1, "I9 AppliedOnce is broken"),
+        ((f"{HERE}:Counter", "--swaps", "1"), 2, "Only the built-in state machines have swaps"),
+        ((f"{HERE}:Unreadable", "--reads", "1"), 2, "use --reads 0"),
+        (("dictionary", "--model", "roles"), 2, "--state-machine needs the chain model"),
+    ],
+)
+def test_explore_takes_a_state_machine(options: tuple[str, ...], code: int, words: str) -> None:
+    """The title shows the commands that the clients send."""
+    found, output = run(*EXPLORE, "--state-machine", *options)
+
+    assert (found, words in output) == (code, True), output
