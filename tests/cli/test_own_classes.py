@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from typing_extensions import override
 
 from multipaxos import CommandForm, StateMachine
+from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.cli import main
@@ -73,8 +74,31 @@ def test_a_message_that_real_servers_cannot_send_fails_the_run(command: tuple[st
     """The output names the field."""
     code, output = run(*command, "--with", f"{HERE}:Boasting")
 
-    assert code != 0
+    assert code == 1
     assert "real servers cannot send this message: Height.number cannot hold" in output
+
+
+class Hasty(BaseReplicatedValue):
+    """Begins a round although it may not vote."""
+
+    def timeout_hurry(self) -> None:
+        """Ignore the precondition."""
+        self.become_stranger()
+        self.start_round()
+
+    @override
+    def start(self) -> None:
+        super().start()
+        self.set_timer(Timer("hurry"), 0.0)
+
+
+def test_a_broken_precondition_names_the_line_of_the_call() -> None:
+    """The sentence takes the place of a traceback."""
+    code, output = run(*SIMULATE, "--with", f"{HERE}:Hasty")
+
+    assert code == 1
+    assert "test_own_classes.py, line " in output
+    assert "start_round() was called while may_propose() is false." in output
 
 
 class Counter(StateMachine):

@@ -99,9 +99,9 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
 
     def receive_of_chain(self, envelope: Envelope, message: ChainMessage) -> None:
         """Pass a message beyond Paxos to the method of its name, such as ``receive_catch_up``."""
-        if isinstance(message, Answered):
+        if type(message) is Answered:
             self.receive_answered(message)
-        elif isinstance(message, OtherChain):
+        elif type(message) is OtherChain:
             self.receive_other_chain(envelope)
         elif handle := getattr(self, f"receive_{snake_name(type(message))}", None):
             handle(envelope, message)

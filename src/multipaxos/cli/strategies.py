@@ -1,12 +1,15 @@
 """``--with``, ``--without`` and ``--plain``: choose the strategies of the servers."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from traceback import walk_tb
 from typing import Any, TypeVar
 
 import click
 from typing_extensions import override
 
-from multipaxos.cli.entry import BadInputError
+from multipaxos.chain.strategy import StrategyError
+from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import look_here
 from multipaxos.trace import printable
 
@@ -116,3 +119,18 @@ def written(*, without: Sequence[str], extra: Sequence[str]) -> list[str]:
         *(word for name in extra for word in ("--with", name)),
         *(word for name in without for word in ("--without", name)),
     ]
+
+
+@contextmanager
+def reporting_strategy_errors() -> Iterator[None]:
+    """End the command with a sentence if a strategy breaks a rule, and name the calling line."""
+    try:
+        yield
+    except StrategyError as error:
+        places = [
+            f" ({frame.f_code.co_filename}, line {line})"
+            for frame, line in walk_tb(error.__traceback__)
+            if hasattr(frame.f_locals.get("self"), "strategy")
+            and not frame.f_globals["__name__"].startswith("multipaxos.")
+        ]
+        raise FailedError(f"A strategy broke a rule{''.join(places[-1:])}: {error}.") from error

@@ -146,7 +146,7 @@ def test_every_timer_has_a_reason(timer: Timer) -> None:
     assert [why is not None for why in explanation.why[1:]] == [True, True, True]
 
 
-def test_an_unknown_kind_or_timer_is_named_and_not_explained() -> None:
+def test_an_unknown_kind_or_timer_is_only_named() -> None:
     """What a later version may have is no reason to fail."""
     later = TraceEvent(seconds=1.0, server="A", kind="later", fields={})
 
@@ -154,7 +154,10 @@ def test_an_unknown_kind_or_timer_is_named_and_not_explained() -> None:
 
     assert explanation.said[1] == "A: later."
     assert explanation.why[1] is None
-    assert explanation.why[2] is None
+    assert explanation.why[2] == (
+        "strategy-timer",
+        "The timer 'later' belongs to a user's strategy.",
+    )
 
 
 @pytest.mark.parametrize(

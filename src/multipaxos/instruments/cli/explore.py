@@ -11,7 +11,7 @@ from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import FilePath, StateKind, WholeNumber
 from multipaxos.cli.renamed import elect_master_option
-from multipaxos.cli.strategies import check_strategies, strategy_options
+from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import SHORTCUTS
 from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
 from multipaxos.instruments.exploration.result import Case
@@ -102,6 +102,7 @@ def _bound(name: str, text: str) -> Callable[[F], F]:
     type=FilePath(what="file", dir_okay=False),
     help="Write a run that breaks an invariant to FILE, one JSON object per line.",
 )
+@reporting_strategy_errors()
 def explore(  # noqa: PLR0917 - click passes them by name
     model: str | None,
     extra: tuple[str, ...],

@@ -16,7 +16,7 @@ from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import FilePath, Seconds, StateKind, WholeNumber
 from multipaxos.cli.renamed import RenamedOption, elect_master_option
-from multipaxos.cli.strategies import check_strategies, strategy_options
+from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import needs_of
 from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
 from multipaxos.instruments.cli.processes import interrupt_at_end
@@ -216,6 +216,7 @@ class Numbers(click.ParamType[tuple[int, ...]]):
     "Each failed run gets a file run-N.txt, which begins with the command that repeats it.",
 )
 @click.option("--dask", metavar="ADDRESS", help="Run the campaign on the Dask cluster at ADDRESS.")
+@reporting_strategy_errors()
 def simulate(**options: Any) -> None:
     """
     Run a whole cluster and its clients in virtual time, with random faults from a seed.

@@ -6,7 +6,7 @@ from typing import Any
 
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.settings import Settings
-from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, ON_REQUEST, STRATEGIES
+from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, ON_REQUEST, STRATEGIES, TIMERS
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.stage import COMMANDS, SETTINGS
@@ -20,7 +20,7 @@ def catalogue() -> dict[str, Any]:
         "settings": _defaults(),
         "commands": [_command(name) for name in COMMANDS],
         "levels": list(LEVELS),
-        "timers": [timer.value for timer in Timer],
+        "timers": [timer.value for timer in dict.fromkeys((*Timer, *TIMERS))],
     }
 
 

@@ -8,6 +8,7 @@ default is left out. One whose name the envelope uses gets an underscore: ``"lin
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, asdict, fields
 from functools import lru_cache
+from types import GenericAlias
 from typing import Annotated, Any, NamedTuple, get_args, get_origin
 
 import msgspec
@@ -41,13 +42,18 @@ class Format:
     def __init__(self, kind: type[ChainMessage]) -> None:
         """Derive the format of *kind*, whose fields must have allowed types."""
         self._kind = kind
-        self._forms = {name: _form_of(hint) for name, hint in hints_of(kind).items()}
+        self._fields: list[tuple[str, str, _Form]] = []
         described = []
         for field in fields(kind):
-            form, name = self._forms[field.name], field.metadata.get("wire", field.name)
+            form, name = (
+                _form_of(hints_of(kind)[field.name]),
+                field.metadata.get("wire", field.name),
+            )
             default = msgspec.NODEFAULT if field.default is MISSING else form.to_wire(field.default)
             details = msgspec.field(name=name + "_" * (name in _ENVELOPE), default=default)
-            described.append((f"own_{field.name}", form.hint, details))
+            attribute = f"own_{field.name}"  # It must not hide one of the envelope.
+            described.append((attribute, form.hint, details))
+            self._fields.append((field.name, attribute, form))
         self.structure: Any = msgspec.defstruct(
             kind.__name__,
             described,
@@ -60,14 +66,18 @@ class Format:
 
     def to_wire(self, message: object, head: Mapping[str, Any]) -> Any:
         """Convert *message* to a structure with the envelope's fields *head*."""
-        forms = self._forms.items()
-        own = {f"own_{name}": form.to_wire(getattr(message, name)) for name, form in forms}
+        own = {}
+        for name, attribute, form in self._fields:
+            value = getattr(message, name)
+            own[attribute] = value if form.to_wire is _same else form.to_wire(value)
         return self.structure(**head, **own)
 
     def from_wire(self, datagram: wire.Datagram) -> ChainMessage:
         """Convert *datagram* back to a message."""
-        forms = self._forms.items()
-        own = {name: form.from_wire(getattr(datagram, f"own_{name}")) for name, form in forms}
+        own = {}
+        for name, attribute, form in self._fields:
+            value = getattr(datagram, attribute)
+            own[name] = value if form.from_wire is _same else form.from_wire(value)
         try:
             return self._kind(**own)
         except (AssertionError, ValueError) as error:  # The class checks its own fields.
@@ -90,6 +100,8 @@ def _form_of(hint: Any) -> _Form:
     if hint in _FORMS:
         return _FORMS[hint]
     inner = _form_of(without_none(hint))
+    if inner == _Form(inner.hint):
+        return _Form(inner.hint | None)
     return _Form(
         inner.hint | None,
         lambda value: None if value is None else inner.to_wire(value),
@@ -101,13 +113,16 @@ def _tuple_of(items: tuple[Any, ...]) -> _Form:
     if items[-1] is Ellipsis:
         hint, to_wire, from_wire = _form_of(items[0])
         return _Form(
-            tuple[hint, ...],  # type: ignore[valid-type]
+            GenericAlias(tuple, (hint, ...)),
             lambda values: tuple(map(to_wire, values)),
             lambda values: tuple(map(from_wire, values)),
         )
     forms = [_form_of(item) for item in items]
+    whole: Any = GenericAlias(tuple, tuple(form.hint for form in forms))
+    if all(form == _Form(form.hint) for form in forms):
+        return _Form(whole)
     return _Form(
-        tuple[tuple(form.hint for form in forms)],  # type: ignore[misc]
+        whole,
         lambda values: tuple(form.to_wire(one) for form, one in zip(forms, values, strict=True)),
         lambda values: tuple(form.from_wire(one) for form, one in zip(forms, values, strict=True)),
     )

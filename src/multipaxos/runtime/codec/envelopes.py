@@ -1,9 +1,8 @@
 """Converts envelopes and messages between JSON and the protocol's dataclasses."""
 
-from collections.abc import Mapping
 from functools import cache, lru_cache, reduce
 from operator import or_
-from typing import Any, assert_never, get_args
+from typing import Any, get_args
 
 import msgspec
 from msgspec import Raw
@@ -36,7 +35,12 @@ from multipaxos.runtime.codec.parts import (
 
 RELEASE_DIGITS_MAX = 4
 
-_HANDWRITTEN = {structure.__name__: structure for structure in get_args(wire.Handwritten)}
+_HANDWRITTEN = {
+    kind: structure
+    for structure in get_args(wire.Handwritten)
+    for kind in messages.SHARED
+    if kind.__name__ == structure.__name__
+}
 
 
 class UnknownMessageError(MalformedDatagramError):
@@ -51,19 +55,18 @@ _typed = msgspec.json.Decoder(_Typed)
 
 
 @cache
-def _built_in() -> Mapping[str, type]:
+def _built_in() -> frozenset[type]:
     # Imported late, because commands that only check values should not load all strategies.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
-    return MESSAGES
+    return frozenset(MESSAGES.values())
 
 
 @lru_cache
 def _decoder(own: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
     """Return the decoder for the built-in messages and the *own* ones."""
     structures = (
-        _HANDWRITTEN.get(kind.__name__) or format_of(kind).structure
-        for kind in (*_built_in().values(), *own)
+        _HANDWRITTEN.get(kind) or format_of(kind).structure for kind in (*_built_in(), *own)
     )
     return msgspec.json.Decoder(reduce(or_, structures))
 
@@ -86,12 +89,10 @@ def encode_envelope(envelope: Envelope) -> bytes:
         "decided": envelope.decided_by,
     }
     message = envelope.message
-    if isinstance(message, paxos.Message):
-        return encode(_paxos_to_wire(message, head), _decoder(()))
-    if isinstance(message, messages.Answered | messages.WhereAreYou | messages.IAmAt):
-        return encode(_chain_to_wire(message, head), _decoder(()))
     kind: type = type(message)
-    if _built_in().get(kind.__name__) is not kind and (fault := fault_in_message(message)):
+    if kind in _HANDWRITTEN:
+        return encode(_to_wire(message, head), _decoder(()))
+    if kind not in _built_in() and (fault := fault_in_message(message)):
         raise MalformedDatagramError(fault)
     derived = format_of(kind)
     return encode(derived.to_wire(message, head), derived.decoder)
@@ -125,11 +126,13 @@ def _check_known(text: bytes, own: tuple[type, ...]) -> None:
         name = decode(text, _typed).type
     except MalformedDatagramError:
         return
-    if name not in map(messages.snake_name, (*_built_in().values(), *own)):
+    if name not in map(messages.snake_name, (*_built_in(), *own)):
         raise UnknownMessageError(f"no strategy of this server takes a message of type {name}")
 
 
-def _paxos_to_wire(message: paxos.Message, head: dict[str, Any]) -> wire.Datagram:
+def _to_wire(  # noqa: PLR0911 - one case per message
+    message: Any, head: dict[str, Any]
+) -> wire.Datagram:
     match message:
         case paxos.Prepare():
             return wire.Prepare(**head, proposal=message.proposal_id)
@@ -159,14 +162,6 @@ def _paxos_to_wire(message: paxos.Message, head: dict[str, Any]) -> wire.Datagra
                 proposal=message.proposal_id,
                 promised=proposal_or_none_to_wire(message.promised_id),
             )
-        case _:
-            assert_never(message)
-
-
-def _chain_to_wire(
-    message: messages.Answered | messages.WhereAreYou | messages.IAmAt, head: dict[str, Any]
-) -> wire.Datagram:
-    match message:
         case messages.Answered():
             return wire.Answered(
                 **head,
@@ -177,7 +172,8 @@ def _chain_to_wire(
             )
         case messages.WhereAreYou():
             return wire.WhereAreYou(**head, birth=_with_release(message.birth, message.release))
-        case messages.IAmAt(heard=heard):
+        case _:
+            heard = message.heard
             return wire.IAmAt(
                 **head,
                 asked_in=_with_release(message.asked_in, message.release, is_answer=True),
@@ -191,13 +187,14 @@ def _chain_to_wire(
                 clock=message.clock,
                 voters=message.voters,
             )
-        case _:
-            assert_never(message)
 
 
 def _message_from_wire(  # noqa: PLR0911 - one case per message
     datagram: Any,
 ) -> paxos.Message | messages.ChainMessage:
+    derived: Format | None = datagram.format
+    if derived is not None:
+        return derived.from_wire(datagram)
     match datagram:
         case wire.Prepare():
             return paxos.Prepare(proposal_id=ProposalID(*datagram.proposal))
@@ -236,7 +233,8 @@ def _message_from_wire(  # noqa: PLR0911 - one case per message
         case wire.WhereAreYou():
             birth, release = _without_release(datagram.birth)
             return messages.WhereAreYou(birth=birth, release=release)
-        case wire.IAmAt(heard=heard):
+        case _:
+            heard = datagram.heard
             asked_in, release = _without_release(datagram.asked_in, is_answer=True)
             return messages.IAmAt(
                 asked_in=asked_in,
@@ -251,9 +249,6 @@ def _message_from_wire(  # noqa: PLR0911 - one case per message
                 clock=datagram.clock,
                 voters=datagram.voters,
             )
-        case _:
-            derived: Format = datagram.format
-            return derived.from_wire(datagram)
 
 
 # A server of release 0 refuses unknown fields, but echoes a birth unchanged. So the release is

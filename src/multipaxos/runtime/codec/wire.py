@@ -6,7 +6,7 @@ fields mean. Every name has a character set and a length limit, and every number
 else, including unknown fields, is refused.
 """
 
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, ClassVar, TypeAlias
 
 from msgspec import Meta, Raw, Struct
 
@@ -177,6 +177,9 @@ class Datagram(
     sender: Uid
     receiver: Uid
     decided: Proposal | None = None
+
+    format: ClassVar[Any] = None
+    """What converts a derived structure; None for those in this file."""
 
 
 class Prepare(Datagram, tag="prepare", kw_only=True):

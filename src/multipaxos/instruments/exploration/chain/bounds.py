@@ -13,7 +13,7 @@ from multipaxos.chain.links import RequestID
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.exploration.chain.clock import LEASE_TIMERS
 from multipaxos.instruments.exploration.roles.bounds import BoundsError
-from multipaxos.instruments.simulation.commands import AnyCommands, NoCommandError
+from multipaxos.instruments.simulation.workloads.commands import AnyCommands, NoCommandError
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
