@@ -139,7 +139,7 @@ SPOILT: dict[str, tuple[Callable[[str], str], str]] = {
     "other version": (other_version, "version 99"),
     "no header": (lambda text: text.partition("\n")[2], "a trace begins with"),
     "unknown kind": (lambda text: text.replace('"sent"', '"shouted"'), "not a kind of event"),
-    "no message": (lambda text: text.replace('"Prepare"', '"Suggest"'), "not a message"),
+    "no message": (lambda text: text.replace('"Prepare"', "7"), "not a message"),
 }
 
 

@@ -134,7 +134,7 @@ def test_the_status_tells_the_same_alarms_by_the_same_thresholds() -> None:
     rules = {alarm["alert"]: alarm["expr"] for alarm in alarms()}
     source = "".join(
         (ROOT / f"src/multipaxos/{name}/alarms.py").read_text("utf-8")
-        for name in ("runtime", "cli")
+        for name in ("runtime/node", "cli")
     )
 
     assert set(re.findall(r'"(Multipaxos\w+)"', source)) == rules.keys()

@@ -148,4 +148,4 @@ def test_a_file_keeps_its_format_until_the_chain_knows_its_members(directory: Pa
     again = storage_of(directory, "A")
     again.load()
     again.close()
-    assert (before, again.identity.format) == (3, 4)
+    assert (before, again.identity.format) == (3, 5)  # The chain has a quota, too.

@@ -70,7 +70,7 @@ def test_what_has_no_good_seal_is_refused_before_it_is_read(
     message: bytes, refusal: Refusal, sentence: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Foreign, cut, lengthened, or meant for others: it is counted and told, and that is all."""
-    monkeypatch.setattr("multipaxos.runtime.peers.messenger.decode_envelope", None)
+    monkeypatch.setattr("multipaxos.runtime.codec.envelopes.decode_envelope", None)
 
     server = arrive(message, NEW)
 

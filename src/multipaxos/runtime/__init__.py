@@ -1,6 +1,5 @@
 """
-Runs the protocol on a real machine: sockets, disk, clock and configuration.
+Runs the protocol on a real machine. ARCHITECTURE.md draws the layers of this package.
 
-Read it in this order: ports, driver; options, building, server, process; config, clock, storage;
-codec, messenger; majority, change_log, client_port; observing, report, monitoring.
+Read ``ports`` and ``driver`` first, then ``node.node`` and ``server``. ``process`` is the program.
 """

@@ -1,6 +1,6 @@
 """
 The messenger of a real server: UDP for messages that fit a datagram, TCP for the rest (or for all).
 
-Reading order: peers resolves addresses; peer_messenger validates incoming messages and sends
-datagrams; frames, stream_port, sending_connection and stream_sender handle TCP.
+Reading order: ``messenger`` validates incoming messages and sends datagrams; ``address_book`` and
+``resolver`` find the peers; ``frames`` and the ``stream_`` modules handle TCP; ``seals`` encrypts.
 """

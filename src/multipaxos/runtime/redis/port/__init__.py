@@ -1,6 +1,6 @@
 """
 The TCP port for clients, which speaks the Redis protocol.
 
-Reading order: request_reader parses bytes; commands and its tables turn a request into an action;
-connection performs the action; port owns the connections.
+Reading order: ``connection`` decides when to serve the next request, ``dispatch`` serves it, and
+``proposals`` takes it to the node. ``port`` owns the connections, which share a ``context``.
 """
