@@ -33,7 +33,9 @@ def test_a_percentile_is_the_nearest_rank(times: list[int], percent: float) -> N
 
 
 @given(TIMES, TIMES)
-def test_merged_histograms_are_one_of_all_times(first: list[int], second: list[int]) -> None:
+def test_merged_histograms_equal_one_built_from_all_samples(
+    first: list[int], second: list[int]
+) -> None:
     """It does not matter which load process measured a time."""
     merged = histogram_of(first)
 
@@ -52,7 +54,7 @@ def test_a_bucket_holds_what_is_put_into_it(time: int) -> None:
     assert bucket_of(longest + 1) == bucket_of(time) + 1 or bucket_of(longest + 1) & 255 == 128
 
 
-def test_answers_that_came_together_count_each() -> None:
+def test_each_answer_of_a_batch_is_counted() -> None:
     """A pipeline of 16 that is answered at once is 16 answers."""
     histogram = Histogram()
 
@@ -64,6 +66,6 @@ def test_answers_that_came_together_count_each() -> None:
     assert histogram.longest == 5_000
 
 
-def test_nothing_has_no_percentile() -> None:
+def test_an_empty_histogram_has_no_percentile() -> None:
     """Where nothing was answered, no latency is made up."""
     assert Histogram().percentile(50) is None

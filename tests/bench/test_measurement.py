@@ -11,7 +11,7 @@ from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
 from multipaxos.instruments.bench.runner import parts_of
 
 
-def test_what_several_processes_saw_is_added() -> None:
+def test_the_results_of_several_processes_are_summed() -> None:
     """Answers of the same tenth of a second belong together."""
     first = result_of(histogram_of(1), histogram_of(1, 1), writes=3, errors={"busy": 1})
     second = result_of(histogram_of(9), histogram_of(1), writes=1, reads=2, errors={"busy": 2})
@@ -27,7 +27,7 @@ def test_what_several_processes_saw_is_added() -> None:
     assert found.errors == {"busy": 3}
 
 
-def test_servers_are_told_with_their_shares() -> None:
+def test_each_servers_resource_use_is_reported() -> None:
     """A tenth of a second of processor in two tenths is half a processor."""
     found = measurement()
 
@@ -39,7 +39,7 @@ def test_servers_are_told_with_their_shares() -> None:
     assert found.cpu_seconds_per_request == pytest.approx(0.05)
 
 
-def test_what_writes_took_is_told_for_each() -> None:
+def test_costs_are_reported_per_write() -> None:
     """Saves and messages of all servers; a link is counted by each of them."""
     counts = Counts(answers=12, saves=24, messages=48, links=9)
     result = result_of(histogram_of(1), writes=12)
@@ -54,7 +54,9 @@ def test_what_writes_took_is_told_for_each() -> None:
     "counted, unknown, is_fault",
     [(10, 0, False), (9, 0, True), (11, 0, True), (11, 1, False), (12, 1, True), (9, 1, True)],
 )
-def test_answers_must_be_counted_by_both(counted: int, unknown: int, *, is_fault: bool) -> None:
+def test_clients_and_servers_must_agree_on_the_answer_count(
+    counted: int, unknown: int, *, is_fault: bool
+) -> None:
     """Servers may have counted what broke on its way, and nothing else; no fault is hidden."""
     result = result_of(histogram_of(1), writes=7, reads=3, unknown=unknown)
     observed = replace(observation(), counts=Counts(answers=counted))
@@ -66,7 +68,7 @@ def test_answers_must_be_counted_by_both(counted: int, unknown: int, *, is_fault
     assert (sentence in found.faults) == is_fault
 
 
-def test_nothing_is_made_up_where_nobody_counts() -> None:
+def test_costs_are_unknown_without_metrics() -> None:
     """Servers of others have no metrics and no processes here; who only reads writes nothing."""
     unseen = replace(observation(), before={}, after={})
     result = result_of(histogram_of(), reads=1)

@@ -47,7 +47,7 @@ def test_the_table_says_what_clients_saw() -> None:
     assert row["errors"] == "0"
 
 
-def test_the_table_says_what_servers_took() -> None:
+def test_the_table_shows_the_servers_resource_use() -> None:
     """The master comes first; what is not known is a dash."""
     [row] = server_rows([measurement(servers=5)])
     found = dict(zip(SERVER_COLUMNS, row, strict=True))

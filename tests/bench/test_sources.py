@@ -57,7 +57,7 @@ def test_all_counts_are_read() -> None:
     assert counts + counts - counts == counts
 
 
-def test_the_use_of_a_process_is_read(tmp_path: Path) -> None:
+def test_the_resource_use_of_a_process_is_read(tmp_path: Path) -> None:
     """Whatever its name is."""
     own = tmp_path / "7"
     own.mkdir()

@@ -48,7 +48,7 @@ def test_the_longest_time_without_an_answer_is_found() -> None:
         assert result.gap_began_seconds == pytest.approx(began)
 
 
-def test_so_many_kinds_of_errors_are_told_apart() -> None:
+def test_the_number_of_error_kinds_is_bounded() -> None:
     """A server that makes up a new sentence each time does not fill the memory."""
     tally = Tally()
 

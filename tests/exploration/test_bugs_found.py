@@ -31,7 +31,7 @@ OF_CHAINS = [
 
 
 @pytest.mark.parametrize("bug, disaster", OF_ROLES)
-def test_the_shortest_disaster_of_the_roles(bug: Bug, disaster: Disaster) -> None:
+def test_the_shortest_counterexample_of_a_role_bug_is_found(bug: Bug, disaster: Disaster) -> None:
     """Steps and states are those that are told."""
     found = disaster_of(bug.name)
     assert found.violation is not None
@@ -51,7 +51,7 @@ def test_the_shortest_disaster_of_the_roles(bug: Bug, disaster: Disaster) -> Non
 
 
 @pytest.mark.parametrize("bounds", [{"servers": 4}, {"servers": 5}, {"rounds": 2}], ids=str)
-def test_the_right_roles_pass_where_others_fail(bounds: dict[str, int]) -> None:
+def test_the_correct_roles_pass_within_each_bugs_bounds(bounds: dict[str, int]) -> None:
     """The other bounds in which a bug is found are searched completely: test_roles.py."""
     found = explore(RolesModel(RoleBounds(crashes=0, **bounds)), states_max=10_000)
 
@@ -59,7 +59,7 @@ def test_the_right_roles_pass_where_others_fail(bounds: dict[str, int]) -> None:
 
 
 @pytest.mark.parametrize("bug, disaster", OF_CHAINS)
-def test_the_shortest_disaster_of_a_chain(bug: Bug, disaster: Disaster) -> None:
+def test_the_shortest_counterexample_of_a_chain_bug_is_found(bug: Bug, disaster: Disaster) -> None:
     """Steps and states are those that are told; the right servers pass through many states."""
     found = disaster_of(bug.name)
 
@@ -73,7 +73,7 @@ def test_the_shortest_disaster_of_a_chain(bug: Bug, disaster: Disaster) -> None:
 
 
 @pytest.mark.parametrize("bug", [bug.name for bug in BUGS.values() if "sessions" in bug.bounds])
-def test_a_disaster_of_sessions_is_told_to_its_end(bug: str) -> None:
+def test_a_session_counterexample_is_replayed_to_its_end(bug: str) -> None:
     """The trace includes the wrong link, even if choosing it is what breaks the invariant."""
     found = disaster_of(bug)
 

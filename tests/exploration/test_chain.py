@@ -88,7 +88,9 @@ def test_two_links_with_a_master_are_safe(explored: Explored) -> None:
         ),
     ],
 )
-def test_the_right_chain_is_safe(bounds: Bounds, states: int, transitions: int, depth: int) -> None:
+def test_the_correct_chain_is_safe(
+    bounds: Bounds, states: int, transitions: int, depth: int
+) -> None:
     """Every order of events is explored, nothing breaks, and what should happen does."""
     found = explore(chain(**bounds))
 
@@ -181,7 +183,7 @@ def test_an_added_strategy_is_safe(
         pytest.param({"links": 2, "crashes": 1, "writes": 1, "firings": 0}, id="with a restart"),
     ],
 )
-def test_links_that_are_told_are_safe(bounds: Bounds) -> None:
+def test_links_learned_from_a_peer_are_safe(bounds: Bounds) -> None:
     """Also where servers tell each other links, and keep what comes early, nothing breaks."""
     limits = {"master": False, **bounds}
     strategies = strategy_names(master=bool(limits["master"]), without=("comparison", "vouching"))
@@ -194,7 +196,9 @@ def test_links_that_are_told_are_safe(bounds: Bounds) -> None:
 
 
 @pytest.mark.parametrize("promise_size, accept_size", [(2, 1), (1, 2)])
-def test_flexible_quorums_are_judged_as_they_are(promise_size: int, accept_size: int) -> None:
+def test_flexible_quorums_are_checked_with_their_own_sizes(
+    promise_size: int, accept_size: int
+) -> None:
     """Where one of two decides, nobody is told that its choice was none."""
     names = strategy_names(master=False, without=NEEDLESS_IN_EXPLORATION)
     flexible = with_quorums(compose(names), promise_size=promise_size, accept_size=accept_size)
@@ -224,7 +228,7 @@ def test_a_chain_that_forgets_clients_is_safe() -> None:
     assert (found.states, found.transitions, found.depth) == (1_675, 5_745, 15)
 
 
-def test_a_forgotten_request_that_is_done_again_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reapplying_a_forgotten_request_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The default bounds are wide enough for a client to be forgotten, and to ask again."""
     monkeypatch.setattr(ledger, "FORGOTTEN", None)
 
@@ -264,7 +268,9 @@ class RespectsFromTheBid(BaseReplicatedValue):
 
 
 @pytest.mark.parametrize("mixin", [RespectsTooShort, RespectsFromTheBid])
-def test_respect_for_a_lease_is_not_taken_for_granted(mixin: type[BaseReplicatedValue]) -> None:
+def test_the_model_does_not_assume_that_leases_are_respected(
+    mixin: type[BaseReplicatedValue],
+) -> None:
     """It ends too early if it is too short, or begins before its holder counts."""
     found = explore(part("a rival of the master, and a write", mixin))
 
@@ -272,7 +278,7 @@ def test_respect_for_a_lease_is_not_taken_for_granted(mixin: type[BaseReplicated
     assert found.violation.name == "I10 OneReader"
 
 
-def test_of_two_that_set_what_is_not_there_one_does() -> None:
+def test_only_one_of_two_conditional_writes_succeeds() -> None:
     """Whatever happens, whoever asks again, and whoever comes first."""
     model = chain(master=0, swaps=2, retries=1)
     assert explore(model).violation is None
@@ -285,7 +291,7 @@ def test_of_two_that_set_what_is_not_there_one_does() -> None:
     assert ended == {(), (True,), (True, False), (False, True)}
 
 
-def test_states_share_nothing_that_changes(explored: Explored) -> None:
+def test_states_share_nothing_mutable(explored: Explored) -> None:
     """After thousands of events on copies, each process still is what it was when it was met."""
     for server in explored.model.servers:
         keys = [process.key() for process in server.processes]
@@ -294,7 +300,7 @@ def test_states_share_nothing_that_changes(explored: Explored) -> None:
         assert keys == list(server.process_numbers)
 
 
-def test_a_copy_is_equal_and_apart(explored: Explored) -> None:
+def test_a_copy_is_equal_but_independent(explored: Explored) -> None:
     """What happens to a copy does not happen to the original."""
     process = explored.model.servers[0].processes[0]
     before = WHOLE.of(process.replica)
@@ -314,7 +320,7 @@ class Dated:
     day: date
 
 
-def test_what_can_be_compared_may_be_part_of_a_message() -> None:
+def test_a_message_may_hold_any_comparable_value() -> None:
     """Own strategies may send more than the kinds that servers keep."""
     contents = Contents()
 
@@ -361,7 +367,7 @@ def greeting(model: ChainModel, stage: EventPlayer, peer: str) -> Envelope:
     )
 
 
-def test_what_is_left_out_makes_no_difference(explored: Explored) -> None:
+def test_the_reductions_do_not_change_the_result(explored: Explored) -> None:
     """Old votes, further greetings and their timers change nothing: at most, help is sent."""
     tried = 0
     keys = [list(server.process_numbers) for server in explored.model.servers]
@@ -393,7 +399,7 @@ def crashes_in_mid_event(model: ChainModel) -> Iterator[tuple[Process, Restart]]
                 yield server.processes[local.process], outcome.event
 
 
-def test_a_crash_comes_in_the_midst_of_an_event_that_something_leaves_early() -> None:
+def test_a_crash_may_come_between_an_early_send_and_its_save() -> None:
     """What need not wait for the save was sent by the life that ends; its disk knows nothing."""
     model = chain(writes=0, crashes=1, firings=1, elected=1)
     found = explore(model)
@@ -415,7 +421,7 @@ def test_a_crash_comes_in_the_midst_of_an_event_that_something_leaves_early() ->
         assert left == saving.early
 
 
-def test_bounds_that_cannot_be_are_refused() -> None:
+def test_impossible_bounds_are_refused() -> None:
     """A sentence says which bound, and what it may be."""
     with pytest.raises(BoundsError, match="servers must be from 1 to 5 here, not 6"):
         ChainBounds(servers=6)

@@ -57,7 +57,7 @@ def master_is_removed(**bounds: int) -> ChainModel:
         pytest.param({"crashes": 1}, (1_714, 5_889, 15), id="with a crash in any step"),
     ],
 )
-def test_a_master_that_is_removed_harms_nobody(
+def test_removing_the_master_is_safe(
     bounds: dict[str, int], counts: tuple[int, int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It gives up its lease before it proposes its removal, or two servers would hold one."""
@@ -103,7 +103,7 @@ def test_three_servers_agree_on_the_removal_of_their_master(
 @pytest.mark.parametrize(
     "name", ["memory-not-waited-out", "change-counts-early", "votes-before-named"]
 )
-def test_a_story_tells_who_forgets_and_who_is_no_member(name: str) -> None:
+def test_a_replay_shows_lost_disks_and_non_members(name: str) -> None:
     """The path is played again as a trace, for a diagram and the lab."""
     events = case_of(name).tell(disaster_of(name))
 

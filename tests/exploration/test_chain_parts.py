@@ -7,7 +7,13 @@ from multipaxos.chain.effects import Answer, Timer
 from multipaxos.chain.links import Chosen
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.case import chain_case
-from multipaxos.instruments.exploration.chain.clock import Clocks, Turn, Turned, sand_of, turn_of
+from multipaxos.instruments.exploration.chain.clock import (
+    Clocks,
+    TimerAction,
+    TimerChange,
+    change_of,
+    timer_bit,
+)
 from multipaxos.instruments.exploration.chain.history import (
     History,
     check_calls,
@@ -20,52 +26,52 @@ LEFT = Timer.LEASE_LEFT
 FOREIGN = Timer.FOREIGN_LEASE
 
 
-def test_respect_outlives_the_hourglasses_turned_before() -> None:
-    """When respect ends, the sand of each hourglass that ran when it began has run out."""
+def test_respect_outlasts_lease_timers_started_earlier() -> None:
+    """When respect ends, every lease timer that was running when it began has run out."""
     clocks = Clocks(2, rate_error=0.01)
-    turned = clocks.after(0, clocks.move(0, [Turned(LEFT, Turn.SET, 0.98)]))
-    respected = clocks.after(turned, clocks.move(1, [Turned(FOREIGN, Turn.SET, 1.0)]))
+    change = clocks.after(0, clocks.move(0, [TimerChange(LEFT, TimerAction.SET, 0.98)]))
+    respected = clocks.after(change, clocks.move(1, [TimerChange(FOREIGN, TimerAction.SET, 1.0)]))
 
-    ended = clocks.after(respected, clocks.move(1, [Turned(FOREIGN, Turn.FIRED)]))
+    ended = clocks.after(respected, clocks.move(1, [TimerChange(FOREIGN, TimerAction.FIRED)]))
 
-    assert clocks.sand[respected] == sand_of(0, LEFT)
-    assert clocks.sand[ended] == 0
+    assert clocks.running[respected] == timer_bit(0, LEFT)
+    assert clocks.running[ended] == 0
 
 
-def test_respect_may_end_before_hourglasses_turned_after() -> None:
-    """An hourglass that is turned later, or anew, is outlived by nobody's earlier respect."""
+def test_respect_may_end_before_lease_timers_started_later() -> None:
+    """An lease timer that is turned later, or anew, is outlived by nobody's earlier respect."""
     clocks = Clocks(2, rate_error=0.01)
-    turned = clocks.after(0, clocks.move(0, [Turned(LEFT, Turn.SET, 0.98)]))
-    respected = clocks.after(turned, clocks.move(1, [Turned(FOREIGN, Turn.SET, 1.0)]))
-    again = clocks.after(respected, clocks.move(0, [Turned(LEFT, Turn.SET, 0.98)]))
+    change = clocks.after(0, clocks.move(0, [TimerChange(LEFT, TimerAction.SET, 0.98)]))
+    respected = clocks.after(change, clocks.move(1, [TimerChange(FOREIGN, TimerAction.SET, 1.0)]))
+    again = clocks.after(respected, clocks.move(0, [TimerChange(LEFT, TimerAction.SET, 0.98)]))
 
-    ended = clocks.after(again, clocks.move(1, [Turned(FOREIGN, Turn.FIRED)]))
+    ended = clocks.after(again, clocks.move(1, [TimerChange(FOREIGN, TimerAction.FIRED)]))
 
-    assert clocks.sand[ended] == sand_of(0, LEFT)
+    assert clocks.running[ended] == timer_bit(0, LEFT)
 
 
-@pytest.mark.parametrize("held_seconds, left", [(0.98, 0), (0.99, sand_of(0, LEFT)), (1.0, 1)])
+@pytest.mark.parametrize("held_seconds, left", [(0.98, 0), (0.99, timer_bit(0, LEFT)), (1.0, 1)])
 def test_respect_that_is_too_short_is_outlived(held_seconds: float, left: int) -> None:
-    """A clock that is slow by the most lets an hourglass run longer than a fast one's second."""
+    """A clock that is slow by the most lets a lease timer run longer than a fast one's second."""
     clocks = Clocks(2, rate_error=0.01)
-    turned = clocks.after(0, clocks.move(0, [Turned(LEFT, Turn.SET, held_seconds)]))
-    respected = clocks.after(turned, clocks.move(1, [Turned(FOREIGN, Turn.SET, 1.0)]))
+    change = clocks.after(0, clocks.move(0, [TimerChange(LEFT, TimerAction.SET, held_seconds)]))
+    respected = clocks.after(change, clocks.move(1, [TimerChange(FOREIGN, TimerAction.SET, 1.0)]))
 
-    ended = clocks.after(respected, clocks.move(1, [Turned(FOREIGN, Turn.FIRED)]))
+    ended = clocks.after(respected, clocks.move(1, [TimerChange(FOREIGN, TimerAction.FIRED)]))
 
-    assert clocks.sand[ended] == left
+    assert clocks.running[ended] == left
 
 
-def test_respect_that_is_cancelled_tells_nothing_of_time() -> None:
+def test_cancelled_respect_ends_no_lease_timer() -> None:
     """Only a timer that fires has waited."""
     clocks = Clocks(2, rate_error=0.01)
-    turned = clocks.after(0, clocks.move(0, [Turned(LEFT, Turn.SET, 0.98)]))
-    respected = clocks.after(turned, clocks.move(1, [Turned(FOREIGN, Turn.SET, 1.0)]))
+    change = clocks.after(0, clocks.move(0, [TimerChange(LEFT, TimerAction.SET, 0.98)]))
+    respected = clocks.after(change, clocks.move(1, [TimerChange(FOREIGN, TimerAction.SET, 1.0)]))
 
-    ended = clocks.after(respected, clocks.move(1, [turn_of(FOREIGN, None)]))
+    ended = clocks.after(respected, clocks.move(1, [change_of(FOREIGN, None)]))
 
-    assert clocks.sand[ended] == sand_of(0, LEFT)
-    assert turn_of(LEFT, 1.0) == Turned(LEFT, Turn.SET, 1.0)
+    assert clocks.running[ended] == timer_bit(0, LEFT)
+    assert change_of(LEFT, 1.0) == TimerChange(LEFT, TimerAction.SET, 1.0)
 
 
 def test_a_read_that_follows_a_write_must_see_it() -> None:
@@ -87,7 +93,7 @@ def test_a_read_that_follows_a_write_must_see_it() -> None:
     assert first.returned_at < second.called_at
 
 
-def test_a_client_asks_again_elsewhere_only() -> None:
+def test_a_client_retries_only_at_another_server() -> None:
     """A request goes to its first server, and then, while retries last, to another."""
     bounds = ChainBounds(writes=1, retries=1)
     past = History(calls=not_called(bounds))
@@ -103,7 +109,7 @@ def test_a_client_asks_again_elsewhere_only() -> None:
     assert again.retries == 1
 
 
-def test_a_disaster_is_told_as_a_trace() -> None:
+def test_a_counterexample_is_replayed_as_a_trace() -> None:
     """The trace of a path keeps to the schema; the two leases overlap in it."""
     case, found = case_of("lease-from-learning"), disaster_of("lease-from-learning")
 
@@ -120,7 +126,7 @@ def test_a_disaster_is_told_as_a_trace() -> None:
     assert case.on_the_way(found) == ()
 
 
-def test_a_story_begins_with_the_election() -> None:
+def test_a_replay_begins_with_the_election() -> None:
     """Where a master is elected before the run, the trace tells how."""
     case, found = case_of("read-past-a-link"), disaster_of("read-past-a-link")
 

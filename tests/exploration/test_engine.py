@@ -101,7 +101,7 @@ def test_the_path_to_a_violation_is_a_shortest_one(jobs: int) -> None:
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_a_state_from_which_nothing_leads_on_is_judged(jobs: int) -> None:
+def test_a_dead_end_is_checked(jobs: int) -> None:
     """The last field of the grid is the only one where a walk must end."""
     found = explore(Grid(side=3, trap=True), jobs=jobs)
 
@@ -111,7 +111,7 @@ def test_a_state_from_which_nothing_leads_on_is_judged(jobs: int) -> None:
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_the_first_state_may_be_wrong(jobs: int) -> None:
+def test_the_initial_state_is_checked(jobs: int) -> None:
     """Then the path has no step."""
     found = explore(Grid(forbidden=0), jobs=jobs)
 
@@ -121,7 +121,7 @@ def test_the_first_state_may_be_wrong(jobs: int) -> None:
 
 
 @pytest.mark.parametrize("jobs", [1, 2])
-def test_what_never_happened_is_named(jobs: int) -> None:
+def test_unreached_sometimes_properties_are_listed(jobs: int) -> None:
     """A search that finds nothing wrong proves little if nothing interesting happened in it."""
     assert explore(Grid(), jobs=jobs).missing == ("beyond",)
 
@@ -145,7 +145,7 @@ def test_an_interruption_returns_what_was_covered() -> None:
     assert found.states == 8
 
 
-def test_progress_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """A long search tells how far it is, with numbers that only grow."""
     told: list[Progress] = []
     monkeypatch.setattr(engine, "PROGRESS_SECONDS", 0)
@@ -174,7 +174,7 @@ class Deadly(Grid):
         return None
 
 
-def test_a_process_that_dies_is_told_of_in_a_sentence() -> None:
+def test_a_dead_worker_gives_a_clear_error() -> None:
     """The operating system may kill one for want of memory: the others do not wait for ever."""
     with pytest.raises(WorkerLostError, match=r"a process of the search ended after [0-9]+ states"):
         explore(Deadly(), jobs=2)

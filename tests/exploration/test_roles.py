@@ -71,7 +71,7 @@ def test_no_order_of_events_breaks_the_roles(
     assert found.bytes_per_state < 300
 
 
-def test_several_processes_count_the_same() -> None:
+def test_parallel_search_gives_the_same_counts() -> None:
     """Two processes that number local states and messages on their own agree on every count."""
     bounds = RoleBounds(proposers=1, rounds=2)
 
@@ -82,7 +82,7 @@ def test_several_processes_count_the_same() -> None:
     assert found.missing == ()
 
 
-def test_several_processes_find_a_disaster_as_short() -> None:
+def test_parallel_search_finds_an_equally_short_counterexample() -> None:
     """The path that two processes find together is as short, and leads where it says."""
     bug = BUGS["forgotten-promise"]
 
@@ -104,7 +104,7 @@ def test_flexible_quorums_that_meet_are_safe() -> None:
 # -- the broken ones -------------------------------------------------------------------------------
 
 
-def test_the_control_skips_phase_one_at_a_number_that_has_one_owner() -> None:
+def test_skipping_phase_one_is_safe_if_the_number_has_one_owner() -> None:
     """One proposer alone may skip phase 1 once: nothing can have been accepted below it."""
     bug = BUGS["no-phase-one"]
     bounds = RoleBounds(proposers=1, crashes=0)
@@ -168,7 +168,7 @@ def test_learners_in_place_never_break_the_roles_of_three_servers() -> None:
 # -- states of their own ---------------------------------------------------------------------------
 
 
-def test_a_copy_shares_nothing_that_changes() -> None:
+def test_a_copy_shares_nothing_mutable() -> None:
     """Two explored states that shared a set would hide what happens in either of them."""
     original = PaxosInstance("A", Quorums.majority("ABC"), AcceptorState())
     before = frozen(original)
@@ -191,7 +191,7 @@ def test_a_copy_shares_nothing_that_changes() -> None:
         ({"crashes": 16}, "crashes must be from 0 to 15 here, not 16"),
     ],
 )
-def test_impossible_bounds_are_refused_with_a_sentence(
+def test_impossible_bounds_are_refused_with_a_clear_error(
     bounds: dict[str, int], sentence: str
 ) -> None:
     """Nothing is explored that makes no sense."""

@@ -295,7 +295,7 @@ def test_a_message_that_reveals_what_is_not_saved_is_a_violation() -> None:
             Watch().checks["B"].sent(letter("B", message, instance=instance))
 
 
-def test_a_state_that_is_not_what_the_links_amount_to_is_a_violation() -> None:
+def test_a_state_that_does_not_follow_from_the_links_is_a_violation() -> None:
     """I9: the link was skipped, or applied in another place."""
     watch = Watch()
     watch.save("A", accepted(TWO_A, X))
@@ -322,7 +322,7 @@ def test_another_link_than_the_chosen_one_is_a_violation() -> None:
         watch.save("C", AcceptorState(), instance=0)
 
 
-def test_two_believers_are_a_violation() -> None:
+def test_two_lease_holders_are_a_violation() -> None:
     """I10: one is none, and one whose lease has ended since it was looked at is none."""
     leases = Watch().invariants.leases
     believing = {"A": True, "C": True}
@@ -650,7 +650,7 @@ def test_a_request_that_is_applied_again_after_it_was_forgotten_is_a_violation()
         close(watch, 5, anew)
 
 
-def test_of_a_large_state_only_what_differs_is_told() -> None:
+def test_only_the_differing_keys_of_a_large_state_are_shown() -> None:
     """I9, for a dictionary: the other keys would hide it."""
     watch = dictionary_with(("MSET", "a", "1", "b", "2", "c", "3"), ("INCR", "b"))
     wrong = Dictionary().apply(Dictionary().initial(), ("MSET", "a", "1", "b", "2", "c", "3"))[0]

@@ -77,9 +77,7 @@ def flexible() -> list[TraceEvent]:
     return list(cluster.trace.events)
 
 
-def test_quorums_are_those_that_the_trace_tells_of(
-    tmp_path: Path, flexible: list[TraceEvent]
-) -> None:
+def test_quorums_come_from_the_trace(tmp_path: Path, flexible: list[TraceEvent]) -> None:
     """One acceptance is a choice where the servers say so, in the trace of an engine or theirs."""
     path = tmp_path / "engine.ndjson"
     write_trace(path, flexible)
@@ -107,7 +105,7 @@ def test_a_choice_is_drawn_where_the_quorums_make_it(flexible: list[TraceEvent])
     "quorums, sentence",
     [([2, 1], "may have no acceptor in common"), ([9, 9], "between 1 and 3"), ("all", "two sizes")],
 )
-def test_quorums_that_cannot_be_are_refused(
+def test_impossible_quorums_are_refused(
     tmp_path: Path, files: Files, quorums: object, sentence: str
 ) -> None:
     """No verdict is based on them."""
@@ -150,7 +148,7 @@ def test_the_merged_trace_has_the_choices_where_the_simulator_saw_them(
     assert (again.violation, again.links) == (None, verdict.links)
 
 
-def test_a_choice_may_stand_in_the_midst_of_what_a_server_says(tmp_path: Path) -> None:
+def test_a_choice_may_come_between_the_lines_of_one_event(tmp_path: Path) -> None:
     """Servers save at the same time: a merged trace tells of one's vote before the other's."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
@@ -433,7 +431,7 @@ def test_a_machine_of_ones_own_is_named(tmp_path: Path) -> None:
     assert run("--state", f"{__name__}:Ledger", *paths)[0] == 0
 
 
-def test_of_a_dictionary_whose_beginning_is_unknown_no_history_is_judged(tmp_path: Path) -> None:
+def test_linearizability_is_not_checked_from_an_unknown_state(tmp_path: Path) -> None:
     """A register's older values can be guessed from the reads; not so a dictionary's."""
     events = counted(Dictionary(), *COMMANDS).trace.events
     files = split(events, about={"state": "dictionary"})
@@ -447,7 +445,7 @@ def test_of_a_dictionary_whose_beginning_is_unknown_no_history_is_judged(tmp_pat
 # --------------------------------------------------------------------------- what is not known
 
 
-def test_of_several_machines_only_causes_are_compared(tmp_path: Path, files: Files) -> None:
+def test_traces_from_several_hosts_are_ordered_only_by_cause(tmp_path: Path, files: Files) -> None:
     """Whatever their clocks show: I10 and I11 are not judged, all else is."""
     for number, lines in enumerate(files.values()):
         for line in lines:
@@ -466,7 +464,9 @@ def test_of_several_machines_only_causes_are_compared(tmp_path: Path, files: Fil
     assert list(check_trace(verdict.merged)) == verdict.merged
 
 
-def test_a_missing_server_is_told_and_believed(tmp_path: Path, files: Files) -> None:
+def test_a_missing_server_is_reported_and_its_votes_are_assumed(
+    tmp_path: Path, files: Files
+) -> None:
     """What it voted cannot be seen; what is broken without it is broken all the same."""
     del files["B"]
     assert "There is no trace of B" in verdict_on(tmp_path, files).remarks[0]
@@ -493,7 +493,7 @@ def begun_later(files: Files, *, share: float) -> Files:
 
 
 @pytest.mark.parametrize("share", [0.3, 0.5, 0.7])
-def test_traces_that_begin_later_are_judged_from_there(
+def test_traces_that_begin_later_are_checked_from_there(
     tmp_path: Path, files: Files, share: float
 ) -> None:
     """Servers that were told to trace in the midst of their work."""
@@ -579,7 +579,7 @@ def test_a_trace_is_never_overwritten(tmp_path: Path, files: Files, option: str)
     assert not (tmp_path / "new").exists()
 
 
-def test_a_cut_last_line_is_left_out_and_told(tmp_path: Path, files: Files) -> None:
+def test_a_truncated_last_line_is_skipped_and_reported(tmp_path: Path, files: Files) -> None:
     """A killed process leaves half a line."""
     paths = write(tmp_path, files)
     with paths[1].open("a", encoding="ascii") as file:
@@ -591,7 +591,7 @@ def test_a_cut_last_line_is_left_out_and_told(tmp_path: Path, files: Files) -> N
     assert "is cut off, as a killed process" in " ".join(output.split())
 
 
-def test_traces_that_servers_still_write_are_judged_as_of_one_instant(
+def test_traces_that_servers_still_write_are_checked_as_of_one_instant(
     tmp_path: Path, files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What one trace tells behind the end of another, which was read earlier, breaks no rule."""
@@ -660,7 +660,7 @@ def _edit_all(paths: list[Path], old: str, new: str) -> None:
 
 
 @pytest.mark.parametrize("spoil,said", BAD_INPUT.values(), ids=BAD_INPUT)
-def test_what_cannot_be_judged_gets_a_sentence(
+def test_unusable_traces_give_a_clear_error(
     tmp_path: Path, files: Files, spoil: Any, said: str
 ) -> None:
     """Exit code 2, and no traceback."""
@@ -687,7 +687,7 @@ def test_the_same_server_twice_is_refused(tmp_path: Path, files: Files) -> None:
     assert (code, "are both traces of server A" in output) == (2, True)
 
 
-def test_a_trace_that_ends_with_what_cannot_be_is_refused(tmp_path: Path) -> None:
+def test_a_trace_with_an_invalid_last_line_is_refused(tmp_path: Path) -> None:
     """What stands last is taken as complete only at the end: that is checked, too."""
     events = worked().trace.events
     last = max(place for place, event in enumerate(events) if event.kind == "saved")
@@ -704,7 +704,7 @@ def test_a_trace_that_ends_with_what_cannot_be_is_refused(tmp_path: Path) -> Non
 
 
 @pytest.mark.usefixtures("search_gives_up")
-def test_a_search_that_gives_up_is_neither_yes_nor_no(tmp_path: Path, files: Files) -> None:
+def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: Files) -> None:
     """I11 is unknown, with the reason; all else holds. The exit code says so, too."""
     paths = write(tmp_path, files)
 
@@ -718,7 +718,7 @@ def test_a_search_that_gives_up_is_neither_yes_nor_no(tmp_path: Path, files: Fil
 
 
 @pytest.mark.parametrize("uids", ["ABC", "B"])
-def test_votes_without_saves_are_not_judged(tmp_path: Path, files: Files, uids: str) -> None:
+def test_votes_without_saves_are_not_checked(tmp_path: Path, files: Files, uids: str) -> None:
     """The checks rest on the saves, so without them nothing can be said to hold."""
     for uid in uids:
         files[uid] = [line for line in files[uid] if line["kind"] != "saved"]
@@ -740,7 +740,7 @@ def test_two_values_without_saves_break_agreement(tmp_path: Path, files: Files) 
     assert violated(tmp_path, files).startswith("I1 Agreement at link 1: two values are chosen")
 
 
-def test_a_decision_that_no_save_shows_is_not_judged(tmp_path: Path, files: Files) -> None:
+def test_a_decision_that_no_save_shows_is_not_checked(tmp_path: Path, files: Files) -> None:
     """A server says that it resolved another value than the saved votes chose."""
     resolved = next(line for line in files["A"] if line["kind"] == "resolved")
     resolved["link"] = {"type": "Nothing"}
@@ -748,13 +748,13 @@ def test_a_decision_that_no_save_shows_is_not_judged(tmp_path: Path, files: File
     assert "I1 Agreement" not in verdict_on(tmp_path, files).judged
 
 
-def test_traces_without_any_save_are_not_judged(tmp_path: Path, files: Files) -> None:
+def test_traces_without_any_save_are_not_checked(tmp_path: Path, files: Files) -> None:
     """Nothing in them could have broken a rule of the votes."""
     verdict = verdict_on(tmp_path, {uid: lines[:1] for uid, lines in files.items()})
 
     assert verdict.not_judged["I1 Agreement"] == "the traces have no save"
 
 
-def test_whole_traces_are_judged(tmp_path: Path, files: Files) -> None:
+def test_whole_traces_are_checked(tmp_path: Path, files: Files) -> None:
     """Repeated votes and decisions that are saved late need no save of their own."""
     assert not any("save" in why for why in verdict_on(tmp_path, files).not_judged.values())

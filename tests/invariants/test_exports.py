@@ -53,7 +53,7 @@ def test_a_register_in_jepsens_form() -> None:
     ]
 
 
-def test_who_does_not_know_an_outcome_goes_on_as_another_process() -> None:
+def test_a_client_becomes_a_new_process_after_an_unknown_outcome() -> None:
     """In Jepsen's histories a process ends with :info; a refusal is a :fail."""
     history = [
         call("a/1", "SET", "x", at=(0, 1), status=Status.UNKNOWN),

@@ -379,7 +379,7 @@ def test_a_history_that_no_order_explains_is_a_violation(
         check_linearizable(history, machine)
 
 
-def test_what_cannot_be_explained_is_named() -> None:
+def test_the_violation_names_the_offending_call() -> None:
     """Of a stale read only that one is open when the search ends."""
     stale = read("r", "x", 4, 5)
 
@@ -510,7 +510,7 @@ def any_order_goes_on(left: list[Operation], machine: StateMachine, state: State
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_many_of_unknown_outcome_are_judged_as_by_brute_force(seed: int) -> None:
+def test_unknown_outcomes_get_the_verdict_of_brute_force(seed: int) -> None:
     """Two calls that returned, and five of which nobody knows what became of them."""
     rng = Random(seed)
     verdicts = []
@@ -601,7 +601,7 @@ def served(
     "clients,lost,whole",
     [(3, 0.0, False), (10, 0.0, False), (3, 0.02, False), (3, 0.0, True), (3, 0.01, True)],
 )
-def test_a_long_history_is_judged_without_an_exponential_search(
+def test_a_long_history_is_checked_without_an_exponential_search(
     clients: int,
     lost: float,
     whole: bool,
@@ -625,7 +625,7 @@ def test_one_wrong_read_in_a_long_history_is_found() -> None:
     assert history[wrong].name in {o.name for o in find_violation(history, DICTIONARY)}
 
 
-def test_the_links_show_the_way_through_many_calls_that_were_open_at_once() -> None:
+def test_links_guide_the_search_through_many_concurrent_calls() -> None:
     """
     Forty calls are open at each moment, and the order of the returns explains nothing.
 
@@ -646,7 +646,7 @@ def test_the_links_show_the_way_through_many_calls_that_were_open_at_once() -> N
     assert find_violation(history) == ()
 
 
-def test_the_links_show_the_way_past_what_nobody_was_answered() -> None:
+def test_links_guide_the_search_past_unanswered_calls() -> None:
     """Twenty calls are open at each moment, and a fifth of all clients gave up."""
     rng = Random(11)
     history = []
@@ -669,7 +669,7 @@ def test_the_links_show_the_way_past_what_nobody_was_answered() -> None:
     assert find_violation(history, DICTIONARY) == ()
 
 
-def test_a_search_without_an_end_is_given_up_with_a_sentence(
+def test_an_overlong_search_gives_up_with_a_clear_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Thirty writers whom nobody answered, and a number of keys that no choice of them gives."""
@@ -699,7 +699,7 @@ def test_a_wrong_key_is_found_though_the_search_gives_up_on_another(
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_many_unknown_outcomes_on_one_key_are_judged(seed: int) -> None:
+def test_many_unknown_outcomes_on_one_key_are_checked(seed: int) -> None:
     """Some sixty clients were told nothing, and ten are at work at once."""
     history = served(Random(seed), 1000, clients=10, lost=0.065, keys="k")
 

@@ -59,7 +59,7 @@ def test_a_history_is_read_as_it_was_written() -> None:
 
 
 @pytest.mark.parametrize("value, is_good", [("3", True), ("4", True), ("8", False), ("nil", False)])
-def test_a_history_of_knossos_is_judged(value: str, is_good: bool) -> None:
+def test_a_history_of_knossos_is_checked(value: str, is_good: bool) -> None:
     """The order of the lines is time; whoever got no answer may have been heard, or not."""
     history, machine = read_history(KNOSSOS % value)
 
@@ -67,7 +67,7 @@ def test_a_history_of_knossos_is_judged(value: str, is_good: bool) -> None:
     assert (find_violation(history, machine) == ()) is is_good
 
 
-def test_a_history_in_one_vector_with_tags_and_keys_is_judged() -> None:
+def test_a_history_in_one_vector_with_tags_and_keys_is_checked() -> None:
     """As newer versions print it, and with the pairs of Jepsen's independent."""
     text = """[#jepsen.history.Op{:time 1, :type :invoke, :process 0, :f :write, :value [1 2]}
               #jepsen.history.Op{:time 2, :type :ok, :process 0, :f :write, :value [1 2]}
@@ -94,7 +94,7 @@ def test_a_read_may_say_at_its_beginning_what_it_will_return(value: int, is_good
     assert (find_violation(history, machine) == ()) is is_good
 
 
-def test_clients_may_have_names_and_what_makes_the_faults_is_none() -> None:
+def test_clients_may_have_names_and_the_nemesis_is_ignored() -> None:
     """Whatever never calls is no client; ``#_`` takes an event out."""
     text = """{:process :nemesis, :type :invoke, :f :cut}
               {:process :clock, :type :info, :f :skew}
@@ -143,7 +143,7 @@ class Transactions(Register):
 
 
 @pytest.mark.parametrize("value, is_good", [(0, True), (1, False)])
-def test_transactions_are_judged_by_a_class_of_ones_own(value: int, is_good: bool) -> None:
+def test_transactions_are_checked_by_a_class_of_ones_own(value: int, is_good: bool) -> None:
     """It gets each step as JSON."""
     text = f"""{{:process 0, :type :invoke, :f :txn, :value [[:read :x nil] [:read :y nil]]}}
                {{:process 0, :type :ok, :f :txn, :value [[:read :x 0] [:read :y {value}]]}}"""
@@ -202,14 +202,14 @@ def test_our_own_edn_is_read_back() -> None:
         ('{"name": "a/1", "command": ["GET"]\n', "line 1 is not an operation"),
     ],
 )
-def test_what_is_no_history_gets_a_sentence(text: str, sentence: str) -> None:
+def test_an_invalid_history_gives_a_clear_error(text: str, sentence: str) -> None:
     """It names the line."""
     with pytest.raises(BadHistoryError, match=sentence.replace("{", r"\{").replace("]", r"\]")):
         read_history(text)
 
 
 @given(st.text(alphabet='{}[]()"\\:; \n#ab1,', max_size=40))
-def test_whatever_it_is_it_is_read_or_refused(text: str) -> None:
+def test_arbitrary_text_is_read_or_refused(text: str) -> None:
     """And no other error comes."""
     with suppress(BadHistoryError):
         read_history(text)
@@ -230,7 +230,7 @@ EVENTS = st.builds(
 
 
 @given(st.lists(EVENTS, min_size=1, max_size=4))
-def test_whatever_the_calls_are_they_are_judged_or_refused(events: list[str]) -> None:
+def test_arbitrary_calls_are_checked_or_refused(events: list[str]) -> None:
     """Values of any shape, with any function, at the beginning and at the end."""
     with suppress(BadHistoryError):
         history, machine = read_history("\n".join(events))

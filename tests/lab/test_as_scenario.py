@@ -18,7 +18,7 @@ show
 """
 
 
-def test_a_scenario_becomes_itself(scenario_paths: list[Path]) -> None:
+def test_a_scenario_is_written_back_unchanged(scenario_paths: list[Path]) -> None:
     """Its script and its golden trace, to the letter; also where the golden trace came along."""
     for path in scenario_paths:
         text = path.read_text(encoding="utf-8")
@@ -27,7 +27,7 @@ def test_a_scenario_becomes_itself(scenario_paths: list[Path]) -> None:
         assert scenario_of(text) == text
 
 
-def test_a_script_of_one_s_own_becomes_a_scenario_that_holds(tmp_path: Path) -> None:
+def test_a_script_of_ones_own_becomes_a_scenario_that_holds(tmp_path: Path) -> None:
     """The tests of the scenarios play it, and find the same."""
     path = tmp_path / "mine.txt"
     path.write_text(scenario_of(SCRIPT), encoding="utf-8")
@@ -39,7 +39,7 @@ def test_a_script_of_one_s_own_becomes_a_scenario_that_holds(tmp_path: Path) -> 
     assert scenario.run() == scenario.golden
 
 
-def test_what_cannot_be_played_is_no_scenario() -> None:
+def test_an_invalid_script_gives_no_scenario() -> None:
     """The sentence says which line it is."""
     with pytest.raises(ScriptError, match="line 1, jump"):
         scenario_of("jump\n")

@@ -39,7 +39,7 @@ def test_a_run_with_a_bug_becomes_a_test_that_finds_it() -> None:
     run(source)
 
 
-def test_it_fails_where_the_run_goes_otherwise() -> None:
+def test_the_generated_test_fails_if_the_run_changes() -> None:
     """Or it would hold nothing."""
     source = source_of_test(BROKEN)
 

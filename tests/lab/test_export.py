@@ -46,7 +46,7 @@ def test_the_run_is_in_the_file_and_nothing_is_fetched() -> None:
     assert page.fetched == []
 
 
-def test_only_the_page_s_own_script_and_styles_may_be_used() -> None:
+def test_only_the_pages_own_script_and_styles_may_be_used() -> None:
     """The policy names them by their hashes, and allows nothing else."""
     page = Parsed(page_of(run_of(play("propose A x\n"))))
     rules = dict(rule.split(" ", 1) for rule in page.policy.split("; "))
@@ -80,7 +80,7 @@ def test_a_page_has_a_frame_into_which_any_run_fits() -> None:
 # -------------------------------------------------------------------------------------- the modules
 
 
-def test_modules_are_put_behind_those_that_they_import() -> None:
+def test_modules_are_bundled_after_their_imports() -> None:
     """Each once, without its imports and exports."""
     script = bundle("main.js")
 
@@ -109,7 +109,7 @@ def test_modules_are_put_behind_those_that_they_import() -> None:
         ({"index_html": FILES["index.html"].replace("</body>", "")}, "needs one </body>"),
     ],
 )
-def test_files_that_cannot_be_put_into_one_are_refused(
+def test_files_that_cannot_be_bundled_are_refused(
     monkeypatch: pytest.MonkeyPatch, changed: dict[str, str], sentence: str
 ) -> None:
     """Or the exported page would break in silence."""
@@ -129,7 +129,7 @@ def own(name: str) -> str:
     return found[0].decode()
 
 
-def test_the_lab_s_own_files_can_be_put_into_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_labs_own_files_can_be_bundled(monkeypatch: pytest.MonkeyPatch) -> None:
     """With every module that the page begins with, and all that they import."""
     monkeypatch.setattr(export, "_read", own)
 
@@ -150,7 +150,7 @@ def test_every_module_of_the_lab_is_one_that_the_page_imports() -> None:
     }
 
 
-def test_no_file_of_the_page_makes_elements_of_text_or_code_of_it() -> None:
+def test_the_page_never_parses_text_as_html_or_code() -> None:
     """What a trace holds is shown as text, whatever it looks like."""
     risky = re.compile(
         r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|DOMParser"

@@ -5,7 +5,7 @@ import pytest
 from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios, story_of
 
 
-def test_every_scenario_tells_what_it_is_about() -> None:
+def test_every_scenario_has_an_introduction() -> None:
     """A title, why it is so, and what to look at."""
     for story in scenarios():
         assert story.title
@@ -17,7 +17,7 @@ def test_every_scenario_tells_what_it_is_about() -> None:
         assert story.lines
 
 
-def test_every_caption_has_something_beside_it_that_holds_it_to_the_run() -> None:
+def test_every_caption_is_backed_by_a_check() -> None:
     """A scenario claims nothing that no line of its script checks: most captions, and each end."""
     for story in scenarios():
         captions = [line.caption for line in story.lines if line.caption]
@@ -29,7 +29,7 @@ def test_every_caption_has_something_beside_it_that_holds_it_to_the_run() -> Non
         assert 4 * len(expectations) >= len(captions), story.name
 
 
-def test_a_part_goes_on_in_the_next_lines() -> None:
+def test_a_section_may_span_several_lines() -> None:
     """Until another one begins; a colon elsewhere begins none."""
     story = story_of(
         "07b_why",
@@ -45,7 +45,7 @@ def test_a_part_goes_on_in_the_next_lines() -> None:
     assert [line.caption for line in story.lines] == ["", "A caption."]
 
 
-def test_a_scenario_that_is_not_there_gets_a_sentence() -> None:
+def test_an_unknown_scenario_gives_a_clear_error() -> None:
     """It says which there are."""
     with pytest.raises(UnknownScenarioError, match="these are: 01_happy_path, 02_lost"):
         find("lunch")

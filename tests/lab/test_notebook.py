@@ -99,7 +99,7 @@ def test_settings_strategies_and_commands_are_part_of_it() -> None:
         (lambda: Simulation(faults="rough", seconds=600), "too long for the lab"),
     ],
 )
-def test_what_is_no_simulation_gets_a_sentence(
+def test_invalid_arguments_give_a_clear_error(
     make: Callable[[], Simulation], sentence: str
 ) -> None:
     """Before anything is shown."""
@@ -131,7 +131,9 @@ def test_what_is_no_simulation_gets_a_sentence(
         ({"settings": {"lease_seconds": "2"}}, "settings must be a dict of numbers"),
     ],
 )
-def test_what_is_of_another_kind_gets_a_sentence(arguments: dict[str, Any], sentence: str) -> None:
+def test_arguments_of_the_wrong_type_give_a_clear_error(
+    arguments: dict[str, Any], sentence: str
+) -> None:
     """Where it is written, before anything is run; a text is no list of its letters."""
     with pytest.raises(ScriptError, match=sentence):
         Simulation(**arguments)
@@ -150,7 +152,7 @@ def test_numbers_may_come_from_another_library() -> None:
     assert simulation.script == Simulation(seconds=0.5, rate=2.0).script
 
 
-def test_in_a_notebook_it_shows_itself_in_a_frame_that_reaches_nothing() -> None:
+def test_a_notebook_shows_the_run_in_a_sandboxed_frame() -> None:
     """The frame holds the whole page; what is in it can neither leave it nor break out of it."""
     run = Simulation(clients=0, seconds=0.1, commands=["propose A </iframe><b>"]).run()
 
@@ -164,7 +166,7 @@ def test_in_a_notebook_it_shows_itself_in_a_frame_that_reaches_nothing() -> None
     assert told["events"] == json.loads(json.dumps(run.explained["events"]))
 
 
-def test_it_is_saved_as_a_page(tmp_path: Path) -> None:
+def test_a_run_is_saved_as_a_page(tmp_path: Path) -> None:
     """The one that the lab saves."""
     run = Simulation(seconds=1).run()
 

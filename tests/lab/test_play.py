@@ -39,7 +39,7 @@ def test_a_comment_above_a_command_is_its_caption() -> None:
     assert lines[0].number == 3
 
 
-def test_what_stands_below_the_line_is_no_script() -> None:
+def test_the_golden_trace_is_not_played() -> None:
     """A scenario file can be played as it is."""
     assert kinds("propose A x\n----\n> propose A x\n") == kinds("propose A x\n")
 
@@ -64,7 +64,7 @@ def test_an_empty_script_is_a_cluster_that_waits() -> None:
         ("# Why\nquorums 1 1\n", "line 2, quorums 1 1: 1 promises and 1 acceptances of 3"),
     ],
 )
-def test_what_cannot_be_played_gets_a_sentence(script: str, sentence: str) -> None:
+def test_an_invalid_script_gives_a_clear_error(script: str, sentence: str) -> None:
     """It says which line, and what to do."""
     with pytest.raises(ScriptError) as error:
         play(script)
@@ -81,7 +81,7 @@ def test_what_cannot_be_played_gets_a_sentence(script: str, sentence: str) -> No
         "faults cruel 600s\nclients 20 9 500s\nadvance 600s",
     ],
 )
-def test_nothing_runs_without_an_end(script: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_run_is_bounded(script: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whichever bound a run meets first. They are a tenth here: so it soon does."""
     monkeypatch.setattr(playing, "EVENTS_MAX", playing.EVENTS_MAX // 10)
     monkeypatch.setattr(playing, "STEPS_MAX", playing.STEPS_MAX // 10)
@@ -90,7 +90,7 @@ def test_nothing_runs_without_an_end(script: str, monkeypatch: pytest.MonkeyPatc
         play(script)
 
 
-def test_a_run_that_takes_too_long_to_play_ends_with_a_sentence() -> None:
+def test_a_run_that_takes_too_long_to_play_gives_a_clear_error() -> None:
     """However slow the machine is."""
     ticks = count(0, PLAY_SECONDS_MAX / 4)
 
@@ -98,7 +98,7 @@ def test_a_run_that_takes_too_long_to_play_ends_with_a_sentence() -> None:
         play("propose A x\ndeliver all\n", clock=lambda: next(ticks))
 
 
-def test_what_the_clients_saw_is_judged_at_the_end() -> None:
+def test_linearizability_is_checked_at_the_end() -> None:
     """I11, with a bug that lets anybody read."""
     script = """\
 bug read-from-anybody
@@ -133,7 +133,7 @@ def test_a_run_whose_search_gave_up_is_not_said_to_be_linearizable() -> None:
     assert "violated" not in {event["kind"] for event in run["events"]}
 
 
-def test_a_fork_shares_its_past_and_goes_on_otherwise() -> None:
+def test_a_fork_shares_its_past_and_then_diverges() -> None:
     """The common part is the same, event by event; then comes what was asked for."""
     run = play(AUTOMATIC)
     sent = [e for e in run.stage.events if e.kind == "sent" and e.fields["instance"] == 1]
@@ -149,14 +149,14 @@ def test_a_fork_shares_its_past_and_goes_on_otherwise() -> None:
     assert "# Why: they meet." in forked.played.script
 
 
-def test_a_fork_s_script_gives_the_fork() -> None:
+def test_a_forks_script_gives_the_fork() -> None:
     """The run is its script: a link to it holds all of it."""
     forked = fork(AUTOMATIC, at=60, commands=["crash B"], keep_time=True).played
 
     assert play(forked.script).stage.events == forked.stage.events
 
 
-def test_what_the_clients_saw_is_judged_at_the_very_end_of_a_fork() -> None:
+def test_linearizability_is_checked_at_the_end_of_a_fork() -> None:
     """Not before the time is kept: the script would give another trace."""
     script = "seed 861\nmaster\nbug resolved-at-once\nfaults calm 3s\nclients 2 4 3s\nadvance 3s\n"
 
@@ -195,7 +195,7 @@ def test_time_does_not_pass_by_itself_where_messages_are_held(keep_time: bool) -
 @pytest.mark.parametrize(
     "command", ["delay #7 100ms", "flow", "hold", "crash B before save", "advance 1ms"]
 )
-def test_what_adds_no_event_is_kept_at_the_end_of_a_run(command: str) -> None:
+def test_trailing_commands_without_events_are_kept(command: str) -> None:
     """It changes what comes next, though the trace does not show it yet."""
     script = f"propose A x\n{command}\n"
     end = len(play(script).stage.events)
@@ -225,7 +225,7 @@ def test_every_scenario_can_be_forked_anywhere(scenario_files: list[str]) -> Non
         (5, ["seed 3"], "'seed' must come before all events"),
     ],
 )
-def test_a_bad_fork_gets_a_sentence(at: int, commands: list[str], sentence: str) -> None:
+def test_a_bad_fork_gives_a_clear_error(at: int, commands: list[str], sentence: str) -> None:
     """It says what is wrong."""
     with pytest.raises(ScriptError, match=sentence):
         fork(AUTOMATIC, at=at, commands=commands, keep_time=False)

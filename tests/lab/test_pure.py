@@ -25,7 +25,7 @@ def run_blocked(program: str) -> str:
     return done.stdout
 
 
-def test_the_block_blocks() -> None:
+def test_the_import_blocker_works() -> None:
     """Or the tests below would show nothing."""
     program = "try:\n    import twisted\nexcept ImportError as error:\n    print(error)\n"
 

@@ -14,14 +14,14 @@ def lease_of(name: str) -> dict[str, Any]:
     return lease
 
 
-def test_a_right_lease_lasts_from_the_bid() -> None:
+def test_a_correct_lease_is_counted_from_the_bid() -> None:
     """As the server says."""
     lease = lease_of("14_lease_counts_from_the_bid")
 
     assert (lease["from"], round(lease["until"], 2), lease["time"]) == (0.0, 9.8, 0.8)
 
 
-def test_a_lease_that_is_counted_from_its_news_lasts_longer() -> None:
+def test_a_lease_counted_from_learning_lasts_longer() -> None:
     """The picture must show what the server believes, or nobody would see the two masters."""
     lease = lease_of("14b_lease_from_learning")
 

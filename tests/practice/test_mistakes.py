@@ -57,7 +57,7 @@ def test_a_skeleton_is_not_written_yet(name: str) -> None:
         ),
     ],
 )
-def test_a_mistake_in_the_code_is_told(source: str, said: str) -> None:
+def test_an_error_in_the_solution_is_reported(source: str, said: str) -> None:
     """Nobody has to read a traceback through the checker."""
     Path("quorum.py").write_text(source)
 

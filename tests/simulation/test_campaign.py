@@ -71,7 +71,7 @@ def test_the_same_seed_gives_the_same_runs_and_another_gives_others() -> None:
     assert CampaignPlan(seed=8, runs=10).run(3).plan.seed != few[3].plan.seed
 
 
-def test_what_is_settled_is_the_same_in_all_runs() -> None:
+def test_given_options_hold_in_all_runs() -> None:
     """The pattern's seconds, storage and clients hold in every run."""
     pattern = RunPlan(seed=0, seconds=5, clients=2, founded=True)
 
@@ -109,7 +109,7 @@ def test_the_sums_are_those_of_the_runs() -> None:
     assert set(tally.by_combination) == {each.name for each in COMBINATIONS}
 
 
-def test_combinations_have_names_of_their_own() -> None:
+def test_combination_names_are_unique() -> None:
     """A line of the table stands for one combination."""
     assert len({each.name for each in COMBINATIONS}) == len(COMBINATIONS)
     assert Combination(master=True, without=("reads",)).name == "master, 3, no reads"
@@ -187,7 +187,7 @@ def test_a_duel_is_to_outbid_each_other_in_turn() -> None:
     assert duel(ProposalID(4, "A"), second, first)
 
 
-def test_everything_happens_sometimes() -> None:
+def test_every_sometimes_property_is_reached() -> None:
     """In idle and busy clusters under many faults nothing is missing, the rare included."""
     # Only dictionaries travel in parts, which leads to the rarest situations.
     pattern = RunPlan(seed=0, state="dictionary", seconds=20)
@@ -210,7 +210,7 @@ def test_everything_happens_sometimes() -> None:
     assert total.partitions > 30
 
 
-def test_what_must_happen_depends_on_what_is_tried() -> None:
+def test_required_properties_depend_on_the_plan() -> None:
     """Nothing is demanded of few runs, of runs without faults, or of runs with a bug."""
     large = CampaignPlan(seed=1, runs=DEMANDING_RUNS_MIN)
     plain = (Combination(), Combination(servers=5))
@@ -230,7 +230,7 @@ def test_what_must_happen_depends_on_what_is_tried() -> None:
     assert set(Sometimes) - set(of_bids.demanded) == {Sometimes.FAILED_CONDITION}
 
 
-def test_nothing_at_all_is_missing_everything() -> None:
+def test_empty_statistics_miss_every_property() -> None:
     """Statistics of no run lack all that must happen; each of it is explained."""
     assert Statistics().missing == tuple(Sometimes)
     assert set(MEANINGS) == set(Sometimes)

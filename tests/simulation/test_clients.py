@@ -27,7 +27,7 @@ def client_with(cluster: SimulatedCluster, *requests: Request) -> SimulatedClien
     return client
 
 
-def test_a_client_asks_again_elsewhere_under_the_same_id() -> None:
+def test_a_client_retries_elsewhere_with_the_same_id() -> None:
     """A is down: after two seconds it asks B, and is answered."""
     cluster = SimulatedCluster(founded=True)
     client = client_with(cluster, request(1, 1.0))
@@ -42,7 +42,7 @@ def test_a_client_asks_again_elsewhere_under_the_same_id() -> None:
     assert 3.0 < client.call.returned_at < 3.1
 
 
-def test_a_client_says_once_since_when_it_asks() -> None:
+def test_a_retry_keeps_the_requests_first_link() -> None:
     """After the highest link that it had heard of; a retry repeats that, through whomever."""
     cluster = SimulatedCluster(founded=True)
     client_with(cluster, request(1, 1.0), request(2, 2.0))
@@ -62,7 +62,7 @@ def test_a_client_says_once_since_when_it_asks() -> None:
     assert [update.since for update in held.updates] == [2]
 
 
-def test_a_client_that_waits_asks_the_next_thing_later() -> None:
+def test_a_waiting_client_delays_its_next_request() -> None:
     """One call at a time, with growing sequences."""
     cluster = SimulatedCluster(founded=True)
     client_with(cluster, request(1, 1.0), request(2, 1.1))

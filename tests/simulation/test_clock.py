@@ -21,7 +21,7 @@ def test_actions_run_in_the_order_of_their_times_and_of_planning() -> None:
     assert time.now == 5
 
 
-def test_time_stands_at_each_action_and_never_passes_one() -> None:
+def test_time_stops_at_each_action() -> None:
     """An action sees its own time, also one that was planned by another on the way."""
     time = VirtualTime()
     seen: list[float] = []
@@ -67,7 +67,7 @@ def test_a_fast_clock_shows_more_seconds_and_calls_earlier() -> None:
 
 
 @pytest.mark.parametrize("rate", [0.99, 0.9973, 1.0, 1.0031, 1.01, 3.0])
-def test_nothing_is_called_early_by_the_own_clock(rate: float) -> None:
+def test_no_call_is_early_on_its_own_clock(rate: float) -> None:
     """Whatever the rounding, the deadline has come when the action runs."""
     time = VirtualTime()
     clock = SimulatedClock(time, rate=rate, origin_seconds=123_456.789, gate=Gate())
@@ -116,7 +116,7 @@ def test_cancelling_a_call_takes_it_back() -> None:
     assert not time.step(math.inf)
 
 
-def test_a_paused_process_finds_what_waited_when_it_goes_on() -> None:
+def test_a_resumed_process_gets_its_queued_events() -> None:
     """Its clock went on meanwhile; what came from outside goes before its timers."""
     time = VirtualTime()
     gate = Gate()
@@ -146,7 +146,7 @@ def test_a_timer_cancelled_while_it_waited_does_not_fire() -> None:
     gate.open()
 
 
-def test_a_dead_process_finds_nothing() -> None:
+def test_a_dead_process_gets_no_queued_events() -> None:
     """What waited for a paused process dies with it."""
     gate = Gate()
     gate.closed = True

@@ -188,7 +188,7 @@ def test_a_server_may_be_killed_while_it_stands_still_in_a_save() -> None:
     assert state.instance == 1
 
 
-def test_a_stall_hits_no_process_but_the_one_that_it_was_meant_for() -> None:
+def test_a_stall_hits_only_its_own_process() -> None:
     """It died before its next save; what is written to the disk meanwhile, somebody else writes."""
     cluster = founded()
     copy = cluster.servers["A"].disk.state
@@ -244,7 +244,7 @@ def test_one_master_at_a_time_is_trusted_and_the_next_follows() -> None:
     assert cluster.trusting() != [master]
 
 
-def test_a_person_may_end_a_timer_that_runs() -> None:
+def test_a_running_timer_can_be_fired_manually() -> None:
     """One that does not run is an error that says so."""
     cluster = founded()
     cluster.hurry("A", Timer.SYNC)
@@ -256,7 +256,7 @@ def test_a_person_may_end_a_timer_that_runs() -> None:
         cluster.hurry("B", Timer.SYNC)
 
 
-def test_waiting_for_what_never_comes_ends_at_the_limit() -> None:
+def test_waiting_for_a_false_condition_times_out() -> None:
     """The time is the limit's then, and the answer is no."""
     cluster = founded()
     began_at = cluster.time.now

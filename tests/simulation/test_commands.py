@@ -52,14 +52,14 @@ def test_conditions_hold_sometimes_and_fail_sometimes(state: str) -> None:
     assert results[False] > 10
 
 
-def test_a_register_is_written_values_that_tell_who_wrote_them() -> None:
+def test_register_values_identify_their_writer() -> None:
     """No value is written twice."""
     written = [command[-1] for command in drawn(Register(), 600) if command[0] != "GET"]
 
     assert len(set(written)) == len(written) == 300
 
 
-def test_a_dictionary_is_asked_for_numbers_of_texts_now_and_then() -> None:
+def test_a_dictionary_sometimes_gets_arithmetic_on_text() -> None:
     """Errors are results, too."""
     machine = Dictionary()
     value = machine.initial()
@@ -71,7 +71,7 @@ def test_a_dictionary_is_asked_for_numbers_of_texts_now_and_then() -> None:
     assert 5 < failures < 100
 
 
-def test_a_machine_that_understands_nothing_that_is_drawn_cannot_be_asked() -> None:
+def test_a_machine_that_refuses_every_command_is_an_error() -> None:
     """The sentence names it."""
     with pytest.raises(NoCommandError, match="the state machine mute refuses"):
         commands_of(find_machine("tests.simulation.machines:Mute"), Random(1))

@@ -127,7 +127,7 @@ def cut_short(*, fails: bool = False) -> SimulatedDisk:
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_what_a_dead_process_wrote_is_in_the_cache_and_survives_it(fails: bool) -> None:
+def test_unsynced_writes_survive_a_process_crash(fails: bool) -> None:
     """The next process finds it, makes it durable, and whoever watches is told."""
     disk = cut_short(fails=fails)
 

@@ -31,7 +31,7 @@ def counted(run: RandomRun) -> tuple[int, int, int]:
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
 @pytest.mark.parametrize("sessions", [None, 3], ids=["all remembered", "three remembered"])
-def test_what_is_counted_is_what_was_acknowledged(master: bool, sessions: int | None) -> None:
+def test_a_counter_matches_the_acknowledged_increments(master: bool, sessions: int | None) -> None:
     """
     The sum is that of the acknowledged increments, and of some whose clients were told nothing.
 
@@ -65,7 +65,7 @@ def test_what_is_counted_is_what_was_acknowledged(master: bool, sessions: int | 
 @pytest.mark.parametrize(
     "kind", [FaultKind.CRASH, FaultKind.PAUSE, FaultKind.PARTITION, FaultKind.CLOCK]
 )
-def test_a_master_that_fails_has_nothing_done_twice(kind: FaultKind) -> None:
+def test_a_failover_applies_nothing_twice(kind: FaultKind) -> None:
     """One kind of fault at a time, often: each takes mastership away, or endangers it."""
     lost = 0
     for seed in range(2):
@@ -151,7 +151,7 @@ def retry_after_others(bug: str | None) -> tuple[SimulatedCluster, ClientCall]:
     return cluster, call
 
 
-def test_a_retry_of_what_was_forgotten_is_not_applied() -> None:
+def test_a_retry_of_a_forgotten_request_is_not_applied() -> None:
     """Its client said when it asked first, so the chain knows what it may have forgotten."""
     cluster, call = retry_after_others(None)
 

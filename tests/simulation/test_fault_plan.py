@@ -18,13 +18,13 @@ from multipaxos.instruments.simulation.network_model import CALM, NONE, DelayLaw
 SEEDS = range(200)
 
 
-def test_without_chance_every_message_takes_the_same_time() -> None:
+def test_level_none_has_a_constant_delay() -> None:
     """Level none: nothing is drawn."""
     assert draw_fault_plan(1, "none") == FaultPlan(network=NONE)
     assert NONE.delay_seconds_min == NONE.delay_seconds_max
 
 
-def test_calm_is_chance_without_faults() -> None:
+def test_level_calm_has_random_delays_and_no_faults() -> None:
     """Only the small delays are drawn."""
     assert draw_fault_plan(1, "calm") == FaultPlan(network=CALM)
     assert (CALM.loss, CALM.duplication, CALM.detour) == (0, 0, 0)
@@ -53,7 +53,7 @@ def test_cruel_is_worse_than_rough() -> None:
 
 
 @pytest.mark.parametrize("level", LEVELS)
-def test_a_plan_is_told_in_words_before_the_run(level: str) -> None:
+def test_a_plan_is_described_before_the_run(level: str) -> None:
     """Whatever can happen is in them, with the chance that is used."""
     plan = draw_fault_plan(7, level)
 
@@ -73,7 +73,7 @@ def test_what_is_printed_is_what_happens() -> None:
             assert chance == round(chance, 3)
 
 
-def test_all_parts_switched_off_leave_calm_weather() -> None:
+def test_all_parts_switched_off_leave_a_calm_network() -> None:
     """Each part on its own changes nothing else."""
     plan = next(
         plan
@@ -101,7 +101,7 @@ def test_a_schedule_is_drawn_before_the_run_and_a_longer_one_begins_alike() -> N
     assert [fault.at for fault in long] == sorted(fault.at for fault in long)
 
 
-def test_the_kinds_of_faults_are_drawn_apart() -> None:
+def test_the_kinds_of_faults_are_drawn_independently() -> None:
     """Without one kind, all others happen as before."""
     plan = FaultPlan(chances=dict.fromkeys(FaultKind, 0.2))
     fewer = FaultPlan(chances=dict.fromkeys([FaultKind.CRASH, FaultKind.PAUSE], 0.2))

@@ -68,7 +68,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_state_or_the_new_one(
     assert disk.open().load() in ([SECOND] if returned == SECOND else [FIRST, SECOND])
 
 
-def test_both_states_are_met() -> None:
+def test_both_the_old_and_the_new_state_occur() -> None:
     """The steps lie before and after the point of no return."""
     found = set()
     for amount in AMOUNTS:
@@ -82,7 +82,7 @@ def test_both_states_are_met() -> None:
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_what_a_process_has_loaded_no_power_cut_takes_back(amount: float) -> None:
+def test_a_loaded_state_survives_a_power_cut(amount: float) -> None:
     """It may be the state of a save that was killed: it is made durable before it is trusted."""
     disk = save_and_crash(amount)
     storage = disk.open()
@@ -95,7 +95,7 @@ def test_what_a_process_has_loaded_no_power_cut_takes_back(amount: float) -> Non
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_a_write_that_fails_is_told_and_leaves_either_state(amount: float) -> None:
+def test_a_failed_write_raises_and_leaves_either_state(amount: float) -> None:
     """An error of the disk at any step: the server stops, and returns from what is there."""
     disk = FileDisk("A", register_storage)
     storage = disk.open()
@@ -131,7 +131,7 @@ def test_a_save_that_nobody_could_note_fails_before_it_writes(amount: float) -> 
 
 
 @pytest.mark.parametrize("amount", AMOUNTS)
-def test_what_is_loaded_after_a_failed_write_no_power_cut_takes_back(amount: float) -> None:
+def test_a_state_loaded_after_a_failed_write_survives_a_power_cut(amount: float) -> None:
     """No later sync repairs one that failed: what is found is written anew before it is trusted."""
     disk = FileDisk("A", register_storage)
     storage = disk.open()

@@ -93,7 +93,7 @@ def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:
         assert not any(run.plan.focus for run in fixed.all_runs())
 
 
-def test_a_focus_is_told_and_can_be_switched_off_part_by_part() -> None:
+def test_a_focus_is_described_and_can_be_switched_off_part_by_part() -> None:
     """So a failing run can be repeated and shrunk. An unknown focus is refused."""
     plan = plan_of("rounds", 1)
     quiet = Hindrance(loss=0.0, duplication=0.0, detour=0.0, jam=0.0, detour_seconds_max=0.05)

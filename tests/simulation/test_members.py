@@ -30,7 +30,7 @@ def change(cluster: SimulatedCluster, uid: str, *words: str) -> bool:
     return call.result is True
 
 
-def test_who_is_listed_by_itself_alone_founds_nothing() -> None:
+def test_a_server_that_nobody_else_lists_founds_no_chain() -> None:
     """A server that is to be added later may be there before the chain is."""
     for seed in range(12):
         cluster = SimulatedCluster(
@@ -98,7 +98,7 @@ def test_an_older_copy_of_a_disk_is_found_out_while_the_others_are_there(master:
 @pytest.mark.parametrize(
     "trouble", [{}, {"full": True}, {"fails": True}, {"cut": Cut.BEFORE_SAVE}], ids=str
 )
-def test_a_disk_in_trouble_takes_no_copy(trouble: dict[str, object]) -> None:
+def test_a_faulty_disk_is_not_replaced_by_a_copy(trouble: dict[str, object]) -> None:
     """Its file is lost, and nothing comes in its place."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()

@@ -182,7 +182,7 @@ def test_a_clock_changes_its_rate_within_the_error() -> None:
         assert cluster.servers["B"].clock.rate == pytest.approx(rate)
 
 
-def test_peace_mends_everything() -> None:
+def test_stopping_the_nemesis_repairs_every_fault() -> None:
     """All servers run, all wires are whole, all disks have room."""
     everything = FaultPlan(chances=dict.fromkeys(FaultKind, 0.5), clock_error=0.01)
     cluster, nemesis = cluster_with(*draw_faults(1, everything, 20.0), clock_error=0.01)
@@ -214,7 +214,7 @@ def test_a_minority_may_stay_away_and_the_others_go_on(gone: Gone) -> None:
     )
 
 
-def test_who_has_lost_its_memory_is_the_one_that_stays_away() -> None:
+def test_the_server_that_stays_away_is_the_one_that_lost_its_disk() -> None:
     """With a sound one gone and a forgetful one left, nobody could answer."""
     cluster, nemesis = cluster_with(fault_of(FaultKind.LOST_DISK, seconds=100.0))
     cluster.run_for(2)

@@ -62,7 +62,7 @@ def carry(weather: NetworkModel, *, seed: int = 1, count: int = 1000) -> PostOff
     return office
 
 
-def test_in_calm_weather_everything_arrives_once() -> None:
+def test_a_calm_network_delivers_everything_once() -> None:
     """Nothing is lost and nothing doubled; only neighbours may overtake each other."""
     office = carry(CALM)
 
@@ -71,7 +71,7 @@ def test_in_calm_weather_everything_arrives_once() -> None:
     assert office.doubled == []
 
 
-def test_in_cruel_weather_letters_are_lost_doubled_and_reordered() -> None:
+def test_a_cruel_network_loses_duplicates_and_reorders() -> None:
     """A fifth each, about, and every loss and double is told."""
     office = carry(CRUEL)
 
@@ -82,7 +82,7 @@ def test_in_cruel_weather_letters_are_lost_doubled_and_reordered() -> None:
     assert overtaken > 100
 
 
-def test_the_same_seed_loses_the_same_letters() -> None:
+def test_the_same_seed_loses_the_same_messages() -> None:
     """Chance comes from the injected generator only."""
     assert carry(CRUEL, seed=3).arrived == carry(CRUEL, seed=3).arrived
     assert carry(CRUEL, seed=3).arrived != carry(CRUEL, seed=4).arrived
@@ -138,7 +138,7 @@ def test_a_bridge_connects_what_a_cut_separates() -> None:
     assert sorted(office.arrived) == [2, 3, 4, 5]
 
 
-def test_a_letter_to_a_server_that_is_down_is_lost() -> None:
+def test_a_message_to_a_server_that_is_down_is_lost() -> None:
     """It is not kept for the server's return."""
     time, office, network = network_in(CALM)
     office.down = ("B",)
@@ -151,7 +151,7 @@ def test_a_letter_to_a_server_that_is_down_is_lost() -> None:
     assert office.lost == [(1, LostBecause.RECEIVER_DOWN)]
 
 
-def test_a_person_delivers_drops_and_doubles_by_name() -> None:
+def test_messages_are_delivered_dropped_and_duplicated_by_name() -> None:
     """Nothing moves by itself; of equal names the oldest is meant."""
     office = PostOffice()
     manual = ManualNetwork(deliver=office.deliver, observer=office)
@@ -169,7 +169,7 @@ def test_a_person_delivers_drops_and_doubles_by_name() -> None:
     assert manual.describe() == "A->B Prepare"
 
 
-def test_a_name_that_fits_nothing_is_answered_with_what_there_is() -> None:
+def test_an_unknown_name_gives_the_list_of_held_messages() -> None:
     """The person at the post learns what is in flight."""
     office = PostOffice()
     manual = ManualNetwork(deliver=office.deliver, observer=office)
@@ -179,7 +179,7 @@ def test_a_name_that_fits_nothing_is_answered_with_what_there_is() -> None:
         manual.find("B", "A", "Promise")
 
 
-def test_a_person_cannot_deliver_across_a_partition() -> None:
+def test_manual_delivery_respects_partitions() -> None:
     """What it keeps back stays held."""
     office = PostOffice()
     manual = ManualNetwork(deliver=office.deliver, observer=office)

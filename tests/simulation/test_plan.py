@@ -25,7 +25,7 @@ from multipaxos.instruments.simulation.plan import PlanError, RunPlan, parse_num
         ({"switched_off": ("rain",)}, "one of loss, duplication, detour"),
     ],
 )
-def test_what_cannot_be_run_is_refused(wrong: dict[str, Any], sentence: str) -> None:
+def test_an_invalid_plan_is_refused(wrong: dict[str, Any], sentence: str) -> None:
     """With a sentence that says what would do."""
     with pytest.raises(PlanError, match=sentence):
         replace(RunPlan(seed=1), **wrong)
@@ -74,13 +74,13 @@ def test_numbers_are_read_as_they_are_written(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "a", "1-", "-1", "1,,2", "1-99999999999", "²"])
-def test_other_lists_are_refused(text: str) -> None:
+def test_malformed_number_lists_are_refused(text: str) -> None:
     """Also one that would not fit into memory."""
     with pytest.raises(PlanError):
         parse_numbers(text)
 
 
-def test_what_is_kept_is_all_that_happens() -> None:
+def test_only_the_kept_faults_and_requests_happen() -> None:
     """By number; the rest is as the seed drew it."""
     plan = RunPlan(seed=3)
     faults, requests = plan.fault_schedule(), plan.request_schedule()
@@ -102,7 +102,7 @@ def test_requests_come_at_the_rate_that_was_asked_for() -> None:
     assert len(written) == len(requests) - reads
 
 
-def test_every_state_is_asked_at_the_same_times() -> None:
+def test_request_times_do_not_depend_on_the_state_machine() -> None:
     """The clients, their servers and their patience are the seed's, not the machine's."""
     plan = RunPlan(seed=5, rate=2.0)
 

@@ -208,7 +208,7 @@ def test_a_violation_says_what_happened_where_and_to_whom() -> None:
     assert any(f" {uid} " in f" {violation} " for uid in "ABC")
 
 
-def test_the_correct_servers_pass_in_hard_times() -> None:
+def test_correct_servers_pass_under_the_same_faults() -> None:
     """Crashes, partitions, lost disks and late news by themselves violate nothing."""
     faults = (
         {FaultKind.CRASH: 0.5, FaultKind.PARTITION: 0.2},

@@ -33,7 +33,7 @@ def knowing(number: int = 3) -> Search:
     return search
 
 
-def test_half_of_the_runs_take_after_one_that_came_to_something_rare() -> None:
+def test_half_of_the_runs_resemble_one_that_reached_a_rare_situation() -> None:
     """In all traits but a few; requests and faults are their own."""
     search = knowing()
     numbers = range(FIRST_GENERATION, 300)
@@ -69,7 +69,7 @@ def test_generations_follow_one_another_without_a_gap() -> None:
     assert [each[0] for each in numbers] == [30, 56, 84, 112, 140, 175, 218, 272]
 
 
-def test_what_is_rare_leads_more_often() -> None:
+def test_rarer_situations_are_followed_more_often() -> None:
     """One run came to one situation, many to another: they lead as many runs."""
     search = knowing()
     for number in range(4, 4 + EXAMPLES_MAX + 5):
@@ -84,7 +84,7 @@ def test_what_is_rare_leads_more_often() -> None:
     assert len(search.examples[Situation.FORGOTTEN_REQUEST]) == EXAMPLES_MAX
 
 
-def test_no_run_takes_after_a_long_one() -> None:
+def test_long_runs_are_not_followed() -> None:
     """It counts, and its like would take the time of many others."""
     search = Search()
     search.note(3, ODD, [RARE], messages=MESSAGES_MAX + 1)

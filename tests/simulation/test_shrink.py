@@ -93,7 +93,7 @@ def test_the_effort_is_bounded(attempts_max: int) -> None:
     assert told == list(range(len(played)))
 
 
-def test_a_real_disaster_shrinks_to_one_that_can_be_read() -> None:
+def test_a_real_violation_shrinks_to_a_readable_run() -> None:
     """The shrunk run violates the same invariant, each time that it is played."""
     plan = RunPlan(seed=4, bug="forgotten-promise", faults="rough")
     seeds = (RunPlan(seed=seed, bug="forgotten-promise") for seed in range(30))

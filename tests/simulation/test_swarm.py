@@ -153,7 +153,7 @@ def test_each_server_is_built_as_it_was_drawn() -> None:
             assert getattr(replica, name, value) == value
 
 
-def test_a_variety_is_told_in_words() -> None:
+def test_a_swarm_configuration_is_described() -> None:
     """Who reads of a violation sees what was out of the ordinary."""
     configs = [draw_swarm_config(number, "AB", STACK) for number in range(20)]
 
@@ -226,7 +226,7 @@ def test_quorums_of_all_are_for_servers_that_forward() -> None:
 
 
 @pytest.mark.parametrize("hits", [True, False])
-def test_a_fault_waits_for_its_moment(hits: bool) -> None:
+def test_an_aimed_fault_waits_for_its_trigger(hits: bool) -> None:
     """It strikes whose moment it is, or somebody else, so many seconds later."""
     cluster = SimulatedCluster(founded=True)
     aim = Aim(Trigger.IS_MASTER, count=2, hits=hits)
@@ -287,7 +287,7 @@ def test_flexible_quorums_meet_whatever_the_number_of_servers() -> None:
     assert sizes == {1, 2, 3, 5}
 
 
-def test_moments_come_in_runs_with_masters() -> None:
+def test_every_trigger_occurs_in_some_run() -> None:
     """Whatever a fault may wait for, happens."""
     met: set[Trigger] = set()
     for number in range(10, 50):

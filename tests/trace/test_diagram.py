@@ -52,7 +52,7 @@ def events_of_values(*values: str) -> list[TraceEvent]:
 
 @pytest.mark.parametrize("form", sorted(FORMS))
 @pytest.mark.parametrize("story", sorted(SCENARIOS))
-def test_a_diagram_is_the_one_that_was_looked_at(
+def test_a_diagram_matches_its_golden_file(
     story: str, form: str, request: pytest.FixtureRequest
 ) -> None:
     """
@@ -79,7 +79,7 @@ def test_no_row_is_wider_than_the_terminal(story: str, width: int) -> None:
     assert max(cell_len(row) for row in drawn.splitlines()) <= width
 
 
-def test_choice_stands_before_the_first_who_knows_of_it() -> None:
+def test_a_choice_is_drawn_before_any_server_learns_it() -> None:
     """The instant of choice is a line of its own, and nobody has resolved the link yet."""
     rows = str(text_diagram(events_of("01_happy_path"))).splitlines()
 
@@ -113,7 +113,7 @@ NASTY = (
 )
 
 
-def test_values_mean_nothing_to_the_terminal() -> None:
+def test_the_terminal_diagram_escapes_values() -> None:
     """What a terminal would obey is drawn as an escape; wide characters keep the columns."""
     rows = str(text_diagram(events_of_values(*NASTY))).splitlines()
 
@@ -124,7 +124,7 @@ def test_values_mean_nothing_to_the_terminal() -> None:
     assert {cell_len(row) for row in wide} == {79}
 
 
-def test_values_mean_nothing_to_mermaid() -> None:
+def test_mermaid_escapes_values() -> None:
     """Its words, signs and comments come as entities: each line has one of four forms."""
     for line in mermaid(events_of_values(*NASTY)).splitlines()[1:]:
         head, colon, words = line.strip().partition(": ")
@@ -136,7 +136,7 @@ def test_values_mean_nothing_to_mermaid() -> None:
             assert head.startswith(("participant server", "actor client")), line
 
 
-def test_values_mean_nothing_to_svg() -> None:
+def test_svg_escapes_values() -> None:
     """It is well-formed whatever is in a value, and holds no script."""
     tree = ET.fromstring(svg(events_of_values(*NASTY)))  # noqa: S314 - our own output
 
@@ -145,7 +145,7 @@ def test_values_mean_nothing_to_svg() -> None:
     assert any("<script>" in (element.text or "") for element in tree.iter())
 
 
-def test_a_quiet_minute_takes_a_line() -> None:
+def test_an_idle_minute_collapses_to_one_line() -> None:
     """Renewals of a lease and greetings, for a minute: one line says how many there were."""
     cluster = SimulatedCluster(seed=7, founded=True, strategies=strategy_names(master=True))
     cluster.start()
@@ -197,7 +197,7 @@ def chosen(value: str, acceptors: list[str], proposal_id: str) -> TraceEvent:
     return TraceEvent(seconds=0.0, server="A", kind="chosen", fields=fields)
 
 
-def test_a_second_choice_is_cried_out() -> None:
+def test_a_second_choice_is_highlighted() -> None:
     """Another value for a link that has one; the same value again, by more servers, is none."""
     events = [
         chosen("x", ["A", "B"], "2.A"),

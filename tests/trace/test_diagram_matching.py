@@ -56,7 +56,7 @@ def test_a_duplicate_comes_again_from_the_same_departure() -> None:
     assert [(t.sent, t.ended, t.again) for t in matched] == [(0, 2, False), (0, 3, True)]
 
 
-def test_what_does_not_end_comes_last() -> None:
+def test_messages_still_in_flight_come_last() -> None:
     """It is on its way when the trace ends, or nobody traced its receiver."""
     events = [event("sent"), event("sent", number=4), event("delivered", number=4)]
 

@@ -55,7 +55,7 @@ def _by_kind(
     return [(e.kind, said[1]) for e, said in zip(events, why, strict=True) if said is not None]
 
 
-def test_an_earlier_trace_is_judged() -> None:
+def test_an_earlier_trace_is_checked() -> None:
     """Its quorums were majorities, of link 0, too."""
     verdict = judge([STORED])
 

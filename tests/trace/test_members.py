@@ -63,7 +63,7 @@ def test_a_trace_without_members_has_the_quorums_of_its_header() -> None:
     assert QuorumsByLink([], ABCD).of(0) == QuorumsByLink([], ABCD).of(7) == ABCD
 
 
-def test_traces_are_judged_by_the_members_of_each_link(
+def test_traces_are_checked_by_the_members_of_each_link(
     tmp_path: Path, events: list[TraceEvent]
 ) -> None:
     """Two acceptances of four servers decide while only three of them are members."""
@@ -87,6 +87,6 @@ def test_traces_are_judged_by_the_members_of_each_link(
         ("LUNCH", None),
     ],
 )
-def test_a_change_is_told_in_words(words: str, said: str | None) -> None:
+def test_a_membership_change_is_described(words: str, said: str | None) -> None:
     """As people would ask for it."""
     assert describe_change(["MULTIPAXOS", *words.split()]) == said

@@ -122,9 +122,7 @@ def refused(reason: str, **fields: object) -> TraceEvent:
         (header(servers="ABC"), "'servers' of 'trace' is not a list of names"),
     ],
 )
-def test_what_is_wrong_is_said_in_a_sentence_with_its_place(
-    strange: TraceEvent, sentence: str
-) -> None:
+def test_an_error_names_the_problem_and_its_position(strange: TraceEvent, sentence: str) -> None:
     """The person who has the file is told where to look."""
     with pytest.raises(TraceError, match=f"^line 3: .*{sentence}"):
         list(check_trace([header(), TIMER_SET, strange]))
@@ -171,7 +169,7 @@ def test_a_damaged_file_is_refused_with_its_name_and_the_line(
     assert "\n" not in str(error.value)
 
 
-def test_what_stands_before_the_damage_can_be_read(tmp_path: Path) -> None:
+def test_events_before_the_damage_can_be_read(tmp_path: Path) -> None:
     """A reader that wants it has it before the error comes."""
     path = tmp_path / "trace"
     path.write_text(f"{format_line(header())}\n{format_line(TIMER_SET)}\n{{", encoding="ascii")

@@ -219,7 +219,7 @@ def test_a_whole_event_without_its_line_end_is_kept(tmp_path: Path, text: str) -
 
 
 @pytest.mark.parametrize("half", ["", "{", '{"time": 1' + "0" * 200_000])
-def test_file_of_half_a_line_is_begun_anew(tmp_path: Path, half: str) -> None:
+def test_a_file_with_only_half_a_line_is_started_again(tmp_path: Path, half: str) -> None:
     """A process that was killed at its first event has left nothing to be read."""
     path = tmp_path / "trace"
     path.write_text(half)
@@ -252,7 +252,7 @@ def test_events_of_a_run_can_be_written_at_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("line", ["", "1", "[]", "{}", '{"time": 1, "server": "A"}', "[" * 10**5])
-def test_other_lines_are_no_events(line: str) -> None:
+def test_malformed_lines_are_not_events(line: str) -> None:
     """Reading a file that is no trace says so."""
     with pytest.raises(TraceError, match="not a trace event"):
         parse_line(line)
@@ -308,7 +308,7 @@ def test_a_terminal_gets_the_lines_of_a_pipe_in_colour(monkeypatch: pytest.Monke
     assert Text.from_ansi(coloured.getvalue()).plain.rstrip() == plain.getvalue().rstrip()
 
 
-def test_console_interprets_nothing_in_values() -> None:
+def test_console_escapes_values() -> None:
     """Neither rich's markup nor a terminal's commands in a value have any effect."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])
@@ -320,7 +320,7 @@ def test_console_interprets_nothing_in_values() -> None:
     )
 
 
-def test_console_tells_the_refused_message_and_why() -> None:
+def test_console_shows_the_refused_message_and_why() -> None:
     """A refusal names the message, its sender and the reason in words."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])
@@ -368,7 +368,7 @@ def test_repeated_traffic_is_counted() -> None:
     ]
 
 
-def test_long_repetition_is_told_at_growing_intervals() -> None:
+def test_long_repetition_is_reported_at_growing_intervals() -> None:
     """A server that waits for hours says so now and then, ever less often."""
     stream = io.StringIO()
     times = iter(range(100_000))

@@ -71,12 +71,12 @@ def _updates(*commands: Command) -> Updates:
         ("C:\\dir", "C:\\dir"),
     ],
 )
-def test_what_a_terminal_would_obey_is_escaped(value: str, shown: str) -> None:
+def test_control_characters_are_escaped(value: str, shown: str) -> None:
     """What can be seen stays as it is; what a terminal obeys or hides becomes an escape."""
     assert printable(value) == shown
 
 
-def test_what_stands_for_a_byte_is_shown_as_one() -> None:
+def test_an_encoded_byte_is_shown_in_hex() -> None:
     """Where values are binary, nobody could read the characters that the chain has for them."""
     assert quoted(text_of(b"a\xff\x00")) == r'"a\xff\x00"'
 

@@ -35,12 +35,12 @@ def through_json(value: object) -> Any:
 
 
 @given(st.one_of(*generators.messages.values()))
-def test_every_message_comes_back_as_it_was(message: Message | ChainMessage) -> None:
+def test_every_message_round_trips(message: Message | ChainMessage) -> None:
     """Whoever reads a trace has the messages that were sent."""
     assert parse_message(through_json(message)) == message
 
 
-def test_the_messages_that_come_back_are_all_there_are() -> None:
+def test_the_round_trip_covers_every_message() -> None:
     """The test above leaves no message out."""
     names = set(MESSAGES)
 
@@ -60,7 +60,7 @@ def test_links_outcomes_and_names_come_back_as_they_were(
     assert unplain(through_json(decided), tuple[DecidedLink, ...]) == decided
 
 
-def test_nobodys_proposal_comes_back_too() -> None:
+def test_the_lowest_proposal_round_trips() -> None:
     """Nothing promised is written as 0. with no server behind the dot."""
     assert parse_proposal("0.") == LOWEST
 
@@ -98,7 +98,7 @@ def test_nobodys_proposal_comes_back_too() -> None:
         },
     ],
 )
-def test_what_is_no_message_is_refused_with_a_sentence(message: object) -> None:
+def test_an_invalid_message_gives_a_clear_error(message: object) -> None:
     """A reader of a trace that somebody edited is told what is wrong, not shown a stack."""
     with pytest.raises(ValueError, match=r" is not a "):
         parse_message(message)
@@ -112,7 +112,7 @@ def test_a_long_value_is_shown_in_part() -> None:
     assert len(str(error.value)) < 200
 
 
-def test_a_type_without_a_way_back_is_a_fault_of_our_own() -> None:
+def test_an_unsupported_type_is_an_internal_error() -> None:
     """Whoever adds a field of a new type to a message must say how it is read."""
     with pytest.raises(AssertionError, match="no way back"):
         unplain({}, set[int])

@@ -104,7 +104,7 @@ def test_the_event_that_breaks_a_rule_says_so(
     assert rule["invariant"] == BUGS[bug].breaks[0]
 
 
-def test_a_broken_rule_is_told_without_a_bug_to_blame(told: Callable[[str], Told]) -> None:
+def test_a_broken_rule_is_explained_even_without_a_bug(told: Callable[[str], Told]) -> None:
     """A trace of somebody else's servers names no bug."""
     script = commands_of("04_value_survives_its_proposer")
     events, _ = told(f"bug own-value\n{script}")
@@ -121,7 +121,7 @@ def test_a_broken_rule_is_told_without_a_bug_to_blame(told: Callable[[str], Told
     assert broken[0][1].endswith('Yet C asks for "z". This breaks the rule.')
 
 
-def test_two_choices_of_one_link_are_told_as_the_disaster(told: Callable[[str], Told]) -> None:
+def test_a_second_choice_is_explained_as_a_violation(told: Callable[[str], Told]) -> None:
     """The second one names the first: which values, which numbers, which quorums."""
     script = commands_of("04_value_survives_its_proposer")
 
@@ -135,7 +135,9 @@ def test_two_choices_of_one_link_are_told_as_the_disaster(told: Callable[[str], 
     assert str(broken["text"]).startswith("I1 Agreement at link 1: two values are chosen")
 
 
-def test_a_server_is_lit_only_where_it_is_named_as_a_word(told: Callable[[str], Told]) -> None:
+def test_a_server_is_highlighted_only_if_its_whole_name_appears(
+    told: Callable[[str], Told],
+) -> None:
     """The A of 2.A, or of a longer name, lights nobody."""
     events, _ = told("propose A x\n")
     violated = TraceEvent(

@@ -187,7 +187,7 @@ def test_strategies_show_in_the_reasons(told: Callable[[str], Told]) -> None:
     assert any("It need not count" in one for one in paragraphs(brief, "resolved-by-being-told"))
 
 
-def test_what_comes_twice_counts_once(told: Callable[[str], Told]) -> None:
+def test_a_duplicate_vote_counts_once(told: Callable[[str], Told]) -> None:
     """Promises and acceptances are counted by name."""
     run = told(
         "propose A x\ndeliver A->B Prepare\nduplicate B->A Promise\ndeliver B->A Promise\n"
@@ -249,7 +249,7 @@ def test_a_refused_request_to_accept_is_measured_by_the_quorum_of_acceptances(
     )
 
 
-def test_a_value_that_reads_like_a_message_misleads_nobody(told: Callable[[str], Told]) -> None:
+def test_a_value_that_looks_like_a_message_stays_a_value(told: Callable[[str], Told]) -> None:
     """What a server sends for a request is told by the message's type, not by what is in it."""
     run = told(
         "seed 3\nmaster\nautomatic\nadvance 5s\n"
@@ -291,7 +291,7 @@ def test_a_read_that_the_master_answers_at_once_is_not_queued(told: Callable[[st
     ]
 
 
-def test_where_there_are_no_leases_it_is_somebody_s_turn(told: Callable[[str], Told]) -> None:
+def test_without_leases_a_proposer_is_explained_by_its_turn(told: Callable[[str], Told]) -> None:
     """A strategy may say who leads: then nothing is said of a lease."""
     explained = told("with fixed-order\npropose C x\ndeliver C->A Forward\n")
 

@@ -193,7 +193,7 @@ def calls_of(action: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("flood", FLOODS)
-def test_the_work_for_a_flood_of_one_kind_grows_with_it_and_not_with_its_square(flood: str) -> None:
+def test_work_is_linear_in_a_flood_of_one_kind(flood: str) -> None:
     """Four times as many of them are about four times the work."""
     many = [header("A", "B", "C"), *(FLOODS[flood](n) for n in range(1_000))]
     few = many[:251]
@@ -202,7 +202,7 @@ def test_the_work_for_a_flood_of_one_kind_grows_with_it_and_not_with_its_square(
     assert calls_of(lambda: explain(many)) < 5 * calls_of(lambda: explain(few))
 
 
-def test_the_work_for_a_long_run_grows_with_it(told: Callable[[str], Told]) -> None:
+def test_work_is_linear_in_the_length_of_a_run(told: Callable[[str], Told]) -> None:
     """Each event of it costs the same."""
     events, _ = told("seed 3\nfaults calm 4s\nclients 3 20 4s\nadvance 5s\n")
     few = events[: len(events) // 4]

@@ -126,7 +126,7 @@ def test_every_message_has_a_sentence_and_a_reason(kind: str, name: str) -> None
     assert explanation.messages[0].plain()["kind"] == name
 
 
-def test_no_message_is_forgotten_here() -> None:
+def test_these_tests_cover_every_message() -> None:
     """The table above has all shared messages; those of one strategy need no words of their own."""
     assert {message.__name__ for message in SHARED} <= MESSAGES.keys()
 
@@ -169,7 +169,7 @@ def test_an_unknown_kind_or_timer_is_only_named() -> None:
         ([["a", "b"]], "a does not reach b."),
     ],
 )
-def test_wires_have_words_whoever_wrote_the_trace(blocked: list[list[str]], sentence: str) -> None:
+def test_partitions_are_described_in_any_trace(blocked: list[list[str]], sentence: str) -> None:
     """A server needs no wire to itself, and its name keeps its first letter."""
     event = TraceEvent(seconds=0.0, server="", kind="wires", fields={"blocked": blocked})
 

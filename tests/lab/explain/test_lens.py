@@ -8,7 +8,7 @@ from multipaxos.trace import TraceEvent
 Told = tuple[list[TraceEvent], Explanation]
 
 
-def test_a_free_choice_meets_nobody(told: Callable[[str], Told]) -> None:
+def test_a_free_choice_has_no_witness(told: Callable[[str], Told]) -> None:
     """The first round of a link has nothing below it."""
     events, explanation = told("propose A x\ndeliver A->B Prepare, B->A Promise\n")
 

@@ -31,7 +31,7 @@ def test_a_rule_shows_the_lines_that_keep_it(rule: Rule) -> None:
 
 
 @pytest.mark.parametrize("rule", ALL, ids=[rule.id for rule in ALL])
-def test_a_rule_has_its_words(rule: Rule) -> None:
+def test_every_rule_is_described(rule: Rule) -> None:
     """A title without a full stop, a text of whole sentences, an invariant by its right name."""
     assert rule.title
     assert rule.text.endswith((".", ")"))
@@ -39,7 +39,7 @@ def test_a_rule_has_its_words(rule: Rule) -> None:
     assert rule.invariant is None or rule.invariant in NAMES
 
 
-def test_a_rule_is_still_a_rule_where_no_sources_are_installed(
+def test_rules_work_without_installed_sources(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The page then shows the words, and the file that has the code."""

@@ -60,7 +60,7 @@ def test_an_explanation_is_whole_and_plain(explained: Told) -> None:
     assert [decision["event"] for decision in plain["decisions"]] == chosen
 
 
-def test_every_message_is_told_from_its_sending_to_its_end(explained: Told) -> None:
+def test_every_message_is_tracked_from_departure_to_end(explained: Told) -> None:
     """Each copy is one entry; what was refused has the reason in words."""
     events, explanation = explained
 

@@ -119,7 +119,7 @@ def test_the_end_of_a_file_is_read_as_it_grows(tmp_path: Path) -> None:
     assert tail.new_events() == []
 
 
-def test_half_a_line_that_a_killed_server_left_costs_no_event_of_its_next_life(
+def test_a_truncated_line_loses_no_event_after_the_restart(
     tmp_path: Path,
 ) -> None:
     """The next life cuts it off; what it writes instead is read from its beginning."""
@@ -163,7 +163,7 @@ def test_events_of_all_servers_come_in_the_order_of_their_times(stage: Stage) ->
     assert stage.times(3) == [9.99]
 
 
-def test_the_page_asks_on_from_where_it_is(stage: Stage) -> None:
+def test_the_page_polls_from_its_last_position(stage: Stage) -> None:
     """And is told each event once."""
     stage.write(event(1.0), event(2.0))
     first = stage.live.events_since(0)
@@ -176,7 +176,7 @@ def test_the_page_asks_on_from_where_it_is(stage: Stage) -> None:
     assert stage.live.events_since(99)["events"] == []
 
 
-def test_only_the_newest_events_are_kept_and_it_is_said_how_many_are_not(stage: Stage) -> None:
+def test_old_events_are_dropped_and_counted(stage: Stage) -> None:
     """Memory is bounded, however long the cluster runs."""
     stage.write(*(event(number / 10_000) for number in range(KEPT_MAX + 50)))
     stage.live.events_since(0)
@@ -204,7 +204,7 @@ def test_a_server_is_killed_started_paused_and_resumed(stage: Stage) -> None:
     assert told["servers"] == dict.fromkeys(SERVERS, "up")
 
 
-def test_the_network_is_troubled_for_all_and_for_whoever_starts_later(stage: Stage) -> None:
+def test_network_faults_apply_to_running_and_restarted_servers(stage: Stage) -> None:
     """A process that is started anew is told what is wrong."""
     wish = {"action": "network", "blocked": [["A", "B"]], "loss": 0.5, "delay_seconds": 0.1}
     stage.live.fault(wish)
@@ -225,7 +225,7 @@ def test_the_network_is_troubled_for_all_and_for_whoever_starts_later(stage: Sta
     }
 
 
-def test_whoever_stands_still_is_told_when_it_goes_on(stage: Stage) -> None:
+def test_a_paused_server_gets_the_faults_when_it_resumes(stage: Stage) -> None:
     """Until then it reads nothing, and to tell it more than a pipe holds would last for ever."""
     stage.live.fault({"action": "pause", "server": "B"})
     stage.live.fault({"action": "network", "loss": 0.25})
@@ -265,7 +265,7 @@ def test_a_value_is_proposed(stage: Stage) -> None:
         ({"action": "propose", "server": "A", "value": "x" * 1001}, "a value has 1 to 1,000"),
     ],
 )
-def test_what_cannot_be_done_gets_a_sentence(
+def test_an_impossible_request_gives_a_clear_error(
     stage: Stage, wish: dict[str, Any], sentence: str
 ) -> None:
     """And nothing happens."""
@@ -278,7 +278,7 @@ def test_what_cannot_be_done_gets_a_sentence(
 # ---------------------------------------------------------------------------------------- a stretch
 
 
-def test_a_stretch_becomes_a_run(stage: Stage) -> None:
+def test_a_time_range_becomes_a_run(stage: Stage) -> None:
     """With the instant of choice that its votes give."""
     vote: dict[str, object] = {
         "instance": 4,
@@ -300,7 +300,7 @@ def test_a_stretch_becomes_a_run(stage: Stage) -> None:
     assert run["totals"]["seconds"] == 0.5
 
 
-def test_a_stretch_begins_with_what_stood_before_it(stage: Stage) -> None:
+def test_a_time_range_begins_with_the_state_before_it(stage: Stage) -> None:
     """Who was down or stood still, and which wires were cut: nothing in the stretch tells of it."""
     stage.write(header(1.0), event(1.5, "C", "halted", reason="its disk is full"))
     stage.live.fault({"action": "kill", "server": "A"})
@@ -324,7 +324,7 @@ def test_a_stretch_begins_with_what_stood_before_it(stage: Stage) -> None:
     assert {each["time"] for each in run["events"]} == {10.5}
 
 
-def test_a_stretch_knows_the_members_however_long_ago_they_changed(stage: Stage) -> None:
+def test_a_time_range_knows_the_members_however_long_ago_they_changed(stage: Stage) -> None:
     """Two acceptances are no quorum of four."""
     members = tuple(Member(uid=uid, birth="1") for uid in "ABCD")
     charter = plain(Charter(members=members, rules=Rules(sessions_max=9), since=2))
@@ -344,7 +344,7 @@ def test_a_stretch_knows_the_members_however_long_ago_they_changed(stage: Stage)
     assert [each["kind"] for each in run["events"]] == ["trace", "members", "accepted", "accepted"]
 
 
-def test_where_nothing_happened_nothing_is_frozen(stage: Stage) -> None:
+def test_an_empty_time_range_cannot_be_frozen(stage: Stage) -> None:
     """It is said so."""
     with pytest.raises(ValueError, match="nothing has happened there"):
         stage.live.freeze(0, 10)

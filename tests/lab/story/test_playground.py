@@ -109,7 +109,7 @@ def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
         ("7.14", ["run"], 11, "the slider has 11 stops"),
     ],
 )
-def test_an_impossible_move_gets_a_sentence(
+def test_an_impossible_move_gives_a_clear_error(
     name: str, moves: list[str], stop: int | None, sentence: str
 ) -> None:
     """Only what the picture offers is played."""

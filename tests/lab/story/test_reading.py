@@ -83,7 +83,7 @@ def test_a_wrong_answer_is_played_out_and_taken_back() -> None:
         ("# One\n\nHere.\n\n## Why?\n### So\n\nYes.", "line 8: a question has two answers, and"),
     ],
 )
-def test_a_chapter_that_makes_no_sense_gets_a_sentence(text: str, sentence: str) -> None:
+def test_a_chapter_that_makes_no_sense_gives_a_clear_error(text: str, sentence: str) -> None:
     """With the file and the line."""
     with pytest.raises(StoryError) as caught:
         read_chapter("12-x", text)

@@ -51,7 +51,7 @@ def test_a_changed_package_is_not_unpacked(tmp_path: Path, monkeypatch: pytest.M
         fetch_pyodide(tmp_path)
 
 
-def test_what_npm_says_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_npm_errors_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Such as that there is no network."""
     npm = tmp_path / "npm"
     npm.write_text("#!/bin/sh\necho 'npm error no network' >&2\nexit 1\n", encoding="utf-8")

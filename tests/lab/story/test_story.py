@@ -94,7 +94,7 @@ def test_the_lab_plays_the_same_run(frames: list[Mapping[str, Any]]) -> None:
 
 
 @pytest.mark.parametrize("chapter", chapters(), ids=NAMES)
-def test_the_lab_shows_the_chapter_s_title_and_plain_words(chapter: Chapter) -> None:
+def test_the_lab_shows_the_chapters_title_and_plain_words(chapter: Chapter) -> None:
     """It has no emphasis, and would show the asterisks."""
     for script in told(chapter.number)["runs"]:
         title, *captions = (line for line in script.splitlines() if line.startswith("#"))
@@ -182,7 +182,7 @@ def test_the_lab_draws_no_loss_and_no_pause_that_the_story_left_out() -> None:
     assert "paused" not in {event["kind"] for event in run["events"]}
 
 
-def test_the_code_of_a_frame_is_the_example_s_own_lines() -> None:
+def test_the_code_of_a_frame_is_the_examples_own_lines() -> None:
     """Found by the method's name, wherever it is in its file."""
     excerpt = next(frame for frame in told(2)["frames"] if "code" in frame)["code"][0]
     lines = (example_folder() / "replicated_value.py").read_text(encoding="utf-8").splitlines()

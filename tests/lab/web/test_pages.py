@@ -96,7 +96,7 @@ def test_a_run_is_forked() -> None:
     assert answer.told["events"][-1]["kind"] == "crashed"
 
 
-def test_the_gallery_is_told_and_each_of_its_scenarios_opens() -> None:
+def test_the_gallery_is_listed_and_each_scenario_opens() -> None:
     """With its title, and what to look at."""
     lab = Lab()
 
@@ -151,7 +151,7 @@ def test_the_catalogue_the_test_and_the_file_are_handed_out(
         ("live", {"since": 0}, 404, "The lab has nothing called 'live'."),
     ],
 )
-def test_what_makes_no_sense_gets_a_sentence(
+def test_an_invalid_request_gives_a_clear_error(
     name: str, body: object, status: int, sentence: str
 ) -> None:
     """Whatever arrives, the answer is JSON with one."""
@@ -162,7 +162,7 @@ def test_what_makes_no_sense_gets_a_sentence(
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "ü"])
-def test_who_has_not_the_link_is_asked_nothing(token: str) -> None:
+def test_a_request_without_the_token_is_refused(token: str) -> None:
     """Any page in the browser can send requests to this machine."""
     answer = Lab().ask("play", {"script": SCRIPT}, token=token)
 
@@ -236,7 +236,7 @@ def test_the_service_is_asked_with_post_only_and_files_are_only_read() -> None:
         "/static//api.js",
     ],
 )
-def test_only_the_page_s_own_files_are_handed_out(path: str) -> None:
+def test_only_the_pages_own_files_are_handed_out(path: str) -> None:
     """By their names, and nothing beside them."""
     assert Lab().get(path).status == 404
 
@@ -255,7 +255,7 @@ def test_every_file_of_the_page_has_its_type_and_the_policy() -> None:
         assert answer.headers["X-Content-Type-Options"] == "nosniff"
 
 
-def test_the_browser_keeps_the_page_s_files_until_one_of_them_changes(
+def test_the_browser_keeps_the_pages_files_until_one_of_them_changes(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Their addresses change with what is in them; the page itself is asked for each time."""
@@ -310,7 +310,7 @@ def test_a_body_without_a_length_is_refused() -> None:
     assert Answer(Lab().send(head.encode()).value()).status == 413
 
 
-def test_a_form_of_another_page_is_not_taken_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cross_site_form_is_not_parsed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Any page can send one, of any size: it would keep the lab busy for seconds."""
     lab = Lab()
     taken: list[bytes] = []
@@ -329,7 +329,7 @@ def test_a_form_of_another_page_is_not_taken_apart(monkeypatch: pytest.MonkeyPat
     assert b"a&b" not in taken
 
 
-def test_there_are_at_most_so_many_connections() -> None:
+def test_the_number_of_connections_is_bounded() -> None:
     """Whoever opens more is closed at once."""
     lab = Lab()
     for _ in range(CONNECTIONS_MAX):
@@ -338,7 +338,7 @@ def test_there_are_at_most_so_many_connections() -> None:
     assert lab.port.buildProtocol(None) is None
 
 
-def test_who_goes_away_while_the_run_is_played_is_not_answered() -> None:
+def test_a_client_that_disconnects_gets_no_reply() -> None:
     """And nothing raises."""
     lab = Lab()
     lab.is_slow = True
@@ -351,7 +351,7 @@ def test_who_goes_away_while_the_run_is_played_is_not_answered() -> None:
     assert transport.value() == b""
 
 
-def test_a_fault_of_the_lab_is_told_and_does_not_end_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_error_is_reported_and_the_lab_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next question is answered."""
     service = Service()
     lab = Lab(service)
@@ -369,7 +369,7 @@ def test_a_fault_of_the_lab_is_told_and_does_not_end_it(monkeypatch: pytest.Monk
 
 
 @given(st.binary(max_size=300))
-def test_whatever_arrives_nothing_raises(data: bytes) -> None:
+def test_arbitrary_input_never_raises(data: bytes) -> None:
     """Not even in the reactor, where it would end the lab."""
     Lab().send(data)
     Lab().send(f"POST /api/play HTTP/1.1\r\n{OWN}".encode() + data)

@@ -50,8 +50,8 @@ class Connection:
     """
     A client that sends the next entry of its *tape* when the last one is answered.
 
-    State: the *entry* in flight, if any; when it *began*; how many of its requests are *answered*;
-    and its unsent bytes. Normally an entry costs one ``recv``, one comparison and one ``send``.
+    State: the entry in flight, if any, with its start time and the number of its replies so far;
+    and the unsent bytes. Normally an entry costs one ``recv``, one comparison and one ``send``.
     """
 
     def __init__(

@@ -52,10 +52,10 @@ class ServerUse:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failover:
     """
-    The effect of killing the server *killed*, *killed_seconds* into the measurement.
+    The effect of killing a server.
 
-    *gap_seconds* is the longest time without an acknowledged request, which began at
-    *gap_began_seconds*.
+    *killed* is its name, and *killed_seconds* the time into the measurement. *gap_seconds* is the
+    longest time without an acknowledged request, and *gap_began_seconds* its start.
     """
 
     killed: str

@@ -50,8 +50,8 @@ class _Search(Generic[State, Action]):
     """
     A search in a single process.
 
-    State: the visited states, the number of *levels* begun, the *frontier* (the next level), and
-    the violation *found*, with the index of its state.
+    State: *store* holds the visited states, *levels* counts the levels begun, and *frontier* is the
+    next level. *found* is the first violation, with the index of its state.
     """
 
     def __init__(

@@ -47,8 +47,8 @@ class Invariants:
     """
     The global view of a cluster, and the checks on it.
 
-    State: the *disks*, by uid; the *quorums* in use, the *votes*, what was *applied*, who holds one
-    of the *leases*; and what was *seen* on each disk last, in which of its lives.
+    State: *disks* holds each server's disk. *quorums*, *votes*, *applied* and *leases* are the
+    checkers. *seen* holds the state last seen on each disk, and in which of its lives.
     """
 
     def __init__(

@@ -27,11 +27,10 @@ class Done:
 @dataclass(frozen=True, slots=True)
 class Prefix:
     """
-    The state after a prefix of the chain.
+    The state after a prefix of the chain: its value, master, charter and time.
 
-    The *value*, the *master*, the *charter* and the *time*; what the last of the links changed in
-    the *sessions* of clients (None: forgotten), how many there are then, and the values that
-    requests in it met.
+    *changed* holds the clients' sessions that the last link changed (None: forgotten), and
+    *sessions* counts all of them. *met* holds the state before each request of that link.
     """
 
     value: State
@@ -47,11 +46,10 @@ class ChainModel:
     """
     The chain so far, applied link by link to *machine*.
 
-    State: a *prefix* after each link (the first one is before link 0); which requests were *done*,
-    in which link, and with which result; and, of the newest prefix, the sessions, least recently
-    used first, of which at most *sessions_max* are remembered (until the chain has rules of its
-    own). The prefixes of a successor begin at its *first* link. If it is founded with a *backup*,
-    that link is *backup_at*.
+    State: a prefix after each link (the first one is before link 0), and the link and result of
+    each request that was applied. It keeps the sessions of the newest prefix, least recently used
+    first; *sessions_max* limits them until the chain has rules of its own. *first* is the link at
+    which a successor begins, and *backup_at* the link at which it is founded with *backup*.
     """
 
     def __init__(self, machine: StateMachine, sessions_max: int) -> None:

@@ -21,9 +21,10 @@ class Ballot:
     """
     All that is known of one proposal number of one link.
 
-    The *value* that travels under it; who *accepted* it, in order of time, and the same as a set;
-    whose promises reached its proposer; and with whose promises it *asked* to accept, 0 before it
-    did and for number 1, which needs none.
+    *value* is the value sent under it. *acceptors* lists its acceptors in order of time, and
+    *accepted_by* is the same as a bit set. *promises* is the set of promises that reached its
+    proposer, and *asked_with* those it had when it sent Accept: 0 before then, and for number 1,
+    which needs none.
     """
 
     value: Link | None = None
@@ -39,8 +40,9 @@ class LinkRecord:
     """
     All that was ever durable or sent about one link.
 
-    Its ballots by number; what each server *promised* at most; in which life of its disk each
-    *voted*; who may have voted *unseen*, as a set (nobody, but where a trace has a gap).
+    *ballots* holds its ballots by number. *promised* holds each server's highest promise, and
+    *voted* the life of the disk that it voted on. *unseen* is the set of servers that may have
+    voted in a gap of a trace.
     """
 
     ballots: dict[ProposalID, Ballot] = field(default_factory=dict)

@@ -10,11 +10,11 @@ from multipaxos.instruments.invariants.names import NAMES
 
 class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name says so
     """
-    Something happened that must never happen.
+    An invariant does not hold.
 
-    *name* is one of :data:`multipaxos.instruments.invariants.names.NAMES`, *link* the link that it
-    concerns, where it concerns one, and *explanation* says in words which servers, quorums, numbers
-    and values conflict. It survives pickling, so that a campaign's workers can hand it on.
+    *name* is one of :data:`multipaxos.instruments.invariants.names.NAMES`, and *link* the link
+    concerned, if any. *explanation* says which servers, quorums, numbers and values conflict. It
+    can be pickled, so that a campaign's workers can return it.
     """
 
     def __init__(self, name: str, link: int | None, explanation: str) -> None:

@@ -25,13 +25,12 @@ from multipaxos.machines.charter import Charter
 
 class Votes:
     """
-    The votes of the whole cluster, and what they have *chosen*.
+    The votes of the whole cluster, and the links that they have chosen.
 
-    A cluster has one chain: links are told apart by number alone. Each choice is told to
-    *on_chosen* at the instant it is made. *unseen* tells who may have voted on a link without being
-    seen: nobody, where all disks are watched. *on_violation* is told what is wrong with a vote;
-    where it does not raise that, the vote counts all the same. *charter_before* a link says who
-    votes on it.
+    A cluster has one chain, so a number identifies a link. *on_chosen* is called at the instant of
+    each choice. *unseen* returns the servers that may have voted on a link unobserved: none, if all
+    disks are watched. *on_violation* receives each violation; if it does not raise, the vote still
+    counts. *charter_before* returns who votes on a link.
     """
 
     def __init__(

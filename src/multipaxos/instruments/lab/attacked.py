@@ -25,7 +25,7 @@ VALUE_LENGTH_MAX = 300
 
 
 class ViewRequest(msgspec.Struct):
-    """What the page asks for: a *run* at a *step*, by default its last; or a *fork* from there."""
+    """What the page asks for: a *run*, a *step* in it (default: the last), and perhaps a *fork*."""
 
     run: int = 0
     step: int | None = None

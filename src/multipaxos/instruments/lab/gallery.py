@@ -23,8 +23,8 @@ class Story:
     """
     A scenario with its narration.
 
-    *name* is its file name, which starts with *number*. The comment at the top gives the *title*,
-    *why*, what to *look* at, and a *question* with its *answer*. The *script* has the captions.
+    *name* is its file name, which starts with *number*. *title*, *why*, *look* (what to look at),
+    *question* and *answer* come from the comment at the top. *script* includes the captions.
     """
 
     name: str

@@ -29,7 +29,7 @@ class ScriptError(MultipaxosError, ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Line:
-    """A *command* of a script: its *number*, from 1, and the comment above it, its *caption*."""
+    """One command of a script. *number* counts from 1, and *caption* is the comment above it."""
 
     number: int
     command: str
@@ -39,9 +39,9 @@ class Line:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Played:
     """
-    A run: the *script*, the lines of it that were performed, and the *stage* on which they were.
+    A script that was played on *stage*.
 
-    Each command that the stage has performed is one of *lines*, in the same order.
+    *lines* holds the commands that the stage performed, in order.
     """
 
     script: str

@@ -44,10 +44,10 @@ class Live(Protocol):
 
 class Service:
     """
-    The lab behind the page. State: the run that was *opened* with it, if there is one.
+    The lab behind the page.
 
-    Without one, and without a cluster, the *first page* is the story.
-    Its methods may take seconds, and may be called from one thread at a time.
+    State: the run that it was opened with, if any. Without one, and without a cluster, the first
+    page is the story. Its methods may take seconds, and may be called from one thread at a time.
     """
 
     def __init__(

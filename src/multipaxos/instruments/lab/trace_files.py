@@ -32,9 +32,10 @@ TOO_LONG = (
 
 class CheckedTrace(NamedTuple):
     """
-    The *events* of one run, its *title*, and the names of the invariants that were *judged*.
+    The events of one run, with a title.
 
-    *remarks* are sentences that say what limits the judgement.
+    *judged* names the invariants that were checked, and *remarks* describes the limits of the
+    check.
     """
 
     events: list[TraceEvent]

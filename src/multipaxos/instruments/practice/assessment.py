@@ -17,13 +17,14 @@ class Outcome(StrEnum):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Assessment:
     """
-    The verdict on a solution, in strings and numbers only.
+    The result of checking a solution, in strings and numbers only.
 
-    It *passed* some of the *cases*. *said* is one sentence: what is wrong, or what was tried. The
-    first failed case has a *situation*, the *right* answer, and *yours*. *code* holds the lines
-    that gave that answer or an error, each as ``number: text``. The run that shows the mistake has
-    its *harm*, a *story* of one step per line, a lab *script*, and a *trace* unless that is too
-    long. There is one *hint*.
+    *cases* counts the cases, and *passed* those that passed. *said* is one sentence: what is wrong,
+    or what was tried. *situation* describes the first failed case, *right* is its answer, and
+    *yours* the solution's. *code* holds the lines that gave that answer or an error, each as
+    ``number: text``. For the run that shows the mistake, *harm* says what went wrong, *story* lists
+    its steps, *script* plays it in the lab, and *trace* holds its events unless they are too many.
+    *hint* suggests where to look.
     """
 
     outcome: Outcome

@@ -48,7 +48,7 @@ class _Discarded(TextIOBase):
 
 @dataclass(frozen=True, slots=True)
 class _Answer:
-    """What a solution gave for a *case*: a *value* or a SolutionError; and what it *printed*."""
+    """The answer to *case*: *value* may be a SolutionError, and *printed* is the output."""
 
     case: Case
     value: object

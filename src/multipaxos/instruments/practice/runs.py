@@ -25,9 +25,10 @@ ENDLESS = "the servers never come to rest, and flood each other with messages"
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Harm:
     """
-    A run that shows a mistake: *what* happened, and a *hint*.
+    A run that shows a mistake.
 
-    The script *commands* reproduce it up to the mistake, and *events* is its trace.
+    *what* says what happened, and *hint* where to look. *commands* reproduce it up to the mistake,
+    and *events* is its trace.
     """
 
     what: str

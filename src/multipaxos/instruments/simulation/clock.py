@@ -12,7 +12,7 @@ Action: TypeAlias = Callable[[], None]
 
 @dataclass(slots=True, eq=False)
 class Planned:
-    """An *action* to be run at its time, unless it is *cancelled* before."""
+    """An action that is scheduled in virtual time; *cancelled* is true if it must not run."""
 
     action: Action
     cancelled: bool = False

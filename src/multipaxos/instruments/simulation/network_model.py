@@ -41,12 +41,13 @@ class Hindrance:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkModel:
     """
-    How the network behaves: probabilities of *loss*, *duplication* and a long *detour* per message.
+    How the network behaves.
 
-    Every message takes between *delay_seconds_min* and *delay_seconds_max*, by *law*; one that
-    makes a detour up to *detour_seconds_max* more: that is what puts messages out of order. By the
-    law of bursts a message makes its wire stop with probability *burst*, for up to
-    *burst_seconds_max*. Some kinds of message may have *hindrances* of their own.
+    *loss*, *duplication* and *detour* are probabilities per message. Every message takes between
+    *delay_seconds_min* and *delay_seconds_max*, distributed by *law*. A detour adds up to
+    *detour_seconds_max*, which reorders messages. Under the law of bursts, *burst* is the
+    probability that a message stalls its wire, for up to *burst_seconds_max*. *hindrances*
+    overrides all this for some kinds of message.
     """
 
     loss: float = 0.0

@@ -67,12 +67,13 @@ LOOKS_MAX = 4
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunResult:
     """
-    The counts of a run: the faults that *happened* and the operator's *steps_taken*, by kind.
+    The counts of a run.
 
-    *requests* end up *answered*, *refused* or *unknown*. Among the answered ones,
-    *answered_elsewhere* counts those not answered by the first server tried; *failed_conditions*
-    and *local_reads* are also subsets. *delivered* counts messages and *steps* all events.
-    *seconds* is the virtual time of both phases, *peace_seconds* that of the second.
+    *happened* counts the faults, and *steps_taken* the operator's steps, by kind. *requests* is the
+    sum of *answered*, *refused* and *unknown*. Among the answered ones, *answered_elsewhere* counts
+    those not answered by the first server tried; *failed_conditions* and *local_reads* are also
+    subsets. *delivered* counts messages, and *steps* all events. *seconds* is the virtual time of
+    both phases, and *peace_seconds* that of the second, which has no faults.
     """
 
     happened: Mapping[FaultKind, int]
@@ -93,11 +94,12 @@ class RunResult:
 
 class RandomRun:
     """
-    One run: its *cluster*, its *clients*, its *nemesis*. Everything follows from the plan.
+    One run of a cluster, its clients and its nemesis. Everything follows from the plan.
 
     *replica_class* and *driver_class* replace the default classes, to plant mistakes. *disks*
-    creates the servers' disks, and *observers* see every event. Unless it is *audited*, a run
-    fails only when a wrong state has done harm. A run with operations uses *messengers*.
+    creates the servers' disks, and *observers* see every event. If *audited* is false, a run fails
+    only when a wrong state has done harm. *messengers* creates the messengers of a run with
+    operations.
     """
 
     def __init__(

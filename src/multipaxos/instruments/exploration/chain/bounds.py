@@ -202,9 +202,9 @@ def _command(state: str, number: int, name: str, *values: str) -> Command:
         return (name, *values) if state == Register.kind else (name, KEY, *values)
     machine, is_read = inner(_machine(state)), name == "GET"
     names = [each for each, form in machine.forms.items() if form.reads is is_read]
-    for turn in range(number, number + len(names)):
+    for action in range(number, number + len(names)):
         with suppress(NoCommandError):
-            commands = _OnOneKey(machine, Random(number), names=[names[turn % len(names)]])
+            commands = _OnOneKey(machine, Random(number), names=[names[action % len(names)]])
             return commands.draw(number + 1, is_read=is_read)
     what = "reads" if is_read else "writes"
     raise BoundsError(f"the {machine.kind} accepts no generated command for {what}: use --{what} 0")

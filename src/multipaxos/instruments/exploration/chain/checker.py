@@ -34,9 +34,10 @@ class ShownDisk:
 @dataclass(frozen=True, slots=True)
 class HasAccepted:
     """
-    Server *uid* accepted a proposal on *link*, in the given *life* of its disk.
+    An acceptance by the server *uid* on *link*.
 
-    *value* is None if the message carries only the proposal's number.
+    *life* numbers the disk that it was saved on. *value* is None if the message carries only the
+    proposal's number.
     """
 
     link: int
@@ -48,7 +49,7 @@ class HasAccepted:
 
 @dataclass(frozen=True, slots=True)
 class HasPromised:
-    """On *link*, *uid* promised at least the proposal's number, in that *life* of its disk."""
+    """A promise by the server *uid* on *link*; *life* numbers the disk that it was saved on."""
 
     link: int
     proposal_id: ProposalID

@@ -1,9 +1,9 @@
 """
 Time as a partial order: which lease timers still run, and which must end before which.
 
-A master times its lease with an hourglass, which has *sand* while it runs. The other servers time
-their respect for that lease. Any timer may fire at any moment, with one exception that bounded
-clock error guarantees: a respect that is long enough outlasts an hourglass that started before it.
+A master times its lease with a lease timer. The other servers time their respect for that lease.
+Any timer may fire at any moment, with one exception that bounded clock error guarantees: a respect
+that is long enough outlasts a lease timer that started before it.
 The model derives this from the timers that the servers really set.
 
 Running out is no separate event. It happens at the last possible moment: when the master checks its
@@ -25,17 +25,17 @@ ROUNDING = 1e-9
 
 class Reading(NamedTuple):
     """
-    The running hourglasses: *sand* has a bit for each, and *seconds* holds their durations.
+    The running lease timers: *running* has a bit for each, and *seconds* holds their durations.
 
-    *outlived* has, for each server, the hourglasses that its respect outlasts.
+    *outlived* has, for each server, the lease timers that its respect outlasts.
     """
 
-    sand: int
+    running: int
     outlived: tuple[int, ...]
     seconds: tuple[float, ...]
 
 
-class Turn(Enum):
+class TimerAction(Enum):
     """What happens to a timer."""
 
     SET = "set"
@@ -43,28 +43,28 @@ class Turn(Enum):
     FIRED = "fired"
 
 
-class Turned(NamedTuple):
+class TimerChange(NamedTuple):
     """A change of a *timer*, with its duration in *seconds* if it was set."""
 
     timer: Timer
-    turn: Turn
+    action: TimerAction
     seconds: float = 0.0
 
 
-Move: TypeAlias = tuple[int, tuple[Turned, ...]]
+Move: TypeAlias = tuple[int, tuple[TimerChange, ...]]
 """A server's position, and the changes that one event makes to its lease timers, in order."""
 
 
-def sand_of(server: int, hourglass: Timer) -> int:
-    """Return the bit of the *server*'s *hourglass*."""
-    return 1 << (2 * server + OWN_LEASE_TIMERS.index(hourglass))
+def timer_bit(server: int, lease_timer: Timer) -> int:
+    """Return the bit of the *server*'s *lease_timer*."""
+    return 1 << (2 * server + OWN_LEASE_TIMERS.index(lease_timer))
 
 
-def turn_of(timer: Timer, seconds: float | None) -> Turned:
+def change_of(timer: Timer, seconds: float | None) -> TimerChange:
     """Return the change that sets *timer* to *seconds*, or cancels it (None)."""
     if seconds is None:
-        return Turned(timer, Turn.CANCELLED)
-    return Turned(timer, Turn.SET, seconds)
+        return TimerChange(timer, TimerAction.CANCELLED)
+    return TimerChange(timer, TimerAction.SET, seconds)
 
 
 class Clocks:
@@ -76,19 +76,19 @@ class Clocks:
     """
 
     def __init__(self, servers: int, *, rate_error: float) -> None:
-        """Begin with no hourglass running."""
+        """Begin with no lease timer running."""
         self._slowest_to_fastest = (1 - rate_error) / (1 + rate_error)
         self.readings: list[Reading] = []
-        self.sand: list[int] = []
+        self.running: list[int] = []
         self._numbers: dict[Reading, int] = {}
         self._moves: list[Move] = [(0, ())]
         self._move_numbers: dict[Move, int] = {}
         self._after: dict[tuple[int, int], int] = {}
         self._number_of(Reading(0, (0,) * servers, (0.0,) * (len(OWN_LEASE_TIMERS) * servers)))
 
-    def move(self, server: int, turns: Iterable[Turned]) -> int:
-        """Return the number of the move that consists of *turns* at *server*."""
-        relevant = tuple(turned for turned in turns if turned.timer in LEASE_TIMERS)
+    def move(self, server: int, changes: Iterable[TimerChange]) -> int:
+        """Return the number of the move that consists of *changes* at *server*."""
+        relevant = tuple(change for change in changes if change.timer in LEASE_TIMERS)
         if not relevant:
             return 0
         move = (server, relevant)
@@ -109,27 +109,29 @@ class Clocks:
         return number
 
     def _moved(self, reading: Reading, move: Move) -> Reading:
-        sand, outlived, lengths = reading.sand, list(reading.outlived), list(reading.seconds)
-        server, turns = move
-        for timer, turn, seconds in turns:
+        running, outlived, lengths = reading.running, list(reading.outlived), list(reading.seconds)
+        server, changes = move
+        for timer, action, seconds in changes:
             if timer is not Timer.FOREIGN_LEASE:
-                bit = sand_of(server, timer)
+                bit = timer_bit(server, timer)
                 lengths[bit.bit_length() - 1] = seconds
-                # An earlier respect need not outlast a restarted hourglass.
+                # An earlier respect need not outlast a restarted lease timer.
                 outlived = [mask & ~bit for mask in outlived]
-                sand = sand | bit if turn is Turn.SET else sand & ~bit
+                running = running | bit if action is TimerAction.SET else running & ~bit
                 continue
-            if turn is Turn.FIRED:
-                sand &= ~outlived[server]
-            outlived[server] = sand & self._shorter(lengths, seconds) if turn is Turn.SET else 0
+            if action is TimerAction.FIRED:
+                running &= ~outlived[server]
+            outlived[server] = (
+                running & self._shorter(lengths, seconds) if action is TimerAction.SET else 0
+            )
         return Reading(
-            sand,
-            tuple(mask & sand for mask in outlived),
-            tuple(length if sand >> place & 1 else 0.0 for place, length in enumerate(lengths)),
+            running,
+            tuple(mask & running for mask in outlived),
+            tuple(length if running >> place & 1 else 0.0 for place, length in enumerate(lengths)),
         )
 
     def _shorter(self, lengths: Sequence[float], seconds: float) -> int:
-        """Return the hourglasses that surely run out within *seconds* on any other clock."""
+        """Return the lease timers that surely run out within *seconds* on any other clock."""
         longest = seconds * self._slowest_to_fastest + ROUNDING
         return sum(1 << place for place, length in enumerate(lengths) if length <= longest)
 
@@ -138,5 +140,5 @@ class Clocks:
         if number is None:
             number = self._numbers[reading] = len(self.readings)
             self.readings.append(reading)
-            self.sand.append(reading.sand)
+            self.running.append(reading.running)
         return number

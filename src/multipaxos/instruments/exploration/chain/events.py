@@ -12,13 +12,20 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
-from multipaxos.instruments.exploration.chain.clock import OWN_LEASE_TIMERS, Turn, Turned, turn_of
+from multipaxos.instruments.exploration.chain.clock import (
+    OWN_LEASE_TIMERS,
+    TimerAction,
+    TimerChange,
+    change_of,
+)
 from multipaxos.instruments.exploration.chain.process import Chance, Process, copy_of
 from multipaxos.machines.state_machine import Command
 
 CLUSTER = "explored"
 
-OVER = tuple(Turned(timer, Turn.CANCELLED) for timer in (*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE))
+OVER = tuple(
+    TimerChange(timer, TimerAction.CANCELLED) for timer in (*OWN_LEASE_TIMERS, Timer.FOREIGN_LEASE)
+)
 """A crash cancels all lease timers."""
 
 
@@ -80,14 +87,15 @@ Event: TypeAlias = Interruptible | Look | Restart | Forget
 @dataclass(slots=True)
 class Played:
     """
-    The result of an event: the next *process*, the *outboxes* in order, and the timers' *turns*.
+    The result of an event.
 
-    After a crash, the first *before_crash* outboxes belong to the life that ended.
+    *process* is the server afterwards, *outboxes* are its effects in order, and *changes* lists the
+    timers that it set or cancelled. *before_crash* is the number of outboxes that preceded a crash.
     """
 
     process: Process
     outboxes: list[tuple[DurableState, Outbox]] = field(default_factory=list)
-    turns: list[Turned] = field(default_factory=list)
+    changes: list[TimerChange] = field(default_factory=list)
     before_crash: int = 0
 
     @property
@@ -161,7 +169,7 @@ class EventPlayer:
         if left is not None:
             played.outboxes.insert(0, left)
             played.before_crash = 1
-        played.turns[:0] = OVER
+        played.changes[:0] = OVER
         return played
 
     def _forget(self, process: Process) -> Played:
@@ -174,7 +182,7 @@ class EventPlayer:
             snapshot=Snapshot(value=self.bounds.machine.initial(), charter=charter_of(founding)),
         )
         played = self.start(disk, life=process.life + 1, losses=process.losses + 1)
-        played.turns[:0] = OVER
+        played.changes[:0] = OVER
         return played
 
     def _look(self, played: Played, *, runs: bool) -> None:
@@ -191,7 +199,7 @@ class EventPlayer:
 
     def _fire(self, played: Played, timer: Timer) -> None:
         played.process = played.process._replace(timers=played.process.timers - {timer})
-        played.turns.append(Turned(timer, Turn.FIRED))
+        played.changes.append(TimerChange(timer, TimerAction.FIRED))
         self._perform(played, lambda: played.process.replica.timeout(timer))
 
     def _perform(self, played: Played, event: Callable[[], None]) -> None:
@@ -202,7 +210,7 @@ class EventPlayer:
                 check_sendable(played.process.replica, envelope.message)
         played.outboxes.append((played.process.disk, outbox))
         played.process = played.process.after(outbox)
-        played.turns.extend(turn_of(*change) for change in outbox.timers.items())
+        played.changes.extend(change_of(*change) for change in outbox.timers.items())
 
 
 def parts_of(outbox: Outbox) -> tuple[Outbox, ...]:

@@ -16,10 +16,11 @@ from multipaxos.machines.charter import MULTIPAXOS
 @dataclass(frozen=True, slots=True)
 class CallSoFar:
     """
-    A client's call, made *after* the calls at these positions had returned.
+    A client's call, with just the timing that linearizability needs.
 
-    *asked* is the bit set of the servers that were asked, and 0 before the call is made. *outcome*
-    is None until it returns. Linearizability needs no more of the timing than this.
+    *after* holds the positions of the calls that had returned before this one was made. *asked* is
+    the bit set of the servers that were asked, and 0 before the call is made. *outcome* is None
+    until it returns.
     """
 
     after: frozenset[int] = frozenset()
@@ -29,7 +30,7 @@ class CallSoFar:
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """How much of the bounds is used up, the clients' calls, and what was *chosen*, from link 1."""
+    """What a run has used of the bounds, its clients' calls, and its chosen links from 1."""
 
     crashes: int = 0
     losses: int = 0

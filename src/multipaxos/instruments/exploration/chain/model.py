@@ -144,7 +144,7 @@ class ChainModel(Model[State, Action]):
         past = self.pasts[state[-1]]
         if past.violation:
             return
-        dry = ~self.clocks.sand[state[self.bounds.servers]]
+        dry = ~self.clocks.running[state[self.bounds.servers]]
         shown_by = self.checker.shown_in(state)
         shown_by_all = reduce(or_, shown_by)
         may_crash = past.crashes < self.bounds.crashes
@@ -155,7 +155,7 @@ class ChainModel(Model[State, Action]):
             shown = shown_by[n], shown_by_all
             for outcome, local in server.outcomes(state[n]):
                 event = outcome.event
-                if outcome.needs_sand & dry or type(event) in used_up:
+                if outcome.needs_timer & dry or type(event) in used_up:
                     continue
                 if not may_fire and type(event) is Fire and event.timer not in UNCOUNTED:
                     continue
@@ -233,11 +233,11 @@ class ChainModel(Model[State, Action]):
         ]
 
     def _believed(self, state: State) -> int:
-        """Return the bit set of the hourglasses that still run and that their server trusts."""
+        """Return the bit set of the lease timers that still run and that their server trusts."""
         believed = 0
         for server, local in zip(self.servers, state, strict=False):
             believed |= server.locals[local].believes
-        return believed & self.clocks.sand[state[self.bounds.servers]]
+        return believed & self.clocks.running[state[self.bounds.servers]]
 
     # -- after an event ----------------------------------------------------------------------------
 

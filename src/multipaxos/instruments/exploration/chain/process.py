@@ -92,8 +92,9 @@ class Process(NamedTuple):
     One server between two events.
 
     *replica* is the protocol object; call it only on a :func:`copy_of`. *disk* is the last saved
-    state, *timers* are running, and *reads* wait for a check of the clock. *life* counts the
-    restarts, and *losses* those without memory. *drawn* is the state of :class:`Chance`.
+    state, *timers* the running timers, and *reads* the reads that wait for a check of the clock.
+    *life* counts the restarts, and *losses* those without memory. *drawn* is the state of
+    :class:`Chance`.
     """
 
     replica: BaseReplicatedValue

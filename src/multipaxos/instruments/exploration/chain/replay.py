@@ -99,7 +99,7 @@ def _echoes(
             if not processes[n].is_listening:
                 continue
             played = model.servers[n].stage.play(processes[n], Receive(envelope))
-            if played.process.key() != processes[n].key() or played.turns:
+            if played.process.key() != processes[n].key() or played.changes:
                 continue
             new = network.take(played.sent)
             if new:
@@ -130,8 +130,9 @@ class ChainReplay:
     """
     Replays a path and records its trace.
 
-    State: the *events* so far, the current *step*, each server's process, who *accepted* what, the
-    *chosen* links, the resulting *chain*, and the messages that *arrived*.
+    State: *events* is the trace so far, and *step* the current step. *accepted* holds the
+    acceptances, *chosen* the chosen links, *chain* the resulting state, and *arrived* the delivered
+    messages.
     """
 
     def __init__(self, model: ChainModel, about: Mapping[str, object]) -> None:

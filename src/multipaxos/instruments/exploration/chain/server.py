@@ -14,7 +14,7 @@ from multipaxos.chain.messages import Answered, CatchUp, Decided, Envelope, Forw
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.instruments.exploration.chain.bounds import UNCOUNTED, ChainBounds
 from multipaxos.instruments.exploration.chain.checker import told_by
-from multipaxos.instruments.exploration.chain.clock import Clocks, sand_of
+from multipaxos.instruments.exploration.chain.clock import Clocks, timer_bit
 from multipaxos.instruments.exploration.chain.contents import Contents
 from multipaxos.instruments.exploration.chain.events import (
     Call,
@@ -87,7 +87,7 @@ class ChainServer:
         number = self._local_numbers.get((process, inbox))
         if number is None:
             number = self._local_numbers[process, inbox] = len(self.locals)
-            believes = 0 if replica.lease is None else sand_of(self.index, replica.lease)
+            believes = 0 if replica.lease is None else timer_bit(self.index, replica.lease)
             self.locals.append(Local(process, inbox, believes))
         return number
 
@@ -218,15 +218,15 @@ class ChainServer:
             step = self._failed(process, error)
         if step is None:
             return None
-        needs_sand = 0
+        needs_timer = 0
         if isinstance(event, Look) and event.runs:
-            needs_sand = sand_of(self.index, before.reads[0].lease)
+            needs_timer = timer_bit(self.index, before.reads[0].lease)
         first = before.replica.instance
         last = max(first, self.processes[step.process].replica.instance)
         if isinstance(event, Fire | Look) and last > max(first, self.bounds.links + 1):
             # A sole member decides without messages, and would renew its lease for ever.
             return None
-        return Outcome(event, step, tuple(range(first, last + 1)), needs_sand)
+        return Outcome(event, step, tuple(range(first, last + 1)), needs_timer)
 
     def _step_of(self, played: Played) -> Transition | None:
         """Turn *played* into a step, or return None if it exceeds the bounds."""
@@ -246,7 +246,7 @@ class ChainServer:
             mail=self._mail_of(
                 (e for e in sent if not self._is_lost(e)), losses=played.process.losses
             ),
-            move=self.clocks.move(self.index, played.turns),
+            move=self.clocks.move(self.index, played.changes),
             answers=tuple(
                 a for _, outbox in outboxes for part in parts_of(outbox) for a in part.answers
             ),

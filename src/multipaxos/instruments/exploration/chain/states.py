@@ -48,17 +48,17 @@ class Transition:
 @dataclass(slots=True)
 class Outcome:
     """
-    An *event* of a process and its *step*, shared by all local states with that process.
+    What one event does to a process; all local states with that process share it.
 
-    *links* are those in progress before, during and after the step. *needs_sand* is the hourglass
-    that must still run for the event to happen. *pasts* caches the number of the next past, keyed
-    by the previous past and the votes that the step was checked against.
+    *links* are those in progress before, during and after the step. *needs_timer* is the lease
+    timer that must still run for the event to happen. *pasts* caches the number of the next
+    history, keyed by the previous one and the votes that the step was checked against.
     """
 
     event: Event
     step: Transition
     links: tuple[int, ...]
-    needs_sand: int = 0
+    needs_timer: int = 0
     pasts: dict[tuple[int, int], int] = field(default_factory=dict)
 
 
@@ -82,12 +82,12 @@ class Reactions:
 @dataclass(slots=True)
 class Local:
     """
-    The local state of a server: a *process* and an *inbox*.
+    The local state of a server: its process and its inbox.
 
-    *believes* is the hourglass of the lease under which it would answer reads alone, or 0. The
-    other fields are caches: the *outcomes* of its events and the local states that they lead to
-    (*targets*), its *echo*, the state after it has *received* some mail, and the votes that it has
-    *shown* (see :mod:`.chain_verdicts`).
+    *believes* is the timer of the lease under which it would answer reads alone, or 0. The other
+    fields are caches. *outcomes* are the results of its events, and *targets* the local states that
+    they lead to. *echo* holds the replies that change nothing, *received* the state after more mail
+    has arrived, and *shown* the votes that others can see (see :mod:`.cached_checker`).
     """
 
     process: int

@@ -8,7 +8,7 @@ from multipaxos.instruments.exploration.roles.copies import copy_of, frozen
 
 
 class Belief(NamedTuple):
-    """A *value* that a learner resolves, as proposal *proposal_id*, after hearing of *heard*."""
+    """A learner's resolution: *value* and *proposal_id*, based on the acceptances in *heard*."""
 
     proposal_id: ProposalID
     value: Value

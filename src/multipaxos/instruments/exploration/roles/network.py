@@ -10,9 +10,10 @@ class RoleNetwork:
     """
     Assigns each new message a bit, starting at *lowest*.
 
-    State: the *bits* and their *messages*, and these bit sets: the messages *deliverable* to each
-    server, the *proposals* (Accept and Accepted, all that the checks need), those *carrying* each
-    value, the *refusals*, and the promises that report an acceptance.
+    State: *bits* and *messages* map one to the other. The rest are bit sets: *deliverable* holds
+    each server's messages, *proposals* every Accept and Accepted (all that the checks need),
+    *carrying* the messages with each value, and *refusals* every Nack. One more holds the promises
+    that report an acceptance.
     """
 
     def __init__(self, uids: Sequence[PeerID], *, lowest: int) -> None:

@@ -40,8 +40,8 @@ class RoleReplay:
     """
     Replays a path on servers that also learn, and records its trace.
 
-    State: the *events* so far, the current *step*, each server's *local* state, the id of each
-    transmission, those that *arrived*, all acceptances, and what was *chosen*.
+    State: *events* is the trace so far, *step* the current step, and *local* each server's state.
+    *arrived* holds the delivered messages, and *chosen* the chosen proposals.
     """
 
     def __init__(self, model: RolesModel, about: Mapping[str, object]) -> None:

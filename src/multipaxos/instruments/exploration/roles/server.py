@@ -119,7 +119,7 @@ class Local:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoleTransition:
     """
-    The result of an event: the state *after* it, and what was *sent*.
+    The result of an event: *after* is the next state, and *sent* the outgoing messages.
 
     *handled* serves the trace. It lists each message that a role received, including the server's
     own, with the reply.

@@ -30,9 +30,9 @@ class Entry:
     """
     One local state of one server, with its cached effects.
 
-    *known* is the bit set of the messages tried on it, and *effective* of those that have
-    *effects*. *rounds* are the effects of beginning or repeating a round, and *restart* that of a
-    crash. Both are None until they are computed.
+    *known* is the bit set of the messages tried on it, *effective* the subset that does something,
+    and *effects* what each of those does. *rounds* are the effects of beginning or repeating a
+    round, and *restart* that of a crash; both are None until they are computed.
     """
 
     __slots__ = (
@@ -85,7 +85,8 @@ class LocalStates:
     """
     The known local states of *server*. A global state holds the number of one at bit *shift*.
 
-    State: the *entries*, the number of each, and the numbers of those *breaking* an invariant.
+    State: *entries* lists them by number, and *breaking* holds the numbers of those that violate an
+    invariant.
     """
 
     def __init__(

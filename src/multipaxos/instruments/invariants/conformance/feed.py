@@ -69,11 +69,11 @@ class TracedServer:
     """
     One server, as its trace shows it.
 
-    State: the *check* of its process, once that has started; the *saved* line whose event is not
-    complete yet; the lease that it claims, until the time *trusts_until* of the trace, at a clock's
-    *rate*; and whether its disk *may hold more* than was seen: until its next save.
-
-    *unbacked* holds the first line that shows it taking part without a save to back that up.
+    State: *check* is the checker of its process, once that has started. *saved* is the line of a
+    save whose event is not complete yet. *trusts_until* is the trace time at which its lease ends,
+    and *rate* its clock's rate. *may_hold_more* is true until its next save if its disk may hold
+    more than was seen. *unbacked* holds the first line that shows it taking part without a save to
+    back that up.
     """
 
     def __init__(self, uid: PeerID, invariants: Invariants, disk: TracedDisk, gaps: Gaps) -> None:

@@ -30,7 +30,7 @@ class Detour:
 
 @dataclass(slots=True)
 class Effort:
-    """How many tries a search has *left*."""
+    """A search's budget: *left* is the number of remaining tries."""
 
     left: int
 

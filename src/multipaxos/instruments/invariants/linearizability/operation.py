@@ -35,11 +35,12 @@ Result: TypeAlias = state_machine.Result | Literal[Untold.UNTOLD]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
     """
-    One call of one client, for one *command*, from *called_at* to *returned_at* (infinite: never).
+    One call of one client.
 
-    The *name* is the request's, as ``client/7``; its client makes one call after the other. The
-    *result* is what the state machine answers. *link* is the one that held the request, where that
-    is known: to the client, or to who watched the chain.
+    *called_at* and *returned_at* are its start and end; the end is infinite if it never returned.
+    *name* is the request's, as in ``client/7``; a client makes one call after the other. *result*
+    is the state machine's answer to *command*. *link* is the link that held the request, if the
+    client or an observer of the chain knows it.
     """
 
     name: str

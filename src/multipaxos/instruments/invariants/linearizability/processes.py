@@ -16,7 +16,7 @@ class Phase(Enum):
 
 @dataclass(frozen=True, slots=True)
 class HistoryEntry:
-    """What happened *at* a time: the *phase* of an *operation* that *process* called."""
+    """One line of a history: *phase* of *operation*, called by *process*, at the time *at*."""
 
     at: float
     phase: Phase

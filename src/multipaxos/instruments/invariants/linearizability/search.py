@@ -149,9 +149,10 @@ class _Search:
     """
     The search through all orders for one *part*.
 
-    *definite* operations have returned, so each must have its place; *optional* ones have a place
-    or none. Both in the order of their calls. To keep configurations small, all definite operations
-    below the first that is not done are done. State: the *effort* that is left.
+    *definite* holds the operations that returned, each of which must have a place, and *optional*
+    those that may have none. Both are in the order of their calls. A configuration stays small
+    because it omits the definite operations before the first that is not done. State: *effort* is
+    the remaining budget.
     """
 
     def __init__(self, part: Part, machine: StateMachine) -> None:

@@ -34,7 +34,7 @@ def proposer_of(proposal_id: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What an acceptor says in its promise: the proposal that it *accepted* last, its *value*."""
+    """What a promise reports: *accepted* is the acceptor's last proposal, and *value* its value."""
 
     accepted: str
     value: Any
@@ -45,9 +45,9 @@ class Ballot:
     """
     What the trace has shown so far of one proposal for one link.
 
-    Who *promised* it, with the report that reached the proposer; who *accepted* it, and where in
-    the trace; who *refused* it, as far as the proposer knows; its *value*; and where acceptors were
-    first *asked* to accept it, or None.
+    *promised* holds the reports that reached the proposer, by acceptor. *accepted* holds the trace
+    position of each acceptance, and *refused* the refusals that the proposer knows of. *asked* is
+    the position of the first Accept, or None, and *value* is what it carried.
     """
 
     link: int

@@ -118,7 +118,7 @@ Why: TypeAlias = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class EventContext:
-    """The *event* at *place*, and the *past*, which does not include it yet."""
+    """An event, its position in the trace (*place*), and the state before it (*past*)."""
 
     event: TraceEvent
     place: int

@@ -56,10 +56,12 @@ class Meeting:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proposal:
     """
-    The first Accept of a proposal, at *place*: what its proposer knew and chose.
+    The first Accept of a proposal: what its proposer knew, and what it chose.
 
-    Who *promised* it and what they *reported*; the *choice* that this left; the lower proposal that
-    it *meets*; and the *witness*, which accepted that one and promised this one.
+    *place* is its position in the trace. *promised* lists the acceptors that promised, *reports*
+    their acceptances, and *choice* the freedom that this left. *meets* is the highest lower
+    proposal that anybody accepted, and *witness* the acceptor that accepted that one and promised
+    this one.
     """
 
     place: int

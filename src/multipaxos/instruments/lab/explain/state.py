@@ -17,7 +17,7 @@ LINKS_KEPT = 4
 
 @dataclass(slots=True)
 class Vote:
-    """What an acceptor has *promised* and *accepted* in one link; None if unknown."""
+    """An acceptor's state in one link. *promised* and *accepted* are None if unknown."""
 
     promised: str | None
     accepted: str | None
@@ -27,13 +27,14 @@ class Vote:
 @dataclass(slots=True)
 class ServerState:
     """
-    One server: its current *link* (None if unknown), votes, disk and clients.
+    What the trace has shown of one server.
 
-    *disk* holds the fields of its latest save, or None. *counted* holds the acceptors whose
-    acceptances it received, by link and proposal. Within the current link, *highest* is the highest
-    number it has seen, *round* its own round, and *lost* the rounds it gave up. *requests* are its
-    open client requests, and *master* the latest master it learned of. It trusts *lease* and
-    respects *foreign*. *members* are the voters it knows of, or None before it knows a chain.
+    *link* is its current link, or None if unknown. *disk* holds the fields of its latest save, or
+    None. *counted* holds the acceptors whose acceptances it received, by link and proposal. Within
+    the current link, *highest* is the highest number it has seen, *round* its own round, and *lost*
+    the number of rounds it gave up. *requests* are its open client requests, and *master* the
+    latest master it learned of. *lease* is its own lease, and *foreign* the one that it respects.
+    *members* are the voters it knows of, or None before it knows a chain.
     """
 
     uid: str
@@ -128,10 +129,10 @@ class ClusterState:
     """
     The state implied by all events before the current one.
 
-    State: the *servers*, by uid; the *ballots*; the *choices*, in order and by link; the elected
-    *masters*; the requests *sent*, to detect retransmissions; the newest link that clients were
-    *told* of; and what that link was when each open request was *called*, since no answer may be
-    older.
+    State: *servers* holds each server's state, and *ballots* each proposal's. *choices* lists the
+    choices in order, and *chosen* by link. *masters* holds the elected masters, and *sent* the
+    requests sent, to detect retransmissions. *told* is the newest link reported to a client.
+    *called* holds its value at the start of each open request, since no answer may be older.
     """
 
     def __init__(self, events: Sequence[TraceEvent]) -> None:

@@ -12,7 +12,7 @@ VALUE_LENGTH_MAX = 1_000
 
 class ProcessAction(NamedTuple):
     """
-    An action on a process: the *states* that allow it, and the message when it is *done*.
+    An action on a process. *states* are those that allow it, and *done* is its confirmation.
 
     *traced* is the kind of event to record if the server cannot report it itself.
     """

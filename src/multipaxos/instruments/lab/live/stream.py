@@ -17,9 +17,8 @@ class Stream:
     """
     Merges the traces of one machine's servers by time, and numbers the events.
 
-    State: up to KEPT_MAX recent events; how many there *were* in total; those that *wait* because
-    an older one may still arrive; the latest header; and the known *members* before the oldest
-    event.
+    State: up to KEPT_MAX recent events, and the total count; the events held back because an older
+    one may still arrive; the latest header; and the members before the oldest event.
     """
 
     def __init__(self, tails: Sequence[TraceTail], *, seconds: Callable[[], float]) -> None:

@@ -35,9 +35,10 @@ class Question:
 @dataclass(slots=True, kw_only=True)
 class Frame:
     """
-    One picture: its *words*, the *commands* that lead to it, and what it *points* at.
+    One picture of the story.
 
-    A *note* gives optional detail.
+    *words* is its text, *commands* lead to it, and *points* names what it highlights. *note* gives
+    optional detail.
     """
 
     words: str

@@ -13,11 +13,12 @@ class History:
     """
     Folds the events of a trace.
 
-    State: the *lists* that each server has learned, by slot; the *choices*; the proposal numbers
-    *asked* with, by slot; the newest *lease* that each server knows of: whose, and from when until
-    when; the servers that were *wiped*, and those still *voteless* for it; the requests *answered*
-    since the set was last cleared; the server at which each request *waits*, unless that has
-    crashed; and the newest slot that was *chosen_before* each request was made.
+    State: *lists* holds what each server has learned, by slot, and *choices* what was chosen.
+    *asked* holds the proposal numbers in use, by slot. *leases* holds the newest lease that each
+    server knows of: its master, start and end. *wiped* are the servers that lost their disks, and
+    *voteless* those that may not vote yet. *answered* holds the requests answered since the set was
+    last cleared. *waits* maps each request to its server, unless that has crashed, and
+    *chosen_before* to the newest slot chosen before it was made.
     """
 
     def __init__(self) -> None:

@@ -29,9 +29,10 @@ def is_drawn(message: Mapping[str, Any]) -> bool:
 
 class Playground:
     """
-    A *run* that has reached a *frame*, in the reader's hands.
+    A run that the reader controls, from one frame on.
 
-    State: the numbers of the messages *held* back, and the *beats* of the newest move.
+    State: *held* has the numbers of the messages held back, and *beats* the steps of the newest
+    move.
     """
 
     def __init__(self, run: Playing, frame: Frame) -> None:

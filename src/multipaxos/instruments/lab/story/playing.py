@@ -18,7 +18,11 @@ IN_SHORT = "in short"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Beat:
-    """What one command did: the messages that *moved* or were *lost*, and the *scene* after it."""
+    """
+    What one command did.
+
+    *moved* and *lost* are the messages that it delivered and dropped, and *scene* is the result.
+    """
 
     moved: tuple[dict[str, Any], ...]
     lost: tuple[dict[str, Any], ...]
@@ -34,9 +38,9 @@ class Playing:
     """
     A run of a chapter in progress.
 
-    State: the *stage* and its *onlooker*; the *frames* played, and the *script* that they amount
-    to; the *turn*, which counts the frames with commands; and the turns in which each visible
-    message was *sent* and *ended*.
+    State: *stage* runs it, and *onlooker* observes it. *frames* are those played so far, and
+    *script* their commands. *turn* counts the frames with commands. *sent* and *ended* hold the
+    turns in which each visible message left and ended.
     """
 
     def __init__(self, chapter: str, settings: Sequence[Line], *, one_ticket: bool) -> None:

@@ -25,8 +25,8 @@ class Onlooker:
     """
     Observes a *stage*: its disks and network for the present, its trace for the past.
 
-    Until the story has introduced slots there is *one_ticket*, and later slots are not shown.
-    Other state: the *past*, and the number of events in it.
+    *one_ticket* is true until the story has introduced slots; later slots are then not shown.
+    *past* is the history of the events seen so far.
     """
 
     def __init__(self, stage: Stage, *, one_ticket: bool) -> None:

@@ -29,9 +29,10 @@ WITH_SLOTS = {"show list", "show members"}
 @dataclass(slots=True, kw_only=True, eq=False)
 class Shot:
     """
-    A played *frame*, its *run*, and at that point its *past* frames, *events* and *offers*.
+    A frame that was played, with its run.
 
-    It starts from the last scene of *since*. *side* is its position within a wrong answer, and
+    *past*, *events* and *offers* are the run's frames, events and moves at that point. *since* is
+    the shot whose last scene it starts from. *side* is its position within a wrong answer, and
     empty in the main story. *futures* are the runs that continue from here; they determine which
     messages in flight are shown.
     """

@@ -23,9 +23,9 @@ SECTOR_BYTES = 32
 
 class _Content:
     """
-    The content of a file, as processes see it and as it is on the platter.
+    The content of a file, as processes see it and as it is on the disk.
 
-    After a failed sync it is *given up*: later syncs do not write the data that was lost.
+    After a failed sync, later syncs do not write the data that was lost.
     """
 
     def __init__(self, text: bytes = b"") -> None:

@@ -54,8 +54,8 @@ class FaultPlan:
     The fault probabilities of one run.
 
     *network* applies per message. *chances* are per second for the whole cluster, by kind of fault;
-    each fault lasts at most *outage_seconds_max*. Clocks drift by up to *clock_error* times the
-    allowed error. When the faults end, a minority may stay *gone*.
+    each fault lasts at most *outage_seconds_max*. *clock_error* is the largest drift, as a share of
+    the allowed error. *gone* says whether a minority stays away when the faults end.
     """
 
     network: NetworkModel = CALM

@@ -26,11 +26,12 @@ class Focus:
     """
     One part of the protocol, and what keeps it busy.
 
-    All servers get its *settings*, *limits* and *strategies*, except that one may lack a strategy.
-    Most lack its *rivals*, which would do its work. A dictionary has *entries* that every write
-    changes. The part's *messages* are hindered for up to *delay_seconds*. A share *aimed* of its
-    *triggers* get one of its *faults* again and again, which lasts for one of its *outages*. *plan*
-    holds the arguments with which a campaign runs it.
+    *settings*, *limits* and *strategies* apply to all servers, except that one may lack a strategy.
+    *rivals* are strategies that would do its work; most servers lack them. *entries* is the number
+    of a dictionary's keys, which every write changes. *messages* are the kinds that are hindered,
+    for up to *delay_seconds*. *triggers* are the events at which faults may strike repeatedly, and
+    *aimed* is the share of them that do; *faults* and *outages* hold the kinds and lengths to draw
+    from. *plan* holds the arguments with which a campaign runs it.
     """
 
     settings: Mapping[str, float]

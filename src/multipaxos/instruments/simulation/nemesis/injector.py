@@ -39,10 +39,11 @@ class Nemesis:
     """
     Injects each of *faults* when it is due, until stopped.
 
-    Clocks drift by up to *clock_error* of true time. State: whether it is *stopped*, and which
-    servers are *gone* for good; how often each kind of fault *happened* (a server that is down
-    cannot crash); the wires that each active partition cuts; and *copies* of disks. It
-    *spares disks* while an operator counts on the servers that have their state.
+    *clock_error* is the largest drift of a clock, as a share of true time.
+
+    State: *stopped* is true between :meth:`stop` and :meth:`resume`. *gone* lists the servers that
+    stay away for good. *happened* counts the faults by kind (a server that is down cannot crash).
+    *spares_disks* is true while an operator relies on the servers that have their state.
     """
 
     def __init__(

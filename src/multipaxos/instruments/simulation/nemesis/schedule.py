@@ -30,12 +30,12 @@ Pair = tuple[PeerID, PeerID]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
     """
-    One fault: what happens, *at* which second, to whom (*draw*), and for how many *seconds*.
+    One scheduled fault.
 
-    *amount*, from zero to one, depends on the kind: how much of a torn write reaches the disk, or
-    how fast a clock runs. *companions* marks the servers on the target's side of a partition.
-
-    A fault with an *aim* strikes *at* seconds after the moment it waits for.
+    *at* is its time and *seconds* its length; *draw* selects its target. *amount*, from zero to
+    one, depends on the kind: how much of a torn write reaches the disk, or how fast a clock runs.
+    *companions* marks the servers on the target's side of a partition. If *aim* is set, *at* counts
+    from the trigger that it waits for.
     """
 
     number: int

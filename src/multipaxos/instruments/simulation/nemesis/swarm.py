@@ -128,9 +128,10 @@ SHIFTS = (0, 0, 0, -1, 1)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerConfig:
     """
-    One server: *settings* that differ, strategies it is *without*, when it *starts_at* first.
+    How one server differs from the others.
 
-    A save takes its disk *save_seconds*.
+    *settings* holds its own settings, and *without* the strategies that it lacks. *starts_at* is
+    the time of its first start, and *save_seconds* the time that a save takes.
     """
 
     settings: Mapping[str, float]
@@ -144,15 +145,16 @@ class SwarmConfig:
     """
     The unusual conditions of a run: its servers, network, faults and clients.
 
-    *limits* are class attributes of all servers. With *shifted* quorums, one phase needs more than
-    a majority and the other fewer. *aimed* faults wait for their moment; the others are sped up by
-    *tempo*. Servers are *distance* seconds apart and may be hasty. Copies of messages arrive up to
-    *straggler_seconds* late. *echoes* is the share of requests that are sent again long after they
-    ended. Listeners read at every server after each acknowledged update. A dictionary starts with
-    *entries* extra keys, and *patience* scales the clients' retry interval.
+    *limits* are class attributes of all servers. *shifted* is how far the promise quorum exceeds a
+    majority. *aimed* are the faults that wait for a trigger, and *tempo* speeds up the others.
+    *distance* is the least delay between servers, which may be hasty. *straggler_seconds* is the
+    longest delay of a late copy of a message. *echoes* is the share of requests that are sent again
+    long after they ended. Listeners read at every server after each acknowledged update. *entries*
+    is the number of extra keys that a dictionary starts with, and *patience* scales the clients'
+    retry interval.
 
-    Only a focus adds *hindrances* for some kinds of message, clients that *are loyal* to a server
-    that works, and a workload that *churns* the entries.
+    Only a focus sets the rest. *hindrances* affect some kinds of message. *are_loyal* is true if
+    clients stay with a server that works, and *churns* if every write changes the entries.
     """
 
     limits: Mapping[str, int]

@@ -69,7 +69,7 @@ class Aim:
     """
     The *count*-th occurrence of *trigger*; with *again*, every *count*-th, up to AGAIN_MAX times.
 
-    If it *hits*, the target is the server whose moment it is; otherwise a random one.
+    If *hits* is true, the target is the server that caused the trigger; otherwise a random one.
     """
 
     trigger: Trigger
@@ -90,10 +90,10 @@ class Aim:
 
 class TriggerWatcher(ClusterObserver):
     """
-    Watches for the moments of *aims* from link 1 on, since killing founders may prevent a chain.
+    Watches for the triggers of *aims* from link 1 on, since killing founders may prevent a chain.
 
     It calls *on_trigger* with the server and the aim; *acting* returns the server whose event is in
-    progress. The code that builds the cluster sets both. State: a count for each awaited moment.
+    progress. The code that builds the cluster sets both. State: a count for each awaited trigger.
     """
 
     on_trigger: Callable[[PeerID, Aim], None]

@@ -92,7 +92,7 @@ class OnCall(ClusterObserver):
     """
     Does what a server asks for when it halts because it keeps a stray or superseded chain.
 
-    The code that builds the *cluster* sets that attribute. If it *is strict*, no other server may
+    The code that builds the cluster sets *cluster*. If *is_strict* is true, no other server may
     halt for good.
     """
 

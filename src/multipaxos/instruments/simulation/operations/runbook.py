@@ -48,10 +48,10 @@ SMALL = 3
 
 class Runbook:
     """
-    Takes *steps* on a *cluster*. During a *quiet_period* there are no faults.
+    Takes *steps* on *cluster*. *quiet_period* suspends the faults.
 
-    State: what the operator is *doing*, in words; how often each kind of step was *taken*; the
-    numbers of requests and of failed ones; and the newest backup.
+    State: *doing* describes the current step, and *taken* counts the steps by kind. It also keeps
+    the numbers of requests and of failed ones, and the newest backup.
     """
 
     def __init__(

@@ -46,7 +46,7 @@ ALWAYS = (StepKind.GROW, StepKind.MAJORITY)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OperatorStep:
-    """One step, taken *at* a second or when the one before is done; *seed* decides its details."""
+    """One step. *at* is its earliest time, and *seed* decides its details."""
 
     number: int
     at: float

@@ -36,8 +36,8 @@ class Addresses:
 
     Without *make_messenger*, envelopes travel as they are, and addresses make no difference.
 
-    State: *where* each server listens; its *configuration*, which may be out of date; the messenger
-    of each process; and the packet of every envelope, since a copy may arrive at any time.
+    State: each server's address, and its configuration, which may be out of date; the messenger of
+    each process; and the packet of every envelope, since a copy may arrive at any time.
     """
 
     def __init__(

@@ -18,7 +18,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Branch:
-    """A successor keeps the links of its *predecessor* below *instance*; it began *at* a time."""
+    """Where a successor left *predecessor*: *instance* is its first own link, and *at* the time."""
 
     predecessor: "Chain"
     instance: int

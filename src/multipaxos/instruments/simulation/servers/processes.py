@@ -31,8 +31,8 @@ class Processes(ClusterAssembly):
     """
     The servers as processes: they start, take events, stall, and end.
 
-    State: the *acting* server, whose event is in progress or came last; the *audit*, if any; and
-    whether the run *expects stray chains*, which are a violation otherwise.
+    State: *acting* is the server whose event is in progress or came last, and *audit* the early
+    checks, if any. A stray chain is a violation unless *expects_stray_chains* is true.
     """
 
     def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:

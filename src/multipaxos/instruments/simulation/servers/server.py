@@ -28,10 +28,10 @@ class SimulatedServer:
     """
     One server: what outlives its process (*disk*, *clock*), and the process, while it runs.
 
-    *driver* is None while the server is down. *halted* is the reason if it stopped itself. With
-    *loses_power*, the power fails when the process dies. *timers* maps each timer to its call on
-    the clock. *mail* holds the messages that arrived during a pause. An operator keeps a
-    server down unless it *is enabled*, and may give it a *backup* to found a chain with.
+    *driver* is None while the server is down. *halted* is the reason if it stopped itself. If
+    *loses_power* is true, the power fails when the process dies. *timers* maps each timer to its
+    call on the clock. *mail* holds the messages that arrived during a pause. *is_enabled* is false
+    while an operator keeps it down, and *backup* is one that it was given to found a chain with.
     """
 
     uid: PeerID

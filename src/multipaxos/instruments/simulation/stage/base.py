@@ -27,7 +27,8 @@ class Step:
     The smallest part of a script after which a person may take over.
 
     *events* is the length of the trace after it, and *line* the number of the command it belongs
-    to. A *whole* step covers that command so far; otherwise *command* reproduces the step.
+    to. *whole* is true if the step covers that command so far; otherwise *command* reproduces the
+    step.
     """
 
     events: int

@@ -25,8 +25,8 @@ class SimulatedClient:
     of. *echo_of* returns the delay after which a finished request is sent again, if at all; that
     answer is ignored. *on_heard* is called for each request that is in the chain.
 
-    A retry hides a server that has mislaid a request. So there is none while the process that took
-    the call lives, and the client *stays with* its server.
+    A retry hides a server that has mislaid a request. So if *stays_with* is true of its server, the
+    client does not retry while the process that took the call lives.
 
     State: the latest call, its number and the process that took it; the remaining requests; the
     highest link heard of.

@@ -20,10 +20,10 @@ TOGETHER = 0.25
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
     """
-    One request, made *at* a given second, or later if its client is still waiting.
+    One request. *at* is its time; it is made later if its client is still waiting.
 
-    *draw* stands for the client, *server_draw* for the server that it asks first. Without an answer
-    it asks the next one every *retry_seconds*, and gives up after *patience_seconds*.
+    *draw* selects the client, and *server_draw* the server that it asks first. Without an answer it
+    asks the next one every *retry_seconds*, and gives up after *patience_seconds*.
     """
 
     number: int

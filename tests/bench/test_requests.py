@@ -42,7 +42,7 @@ def filled(content: Content) -> dict[bytes, bytes]:
     return texts
 
 
-def test_replies_are_known_before() -> None:
+def test_expected_replies_are_precomputed() -> None:
     """Each key has one value, whoever writes it: a wrong answer cannot pass for a right one."""
     content = Content(keys=50, value_bytes=20)
     entries = tape(Load(pipeline=7, reads=0.5), content, random.Random(1))
@@ -97,7 +97,7 @@ def test_large_values_are_written_some_at_a_time() -> None:
     assert len(filled(content)) == 10
 
 
-def test_who_counts_does_not_know_the_replies() -> None:
+def test_counting_clients_have_no_expected_replies() -> None:
     """The counter says how often it was incremented: that is held against what clients saw."""
     entry = counting_entry(3, b"k")
 

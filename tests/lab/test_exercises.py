@@ -49,7 +49,7 @@ def test_endless_printing_is_stopped(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert "prints too much" in verdict["said"]
 
 
-def test_the_exercises_are_told() -> None:
+def test_the_exercises_are_listed() -> None:
     """With what a reader begins with."""
     told = Service(check=check_told).call("exercises", {})
 

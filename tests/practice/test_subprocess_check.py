@@ -21,7 +21,7 @@ BEGINNING = "def is_quorum(votes, servers):\n"
         ("    open('/etc/hostname')", "a solution may not read files"),
     ],
 )
-def test_what_a_solution_may_not_do_is_told_in_a_sentence(body: str, said: str) -> None:
+def test_a_forbidden_operation_gives_a_clear_error(body: str, said: str) -> None:
     """An endless loop, a flood, or a way out of the process."""
     verdict, _ = check_apart("quorum", f"{BEGINNING}{body}\n")
 

@@ -21,7 +21,7 @@ QUICK = [
 
 
 @pytest.mark.parametrize("bug", QUICK, ids=lambda bug: bug.name)
-def test_a_bug_is_followed_to_the_second_value_and_told(bug: Bug) -> None:
+def test_a_replay_follows_a_bug_to_the_second_chosen_value(bug: Bug) -> None:
     """
     A command shows two chosen values, and says which rules broke on the way to them.
 
@@ -59,7 +59,7 @@ def test_a_second_delivery_is_a_duplicate() -> None:
     assert len({e.fields["id"] for e in replay.events if e.kind == "delivered"}) == 1
 
 
-def test_what_is_on_the_disk_is_told_before_what_it_reveals() -> None:
+def test_a_save_is_traced_before_the_message_that_reveals_it() -> None:
     """As in every engine: saved, then what the protocol says, then what leaves."""
     replay = RoleReplay(RolesModel(), {})
 

@@ -50,7 +50,7 @@ def test_traces_of_several_servers_become_one(worked: list[TraceEvent], tmp_path
     assert all(message.id is None for message in explanation.messages)
 
 
-def test_one_server_alone_tells_what_it_can(worked: list[TraceEvent], tmp_path: Path) -> None:
+def test_the_trace_of_one_server_is_explained(worked: list[TraceEvent], tmp_path: Path) -> None:
     """What it has counted was chosen; what others had promised to whom is unknown."""
     path = as_servers_write(worked, tmp_path)[1]
 
@@ -71,7 +71,7 @@ def leave_half_a_line(path: Path) -> None:
         file.write('{"time": 9.0, "serv')
 
 
-def test_what_limits_the_judgement_is_remarked(worked: list[TraceEvent], tmp_path: Path) -> None:
+def test_the_limits_of_the_check_are_reported(worked: list[TraceEvent], tmp_path: Path) -> None:
     """A missing server, and the half line that a killed one left: it is left out."""
     path = as_servers_write(worked, tmp_path)[1]
     whole = read_and_check([path])
@@ -144,9 +144,7 @@ def test_a_trace_of_an_engine_stays_as_it_is(told: Callable[[str], Told], tmp_pa
     ]
 
 
-def test_a_violation_that_was_told_is_not_told_twice(
-    told: Callable[[str], Told], tmp_path: Path
-) -> None:
+def test_a_traced_violation_is_not_added_again(told: Callable[[str], Told], tmp_path: Path) -> None:
     """A tolerant run marks it itself."""
     played, _ = told(
         "bug own-value\npropose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\ncrash "
@@ -161,7 +159,7 @@ def test_a_violation_that_was_told_is_not_told_twice(
     assert len(violated) == sum(event.kind == "violated" for event in played) > 0
 
 
-def test_a_trace_that_is_too_long_gets_a_sentence(
+def test_a_trace_that_is_too_long_gives_a_clear_error(
     worked: list[TraceEvent], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says what can be done instead."""
@@ -182,7 +180,7 @@ def test_a_trace_that_is_too_long_gets_a_sentence(
     "content",
     ["", "no trace\n", '{"time": 0.0, "server": "", "kind": "sent"}\n', "[" * 100_000 + "\n"],
 )
-def test_what_is_no_trace_gets_a_sentence(content: str, tmp_path: Path) -> None:
+def test_an_invalid_trace_gives_a_clear_error(content: str, tmp_path: Path) -> None:
     """Not a traceback."""
     path = tmp_path / "odd"
     path.write_text(content, encoding="ascii")
@@ -193,7 +191,7 @@ def test_what_is_no_trace_gets_a_sentence(content: str, tmp_path: Path) -> None:
     assert str(path) in str(caught.value)
 
 
-def test_a_file_that_is_not_there_gets_a_sentence(tmp_path: Path) -> None:
+def test_a_missing_file_gives_a_clear_error(tmp_path: Path) -> None:
     """With its name."""
     with pytest.raises(TraceError, match=r"absent.* cannot be read"):
         read_and_check([tmp_path / "absent"])
