@@ -8,7 +8,7 @@ from multipaxos.chain.settings import Settings
 @pytest.mark.parametrize("rate_error", [0.0, 0.01, 0.2])
 def test_a_lease_is_held_for_less_than_it_is_respected(rate_error: float) -> None:
     """
-    However wrong the clocks, a master's hourglass is empty when the others' lease ends.
+    However wrong the clocks, a master's timer has run out when the others' lease ends.
 
     The master's clock may be the slowest allowed, another's the fastest.
     """

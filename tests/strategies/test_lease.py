@@ -224,7 +224,7 @@ def test_a_renewal_counts_from_its_acceptance() -> None:
 
 
 def test_a_repeated_accept_does_not_restart_the_lease_timer() -> None:
-    """Nor does the master turn its hourglass again for it."""
+    """Nor does the master restart its timer for it."""
     hand = respectful()
     hand.receive(Accept(proposal_id=MASTERS, value=RENEWAL))
 

@@ -283,7 +283,7 @@ def test_under_a_master_a_link_takes_one_round_trip() -> None:
     assert counted["Accept"] == 2
 
 
-# -------------------------------------------------------------------------------------- hourglasses
+# ------------------------------------------------------------------------------------- lease timers
 
 
 def test_the_lease_timer_starts_when_the_bid_is_sent() -> None:
@@ -373,7 +373,7 @@ def test_a_bid_that_wins_after_its_timer_ran_out_gives_no_lease() -> None:
 
 
 def test_a_bid_from_before_a_crash_gives_no_lease() -> None:
-    """Its hourglass is gone: nobody knows how much of the lease is left."""
+    """Its timer is gone: nobody knows how much of the lease is left."""
     before = Masterful()
     before.timeout(Timer.ELECTION)
     before.promise()
@@ -501,7 +501,7 @@ def test_a_renewal_is_bid_for_before_the_lease_ends() -> None:
 
 
 def test_asking_for_a_renewal_does_not_extend_the_lease() -> None:
-    """The running hourglass stays as it is; the other one is turned for the bid."""
+    """The running timer stays as it is; the other one is started for the bid."""
     hand = Masterful()
     hand.elect()
 
@@ -514,7 +514,7 @@ def test_asking_for_a_renewal_does_not_extend_the_lease() -> None:
 
 
 def test_a_renewal_switches_to_the_other_lease_timer() -> None:
-    """The new lease counts from its own bid; the old hourglass is put away."""
+    """The new lease counts from its own bid; the old timer is cancelled."""
     hand = Masterful()
     hand.elect()
     hand.timeout(Timer.RENEWAL)
@@ -632,7 +632,7 @@ def test_a_lease_ends_with_its_timer() -> None:
 
 
 def test_a_pending_renewal_continues_after_the_lease_ends() -> None:
-    """The bid's own hourglass still runs: when the bid wins, it counts."""
+    """The bid's own timer still runs: when the bid wins, it counts."""
     hand = Masterful()
     hand.elect()
     hand.timeout(Timer.RENEWAL)
@@ -647,7 +647,7 @@ def test_a_pending_renewal_continues_after_the_lease_ends() -> None:
 
 
 def test_another_master_ends_the_own_lease() -> None:
-    """The chain names another: whatever the hourglass says, it is over."""
+    """The chain names another: whatever the timer says, it is over."""
     hand = Masterful()
     hand.elect()
 

@@ -178,7 +178,7 @@ def test_waiting_reads_are_requeued_when_another_is_elected() -> None:
 
 
 def test_waiting_reads_are_answered_under_a_renewed_lease() -> None:
-    """The read names the hourglass that counts now."""
+    """The read names the timer that counts now."""
     hand = master_with_reads()
     assert isinstance(hand.value, LocalReads)
     hand.timeout(Timer.RENEWAL)
@@ -240,7 +240,7 @@ def master_with_reads() -> Hand:
     hand.start()
     hand.timeout(Timer.ELECTION)
     bid = hand.value.paxos.wish
-    # Our own Accept must have left: that is what turns the hourglass.
+    # Our own Accept must have left: that is what starts the lease timer.
     hand.value.send_accept(Accept(proposal_id=ProposalID(2, "A"), value=bid))
     hand.value.take_outbox()
     hand.decide(bid, proposal_id=ProposalID(2, "A"))

@@ -368,7 +368,7 @@ def bidding() -> tuple[Hand, NewMaster]:
 
 
 def test_a_replayed_bid_counts_from_when_it_was_sent() -> None:
-    """Its hourglass has run since, and the others respect it from no earlier moment."""
+    """Its timer has run since, and the others respect it from no earlier moment."""
     bidder, bid = bidding()
 
     outbox = bidder.receive(decided(bid), instance=2)

@@ -1,17 +1,8 @@
 """The hooks for servers that are at different links."""
 
-from composable_paxos import (
-    Accept,
-    PeerID,
-    Prepare,
-)
+from composable_paxos import Accept, PeerID, Prepare
 from multipaxos.chain.events import Reason, Refusal
-from multipaxos.chain.messages import (
-    CatchUp,
-    Decided,
-    Envelope,
-    Sync,
-)
+from multipaxos.chain.messages import CatchUp, Decided, Envelope, Sync
 from multipaxos.chain.position import ChainPosition
 
 

@@ -3,19 +3,9 @@
 from dataclasses import replace
 from typing import Any
 
-from composable_paxos import (
-    Accept,
-    PeerID,
-    Prepare,
-    ProposalID,
-)
+from composable_paxos import Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.events import Reason, Refusal
-from multipaxos.chain.links import (
-    Backup,
-    Founders,
-    Founding,
-    Link,
-)
+from multipaxos.chain.links import Backup, Founders, Founding, Link
 from multipaxos.chain.messages import (
     QUOTA_RELEASE,
     RELEASE,
@@ -25,13 +15,8 @@ from multipaxos.chain.messages import (
     WhereAreYou,
 )
 from multipaxos.chain.request_queue import RequestQueue
-from multipaxos.machines.charter import (
-    QUOTA_MIB_DEFAULT,
-    Rules,
-)
-from multipaxos.machines.state_machine import (
-    THIRD_VERSION,
-)
+from multipaxos.machines.charter import QUOTA_MIB_DEFAULT, Rules
+from multipaxos.machines.state_machine import THIRD_VERSION
 
 
 class JoiningHooks(RequestQueue):

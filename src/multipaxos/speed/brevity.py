@@ -34,7 +34,6 @@ class DistinguishedLearner(SpeedHooks):
     strategy = Strategy("brevity", is_plain=False, for_masters=True)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with nothing to tell."""
         super().__init__(**arguments)
         self._resolved_by: ProposalID | None = None
         self._of_others: set[RequestID] = set()

@@ -25,7 +25,6 @@ class PlainFallback(SpeedHooks):
     strategy = Strategy("courtesy", for_masters=True, is_plain=False, is_explored=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with no plain peer known."""
         super().__init__(**arguments)
         self._plain: set[PeerID] = set()
 

@@ -93,7 +93,6 @@ class ChunkedSnapshots(SpeedHooks):
     part_characters: ClassVar = PART_CHARACTERS
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without a transfer."""
         super().__init__(**arguments)
         self.incoming: IncomingSnapshot | None = None
         self._offers: dict[PeerID, tuple[int, int]] = {}

@@ -45,7 +45,6 @@ class Replaying(SpeedHooks):
     message_characters_max: ClassVar = MESSAGE_CHARACTERS_MAX
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without links: those from before a restart are only in storage."""
         super().__init__(**arguments)
         self.kept: deque[DecidedLink] = deque()
         self.kept_characters = 0

@@ -37,7 +37,6 @@ class Comparison(BaseReplicatedValue):
     digests_max: ClassVar = DIGESTS_MAX
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin without a digest of another server."""
         super().__init__(**arguments)
         self.digests = deque([self.snapshot.digest], maxlen=self.digests_max)
         self.differ: dict[PeerID, tuple[int, int]] = {}

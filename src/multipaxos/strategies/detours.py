@@ -25,7 +25,6 @@ class Detouring(BaseReplicatedValue):
     strategy = Strategy("detours", needs=("forwarding",), is_plain=False)
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with the direct route."""
         super().__init__(**arguments)
         self.takes_detour = False
 

@@ -25,7 +25,6 @@ class FixedOrder(BaseReplicatedValue):
     strategy = Strategy("fixed-order", is_usual=False, needs=("forwarding",))
 
     def __init__(self, **arguments: Any) -> None:
-        """Begin with no server passed over."""
         super().__init__(**arguments)
         self.passed_over: set[PeerID] = set()
 
