@@ -51,6 +51,13 @@ def store() -> Iterator[Value]:
     cluster.end()
 
 
+def join_recipe_threads(before: set[threading.Thread]) -> None:
+    """Wait for the end of the recipes' threads that were not there *before*."""
+    for thread in set(threading.enumerate()) - before:
+        if thread.name == "multipaxos recipe" and thread.is_alive():
+            thread.join()
+
+
 @pytest.mark.parametrize("module", [configuration, counter, election, groups, lock, queue, session])
 def test_the_examples_hold(module: ModuleType, store: Value) -> None:
     """Each is run as it stands."""
@@ -109,9 +116,7 @@ def test_threads_that_share_an_object_enter_one_at_a_time(
 
     assert steps == sorted(steps)
     assert len(set(steps)) == 12
-    for thread in set(threading.enumerate()) - before:
-        if thread.name == "multipaxos recipe":
-            thread.join()
+    join_recipe_threads(before)
 
 
 def test_a_waiter_gives_up_after_its_timeout(store: Value) -> None:
@@ -171,8 +176,7 @@ def test_a_view_raises_once_its_store_is_closed(store: Value) -> None:
     view = Configuration(store, prefix="c/")
 
     store.close()
-    for thread in set(threading.enumerate()) - before:
-        thread.join()
+    join_recipe_threads(before)
 
     assert dict(closed) == {"a": "1"}
     with pytest.raises(ClosedError, match="no longer follows changes"):
