@@ -2,16 +2,11 @@
 Master leases: for a while, one server alone adds links, each in a single round trip.
 
 An election is an ordinary link that names a master. Every link that the master adds names it
-again, and starts a new lease. Two separate arguments make this safe:
-
-- Agreement needs no clock. Each link names one master, who alone may use proposal number 1 in the
-  next instance. Nothing can have been accepted below 1, so phase 1 would have nothing to report.
-- Clocks keep two servers from being master at once. The master counts its lease from when it
-  proposed the link. The others count from when they learn it, which is later, and bid only once
-  the lease has run out.
+again, and starts a new lease. Clocks keep two servers from being master at once, but agreement
+needs no clock: it rests on who owns proposal number 1. The README has both arguments.
 """
 
-from composable_paxos import Accept, Accepted, PeerID, ProposalID
+from composable_paxos import PeerID, ProposalID
 from replicated_value import MASTERS_NUMBER, BaseReplicatedValue, Link, Propose
 
 LEASE_SECONDS = 5.0
@@ -53,7 +48,7 @@ class MasterStrategy(BaseReplicatedValue):
         super().propose(link)
 
     def start_round(self) -> None:
-        """Skip phase 1, if number 1 is ours and still unused."""
+        """Skip phase 1 if number 1 is ours and unused: nothing can have been accepted below it."""
         if self.state.last_link.master == self.uid and self.state.last_number == 0:
             number_one = ProposalID(MASTERS_NUMBER, self.uid)
             self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))
@@ -80,8 +75,3 @@ class MasterStrategy(BaseReplicatedValue):
         if self.paxos.wish is None:
             last = self.state.last_link
             self.propose(Link(last.value, master=self.uid, is_renewal=last.master == self.uid))
-
-    def is_routine(self, message: object) -> bool:
-        """Keep renewals off the console."""
-        is_renewal = isinstance(message, Accept | Accepted) and message.value.is_renewal
-        return is_renewal or super().is_routine(message)

@@ -112,8 +112,6 @@ class Messenger(DatagramProtocol):
         except Exception:  # noqa: BLE001 - after half an event, the server must not go on.
             halt(traceback.format_exc())
 
-    # -- network -----------------------------------------------------------------------------------
-
     def datagramReceived(self, datagram: bytes, addr: tuple[str, int]) -> None:  # noqa: N802
         """Pass a message to the server. Twisted calls this for each datagram."""
         sender = UID_AT.get(addr, f"{addr[0]}:{addr[1]}")
@@ -137,8 +135,6 @@ class Messenger(DatagramProtocol):
             self.udp.write(encode(instance, message), config.PEERS.get(receiver) or (ip, int(port)))
         except (OSError, MessageLengthError) as error:
             self.log(f"could not send to {receiver}: {error}")
-
-    # -- disk --------------------------------------------------------------------------------------
 
     def _lock(self) -> None:
         # The system releases the lock when this process ends, however it ends.
@@ -181,8 +177,6 @@ class Messenger(DatagramProtocol):
         except OSError as error:
             halt(f"Cannot save {self.file}: {error.strerror}. {self.uid} stops.")
 
-    # -- time --------------------------------------------------------------------------------------
-
     def now(self) -> float:
         return time.monotonic()
 
@@ -195,14 +189,13 @@ class Messenger(DatagramProtocol):
         if timer is not None and timer.active():
             timer.cancel()
 
-    # -- console -----------------------------------------------------------------------------------
-
     def _show(self, sender: PeerID, receiver: PeerID, instance: int, message: object) -> None:
         names = [uid if uid in config.PEERS else "client" for uid in (sender, receiver)]
         route = " -> ".join(names) + ("" if "client" in names else f"  link {instance}")
         line = f"{route:<14}  {describe(message)}"
         is_repeat = isinstance(message, Message) and line in self.recent_lines
-        self.log(line, is_routine=is_repeat or self.server.is_routine(message))
+        is_renewal = isinstance(message, Accept | Accepted) and message.value.is_renewal
+        self.log(line, is_routine=is_repeat or is_renewal or getattr(message, "is_routine", False))
         self.recent_lines.append(line)
 
     def log(self, text: str, *, is_routine: bool = False) -> None:

@@ -1,8 +1,5 @@
 """
-The passive server: a chain of Paxos instances, each of which decides the next value.
-
-One instance of Paxos decides one thing, once. To change the value, the servers run another
-instance: that is multi-Paxos. What an instance decides is a *link* of the chain.
+The passive server: a chain of Paxos instances, each of which decides one *link*, the next value.
 
 This class answers messages and never takes the initiative. The three strategies add that.
 """
@@ -136,10 +133,6 @@ class BaseReplicatedValue:
         """Send *message* to every server, including this one."""
         for uid in self.peers:
             self.send(uid, message)
-
-    def is_routine(self, message: object) -> bool:
-        """Tell whether idle servers send *message* all the time, so that the console hides it."""
-        return False
 
     # -- proposing ---------------------------------------------------------------------------------
 

@@ -1,8 +1,4 @@
-"""
-Brings a server that missed links up to date.
-
-Each link holds the whole value, so the newest link is all that such a server needs.
-"""
+"""Brings a server that missed links up to date. The newest is enough: it holds the whole value."""
 
 from dataclasses import dataclass
 
@@ -17,6 +13,7 @@ class Sync:
     """Server to server: I am at this *instance*. Tell me if I have missed anything."""
 
     instance: int
+    is_routine = True  # The console hides it.
 
 
 @dataclass(frozen=True)
@@ -58,7 +55,3 @@ class SyncStrategy(BaseReplicatedValue):
         """Jump ahead. No vote is needed: the link is decided, and servers do not lie."""
         if message.number >= self.state.instance:
             self.advance(message.number, message.link)
-
-    def is_routine(self, message: object) -> bool:
-        """Keep syncs off the console."""
-        return isinstance(message, Sync) or super().is_routine(message)
