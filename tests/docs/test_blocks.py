@@ -9,13 +9,13 @@ import shutil
 import subprocess
 import sys
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 import yaml
 from tests.docs.commands import check_command, check_shell, run_here
-from tests.docs.documents import ROOT, Block, all_blocks, blocks_in, documents, rewrite
+from tests.docs.documents import ROOT, Block, all_blocks, blocks_in, documents, files_at, rewrite
 from tests.docs.picture import picture_of_an_update
 from tests.docs.wire import expanded, messages
 
@@ -158,7 +158,22 @@ def test_a_block_shows_what_is_so(block: Block, tmp_path: Path) -> None:
     """Nothing in the documents is only claimed: each kind of block has its check."""
     assert block.kind in CHECKS, f"{block.place}: no test knows blocks of the kind {block.kind!r}"
 
-    CHECKS[block.kind](block, tmp_path)
+    with importable(files_at(block), tmp_path):
+        CHECKS[block.kind](block, tmp_path)
+
+
+@contextlib.contextmanager
+def importable(files: dict[str, str], directory: Path) -> Iterator[None]:
+    """Write the *files* that a reader has saved into *directory*, where Python finds them."""
+    for name, text in files.items():
+        (directory / name).write_text(text, encoding="utf-8")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(directory)
+        try:
+            yield
+        finally:
+            for name in files:
+                sys.modules.pop(Path(name).stem, None)
 
 
 def stack_of_a_master() -> str:
@@ -262,7 +277,8 @@ def test_python_runs_and_prints_what_is_shown(
     blocks = [block for block in blocks_in(document) if block.kind in ("python", "text output")]
     for place, block in enumerate(blocks):
         if block.kind == "python":
-            printed = _execute(block, module)
+            with importable(files_at(block), tmp_path):
+                printed = _execute(block, module)
             following = blocks[place + 1] if place + 1 < len(blocks) else None
             if following is None or following.kind == "python":
                 assert printed == "", f"{block.place} prints what the document does not show"

@@ -35,7 +35,7 @@ def test_every_argument_of_a_simulation_is_described_with_its_default() -> None:
     """In their order."""
     described = [
         (name.strip("`"), default.strip("`"))
-        for name, default, _ in rows(read(PAGE), ("argument", "default", "is"))
+        for name, default, _ in rows(read(PAGE), ("argument", "default", "meaning"))
     ]
 
     assert described == [
@@ -63,6 +63,6 @@ def test_every_panel_s_choice_is_described() -> None:
     """What the panel offers, by the words on its buttons."""
     view = read("src/multipaxos/instruments/lab/static/share-view.js")
     offered = set(re.findall(r'\["[\w-]+", "([^"]+)"\]', view.partition("];\n")[0]))
-    listed = ", ".join(choice for choice, _ in rows(read(PAGE), ("in the panel", "gives")))
+    listed = ", ".join(choice for choice, _ in rows(read(PAGE), ("to share", "what you get")))
 
     assert {name for name in offered if name != "Save"} == set(listed.split(", "))
