@@ -1,5 +1,6 @@
 """The exercises in the lab: the editor, the verdict, and the run beside it."""
 
+import re
 from pathlib import Path
 
 from tests.browser.page import Page
@@ -12,6 +13,7 @@ def open_exercises(page: Page) -> None:
     """Open the first exercise, as on a first visit."""
     page.open()
     page.run("localStorage.removeItem('multipaxos-practice')")
+    page.open()  # The page reads what is stored only when it loads.
     page.go_to("#panel=practice")
     page.one(".practice-code")
 
@@ -49,6 +51,9 @@ def test_a_broken_run_goes_when_the_solution_is_right(page: Page) -> None:
 
     assert check(page, WRONG) == "Not yet: two different values are chosen."
     assert page.title == "What promise.py does"
+    pills = [each.text for each in page.all(".st-violated .st-pill-words")]
+    assert any("two different values are chosen" in pill.lower() for pill in pills)
+    assert not re.search(r"\bI\d+\b", " ".join([*pills, page.text(".lamps")]))
     marked = [each.text.strip() for each in page.all(".practice-highlighted .is-marked")]
     assert "acceptor.state = AcceptorState(" in marked
 

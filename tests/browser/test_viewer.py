@@ -318,4 +318,4 @@ def test_no_label_overprints_another_on_a_phone(page: Page) -> None:
         page.settle()
 
         assert page.run(OVERPRINTED) == []
-    assert "✗ I1 Agreement is broken" in [one.text for one in page.all(".st-pill-words")]
+    assert "✗ two different values are chosen" in [one.text for one in page.all(".st-pill-words")]

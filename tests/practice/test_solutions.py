@@ -8,11 +8,11 @@ import pytest
 from rich.console import Console
 
 from multipaxos.instruments.cli.practice_report import tell_verdict
+from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
 from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.checking import check
-from multipaxos.instruments.practice.narration import DAMAGE
 
 SOLUTIONS = Path(__file__).with_name("solutions")
 
@@ -223,7 +223,7 @@ def test_a_plausible_mistake_is_found_and_shown(
     assert hint in verdict.hint
     if harm.startswith("I"):
         broken = play(verdict.script).stage.cluster.violations.values()
-        assert any(v.name.startswith(harm) and DAMAGE[v.name] == verdict.harm for v in broken)
+        assert any(v.name.startswith(harm) and HARMS[v.name] == verdict.harm for v in broken)
     else:
         assert harm in verdict.harm if harm else not verdict.harm
     report = report_of(verdict)

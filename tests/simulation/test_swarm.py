@@ -290,11 +290,14 @@ def test_flexible_quorums_meet_whatever_the_number_of_servers() -> None:
 def test_every_trigger_occurs_in_some_run() -> None:
     """Whatever a fault may wait for, happens."""
     met: set[Trigger] = set()
-    for number in range(10, 50):
+    # Only impatient servers take over a link before its proposer retransmits.
+    impatient = replace(VARIED, variety=None, settings=Settings(takeover_seconds=0.01))
+    plans = [replace(impatient, seed=number, master=False) for number in range(10)]
+    plans += [replace(VARIED, seed=n, variety=n, master=n % 3 > 0) for n in range(10, 50)]
+    for varied in plans:
         if met == set(Trigger):
             break
         watcher = TriggerWatcher(Aim(trigger, count=1, hits=True) for trigger in Trigger)
-        varied = replace(VARIED, seed=number, variety=number, master=number % 3 > 0)
         plan = replace(varied, faults="cruel", state="dictionary")
         run = RandomRun(plan, observers=(watcher,))
         watcher.acting = lambda run=run: run.cluster.acting  # type: ignore[misc]

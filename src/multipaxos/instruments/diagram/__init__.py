@@ -1,8 +1,8 @@
 """
 Space-time diagrams of a trace: a column for each server, time downwards, messages as arrows.
 
-Read it in this order: matching, index, notes, routine, steps, staging, selection; then the
-renderers: canvas, layout and text; mermaid; svg. The module reading loads trace files.
+Read it in this order: matching, index, notes, steps, staging, selection; then the
+renderers: layout and text; mermaid; svg. The module reading loads trace files.
 """
 
 from typing import TYPE_CHECKING

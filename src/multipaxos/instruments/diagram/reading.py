@@ -11,6 +11,9 @@ from multipaxos.trace.file import read_trace
 from multipaxos.trace.quorums import QuorumsByLink, largest_quorums
 from multipaxos.trace.schema import TraceError
 
+CHOICES_MAX = 16
+"""Maximum choices compared per link. Two different ones already break agreement."""
+
 COMPARED = {
     "cluster": "they are from different clusters",
     "clock": "their clocks are not comparable",
@@ -47,36 +50,49 @@ def _check_mergeable(paths: Sequence[Path], traces: Sequence[Sequence[TraceEvent
 
 
 def with_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
-    """
-    Yield *events*; if they have no ``chosen`` events, infer those from the votes.
+    """Yield *events*; if they have no ``chosen`` events, infer those from the votes."""
+    has_choices = any(event.kind == "chosen" for event in events)
+    return iter(events) if has_choices else with_missing_choices(events)
 
-    A link is chosen when a quorum of its cluster has accepted one proposal.
+
+def with_missing_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
     """
-    if any(event.kind == "chosen" for event in events):
-        yield from events
-        return
+    Yield *events*, adding a ``chosen`` event where a quorum's votes choose an unreported value.
+
+    A second value for one link is added too, since that is the violation a reader should see.
+    """
+    reported = {_proposal(event) for event in events if event.kind == "chosen"}
     usual = largest_quorums(event.fields for event in events if event.kind == "trace")
     quorums = QuorumsByLink(events, usual)
-    accepted_by: dict[tuple[Any, ...], dict[str, None]] = {}
-    chosen: set[Any] = set()
+    values: dict[object, list[object]] = {}
+    votes: dict[object, set[str]] = {}
     for event in events:
         yield event
-        if event.kind != "accepted":
+        if event.kind not in ("chosen", "accepted"):
             continue
         fields: Any = event.fields
-        instance, proposal_id = fields["instance"], fields["proposal_id"]
-        acceptors = accepted_by.setdefault((instance, proposal_id), {})
-        acceptors[event.server] = None
-        if instance not in chosen and quorums.of(instance).have_accepted(acceptors):
-            chosen.add(instance)
-            yield TraceEvent(
-                seconds=event.seconds,
-                server=event.server,
-                kind="chosen",
-                fields={
-                    "instance": instance,
-                    "proposal_id": proposal_id,
-                    "value": event.fields["value"],
-                    "acceptors": sorted(acceptors),
-                },
-            )
+        chosen, value = values.setdefault(fields["instance"], []), fields["value"]
+        if event.kind == "chosen":
+            chosen.append(value)
+            continue
+        acceptors = votes.setdefault(_proposal(event), set())
+        acceptors.add(event.server)
+        if (
+            _proposal(event) not in reported
+            and len(chosen) < CHOICES_MAX
+            and value not in chosen
+            and quorums.of(fields["instance"]).have_accepted(acceptors)
+        ):
+            chosen.append(value)
+            yield choice_at(event, value=value, acceptors=sorted(acceptors))
+
+
+def choice_at(event: TraceEvent, *, value: object, acceptors: object) -> TraceEvent:
+    """Return a choice of *value* with the time, link and proposal number of *event*."""
+    link, proposal_id = _proposal(event)
+    fields = {"instance": link, "proposal_id": proposal_id, "value": value, "acceptors": acceptors}
+    return TraceEvent(seconds=event.seconds, server=event.server, kind="chosen", fields=fields)
+
+
+def _proposal(event: TraceEvent) -> tuple[object, object]:
+    return event.fields["instance"], event.fields["proposal_id"]

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from multipaxos.instruments.diagram.routine import SYNC
+from multipaxos.instruments.diagram.index import SYNC
 from multipaxos.instruments.diagram.steps import Arrow, Banner, BannerKind, Note, Scene, Step, Tip
 from multipaxos.instruments.words.values import phrase
 

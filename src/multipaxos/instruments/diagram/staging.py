@@ -3,10 +3,16 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from multipaxos.instruments.diagram.index import TRIGGERS, TraceIndex
+from multipaxos.instruments.diagram.index import (
+    LATE_VOTES,
+    RENEWAL,
+    SYNC,
+    TRIGGERS,
+    Routine,
+    TraceIndex,
+)
 from multipaxos.instruments.diagram.matching import Fate, Transmission
 from multipaxos.instruments.diagram.notes import NOTED, note_words
-from multipaxos.instruments.diagram.routine import LATE_VOTES, RENEWAL, SYNC, Routine
 from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,

@@ -5,8 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from rich.text import Text
 
-from multipaxos.instruments.diagram.canvas import Row, cells_of, shortened
-from multipaxos.instruments.diagram.layout import Layout, lay_out
+from multipaxos.instruments.diagram.layout import Layout, Row, cells_of, lay_out, shortened
 from multipaxos.instruments.diagram.selection import NOTHING_ELSE, collapse, select
 from multipaxos.instruments.diagram.staging import stage
 from multipaxos.instruments.diagram.steps import (

@@ -40,5 +40,24 @@ RULES: Mapping[str, str] = MappingProxyType(
 )
 """The rule that each name stands for, in the order of their numbers."""
 
+HARMS: Mapping[str, str] = MappingProxyType(
+    {
+        AGREEMENT: "two different values are chosen",
+        ONE_VALUE_PER_NUMBER: "one number is used for two values",
+        PROMISE_KEPT: "an acceptor breaks its promise",
+        VALUE_IS_SAFE: "a proposer asks for a value although another may have been chosen",
+        ACCEPTED_WITHIN_PROMISE: "an acceptor accepts a number without promising it",
+        QUORUMS_INTERSECT: "two quorums have no server in common",
+        RESOLVED_MEANS_CHOSEN: "a server declares a value chosen that no majority has accepted",
+        SAVED_BEFORE_SENT: "a server sends an answer that it would not remember after a crash",
+        APPLIED_ONCE: "a server does not apply each request exactly once",
+        ONE_READER: "two masters answer reads alone at the same time",
+        LINEARIZABLE: "a client gets a result that cannot be right",
+        PROGRESS: "nothing more is chosen",
+        NOTHING_ENDS_EARLY: "something expires too early",
+    }
+)
+"""What goes wrong when each is violated, for readers who do not know the names."""
+
 NAMES: tuple[str, ...] = tuple(RULES)
 """All invariants, I1 first."""

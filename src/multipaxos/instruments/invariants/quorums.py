@@ -13,6 +13,7 @@ from typing import TypeAlias
 from composable_paxos import PeerID, Quorums
 from multipaxos.instruments.invariants.names import QUORUMS_INTERSECT
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.words.values import phrase
 from multipaxos.machines.charter import Charter, Rules, quorums_of
 
 Choice: TypeAlias = Callable[[Sequence[PeerID], Rules | None], Quorums]
@@ -154,9 +155,7 @@ class QuorumsInUse:
 
 def in_words(names: Sequence[PeerID]) -> str:
     """Join *names* with commas and a last "and"; "nobody" if there are none."""
-    if len(names) <= 1:
-        return names[0] if names else "nobody"
-    return f"{', '.join(names[:-1])} and {names[-1]}"
+    return phrase(names) if names else "nobody"
 
 
 @lru_cache(maxsize=4096)

@@ -31,9 +31,9 @@ an index into ``events``; ``null`` stands where there is none.
   that accepted that one and promised this; and a ``text``
 - ``violations``: what broke: the place ``event``, ``name``, ``link``, ``text``, and the ``servers``
   and ``proposals`` in conflict
-- ``invariants``: all of them, each with its ``name`` and ``rule``
-- ``judged``: the names of those that the run was held against
-- ``remarks``: what limits that judgement: which trace is missing, which last line was cut off
+- ``invariants``: all of them, each with its ``name``, its ``rule``, and the ``harm`` of breaking it
+- ``judged``: the names of those that were checked
+- ``remarks``: what limits that check: which trace is missing, which last line was cut off
 - ``end``: the ``time`` at the end, and the ``timers`` that run then
 - ``totals``: ``messages``, ``lost``, ``rounds``, ``wasted_rounds``, ``decisions``, ``seconds``
 - ``scenario``: of a scenario its ``name``, ``number``, ``title``, ``why``, ``look``, ``question``
@@ -44,7 +44,7 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any, TypeAlias
 
-from multipaxos.instruments.invariants.names import RULES
+from multipaxos.instruments.invariants.names import HARMS, RULES
 from multipaxos.instruments.lab.corrections import votes_first, with_what_is_trusted
 from multipaxos.instruments.lab.explain import Explanation, explain
 from multipaxos.instruments.lab.linearizability import checked_invariants
@@ -119,7 +119,9 @@ def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, 
         "marks": [],
         "judged": [],
         "remarks": [],
-        "invariants": [{"name": name, "rule": rule} for name, rule in RULES.items()],
+        "invariants": [
+            {"name": name, "rule": rule, "harm": HARMS[name]} for name, rule in RULES.items()
+        ],
         "end": {"time": events[-1].seconds, "timers": {}},
         "totals": _totals(events, explained),
         "scenario": None,

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from multipaxos.instruments.diagram.reading import with_choices
+from multipaxos.instruments.diagram.reading import choice_at, with_choices, with_missing_choices
 from multipaxos.instruments.invariants.conformance import Verdict
 from multipaxos.instruments.invariants.conformance.source import (
     checked,
@@ -14,11 +14,9 @@ from multipaxos.instruments.invariants.conformance.source import (
 from multipaxos.instruments.invariants.conformance.verdict import check_sources
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.lab.explain.state import CHOICES_MAX
 from multipaxos.instruments.words.values import joined, name
 from multipaxos.text_file import TextFileError, read_lines
 from multipaxos.trace import TraceError, TraceEvent
-from multipaxos.trace.quorums import QuorumsByLink, quorums_of
 
 EVENTS_MAX = 200_000
 LENGTH_MAX = 256 * 2**20
@@ -26,7 +24,7 @@ LENGTH_MAX = 256 * 2**20
 TOO_LONG = (
     "more than a page can show. Give a shorter trace: of fewer servers, or of a run that was "
     "stopped earlier. `multipaxos diagram TRACE --from SECONDS --until SECONDS` draws a part of a "
-    "long one, and `multipaxos conform` judges all of it."
+    "long one, and `multipaxos conform` checks all of it."
 )
 
 
@@ -72,7 +70,7 @@ def _read_and_check(paths: Sequence[Path]) -> CheckedTrace:
     if header["engine"] == "exploration":
         if sources[0].is_cut:
             raise TraceError(f"{paths[0]} is cut off: the last state of the exploration is missing")
-        # Its states were judged while they were explored.
+        # Its states were checked while they were explored.
         events = _with_its_end(list(with_choices(events)))
         return CheckedTrace(events, _title(paths, header), (), ())
     verdict = check_sources(checked(sources))
@@ -152,52 +150,7 @@ def _with_violation(events: Sequence[TraceEvent], verdict: Verdict) -> list[Trac
         return list(events)
     place = min(verdict.violated_at, len(events))
     broken = _told(violation, seconds=events[place - 1].seconds)
-    return list(_with_later_choices([*events[:place], broken, *events[place:]]))
-
-
-def _with_later_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
-    """Yield *events*, adding the choices after the violation at which checking stopped."""
-    told = {_proposal(event) for event in events if event.kind == "chosen"}
-    values: dict[object, list[object]] = {}
-    votes: dict[object, dict[str, None]] = {}
-    quorums = QuorumsByLink(events, quorums_of(events[0].fields))
-    for event in events:
-        yield event
-        if event.kind not in ("chosen", "accepted"):
-            continue
-        fields: Any = event.fields
-        held, value = values.setdefault(fields["instance"], []), fields["value"]
-        acceptors = votes.setdefault(_proposal(event), {})
-        acceptors[event.server] = None
-        if event.kind == "chosen":
-            held.append(value)
-        elif (
-            quorums.of(fields["instance"]).have_accepted(acceptors)
-            and _proposal(event) not in told
-            and _is_new(value, held)
-        ):
-            # A second value for one link is the disaster that the reader should see.
-            held.append(value)
-            yield _choice(event, value=value, acceptors=sorted(acceptors))
-
-
-def _is_new(value: object, held: Sequence[object]) -> bool:
-    return len(held) < CHOICES_MAX and value not in held
-
-
-def _proposal(event: TraceEvent) -> tuple[object, object]:
-    return event.fields["instance"], event.fields["proposal_id"]
-
-
-def _choice(event: TraceEvent, *, value: object, acceptors: object) -> TraceEvent:
-    """Return a choice of *value* with the time and proposal number of *event*."""
-    fields = {
-        "instance": event.fields["instance"],
-        "proposal_id": event.fields["proposal_id"],
-        "value": value,
-        "acceptors": acceptors,
-    }
-    return TraceEvent(seconds=event.seconds, server=event.server, kind="chosen", fields=fields)
+    return list(with_missing_choices([*events[:place], broken, *events[place:]]))
 
 
 def _with_known_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
@@ -207,5 +160,5 @@ def _with_known_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
         link = event.fields.get("instance")
         if event.kind == "resolved" and event.fields["acceptors"] and link not in known:
             known.add(link)
-            yield _choice(event, value=event.fields["link"], acceptors=event.fields["acceptors"])
+            yield choice_at(event, value=event.fields["link"], acceptors=event.fields["acceptors"])
         yield event

@@ -21,6 +21,7 @@ from multipaxos.instruments.practice.solution import Solution, SolutionError, Un
 from multipaxos.instruments.practice.tampering import Untouched
 from multipaxos.instruments.practice.words import in_words
 from multipaxos.instruments.practice.yours import read_solution
+from multipaxos.instruments.words.values import counted, phrase
 from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 from multipaxos.trace.file import format_line
@@ -97,7 +98,7 @@ def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -
         harm, tried = None, []
     verdict = Assessment(
         outcome=Outcome.WRONG if wrong or harm else Outcome.RIGHT,
-        said=_listed([_counted(len(answers) + len(variations), "case"), *tried]),
+        said=phrase([counted(len(answers) + len(variations), "case"), *tried]),
         passed=sum(answer.is_right for answer in answers),
         cases=len(answers),
     )
@@ -194,7 +195,7 @@ def _attack(name: str, exercise: Exercise, solution: Solution) -> tuple[Harm | N
             runs += attack.seeds
         if harm is not None:
             return harm, tried
-    return None, [*tried, *[_counted(runs, "other run")] * (runs > 0)]
+    return None, [*tried, *[counted(runs, "other run")] * (runs > 0)]
 
 
 def _traced(harm: Harm) -> str:
@@ -209,15 +210,6 @@ def _script(name: str, harm: Harm) -> str:
         return ""
     comment = [f"# What {name}.py does", f"# Here {printable(harm.what)}."]
     return "\n".join([*comment, "", *harm.commands, ""])
-
-
-def _counted(number: int, what: str) -> str:
-    return f"{number} {what}" if number == 1 else f"{number} {what}s"
-
-
-def _listed(parts: Sequence[str]) -> str:
-    *others, last = parts
-    return f"{', '.join(others)} and {last}" if others else last
 
 
 def _sentence(error: SolutionError) -> str:

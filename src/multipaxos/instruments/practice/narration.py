@@ -13,23 +13,6 @@ from multipaxos.trace.text import describe_link
 
 STEPS_MAX = 9
 
-DAMAGE = {
-    names.AGREEMENT: "two different values are chosen",
-    names.ONE_VALUE_PER_NUMBER: "one number is used for two values",
-    names.PROMISE_KEPT: "an acceptor breaks its promise",
-    names.VALUE_IS_SAFE: "a proposer asks for a value although another may have been chosen",
-    names.ACCEPTED_WITHIN_PROMISE: "an acceptor accepts a number without promising it",
-    names.QUORUMS_INTERSECT: "two quorums have no server in common",
-    names.RESOLVED_MEANS_CHOSEN: "a server declares a value chosen that no majority has accepted",
-    names.SAVED_BEFORE_SENT: "a server sends an answer that it would not remember after a crash",
-    names.APPLIED_ONCE: "a server does not apply each request exactly once",
-    names.ONE_READER: "two masters answer reads alone at the same time",
-    names.LINEARIZABLE: "a client gets a result that cannot be right",
-    names.PROGRESS: "nothing more is chosen",
-    names.NOTHING_ENDS_EARLY: "something expires too early",
-}
-"""What it means that an invariant is broken."""
-
 
 @dataclass(slots=True)
 class _Step:

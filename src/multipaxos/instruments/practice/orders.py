@@ -18,9 +18,8 @@ from multipaxos.instruments.exploration.roles.server import (
     Restart,
     Sent,
 )
-from multipaxos.instruments.invariants.names import AGREEMENT, NAMES
+from multipaxos.instruments.invariants.names import AGREEMENT, HARMS, NAMES
 from multipaxos.instruments.practice.exercise import Exercise, Orders
-from multipaxos.instruments.practice.narration import DAMAGE
 from multipaxos.instruments.practice.runs import Harm, broken_on
 from multipaxos.instruments.practice.solution import Solution, SolutionError
 from multipaxos.instruments.practice.yours import parts_of
@@ -81,7 +80,7 @@ def _told(
     story.play(found.path)
     assert found.violation is not None, "only a run that does harm is told"
     return Harm(
-        what=DAMAGE[found.violation.name], hint=orders.hint, commands=(), events=story.events
+        what=HARMS[found.violation.name], hint=orders.hint, commands=(), events=story.events
     )
 
 

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.practice.exercise import Run
-from multipaxos.instruments.practice.narration import DAMAGE
 from multipaxos.instruments.practice.solution import SolutionError
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
 from multipaxos.instruments.simulation.scenario import command_of
@@ -63,7 +63,7 @@ def replay(harm: Harm) -> None:
 def broken_on(stage: Stage) -> str:
     """Return which invariant broke last on *stage*, in words; nothing if none did."""
     broken = [violation.name for violation in stage.cluster.violations.values()]
-    return DAMAGE[broken[-1]] if broken else ""
+    return HARMS[broken[-1]] if broken else ""
 
 
 def _play(head: Sequence[str], run: Run) -> Harm | None:

@@ -1,6 +1,6 @@
 """Describes messages: as a brief label, a full label or a sentence."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from multipaxos.instruments.words.values import (
@@ -15,7 +15,7 @@ from multipaxos.instruments.words.values import (
     value,
 )
 from multipaxos.trace import quoted
-from multipaxos.trace.text import NOTHING, links_in_words, message_content, message_name
+from multipaxos.trace.text import NOTHING, message_content, message_name
 
 LABEL_LENGTH_MAX = 120
 
@@ -52,12 +52,8 @@ def brief_label(message: Mapping[str, Any]) -> str:
 
 def told(fields: Mapping[str, Any]) -> str:
     """Describe the message in *fields* in one sentence."""
-    message = fields["message"]
-    says = _SAYS.get(str(message["type"]))
-    sender, receiver, link = name(fields["sender"]), name(fields["receiver"]), fields["instance"]
-    if says is None:
-        return f"{sender} sends {label(message)} to {receiver}."
-    return says(sender, receiver, link, message)
+    said = _predicate(fields["message"], name(fields["receiver"]), fields["instance"])
+    return f"{name(fields['sender'])} {said}."
 
 
 def is_to_be_named(message: Mapping[str, Any]) -> bool:
@@ -65,125 +61,66 @@ def is_to_be_named(message: Mapping[str, Any]) -> bool:
     return any(update["command"][:2] == ["MULTIPAXOS", "NAME"] for update in message["updates"])
 
 
-def _links(message: Mapping[str, Any]) -> str:
-    return links_in_words([decided["number"] for decided in message["links"]])
+def _predicate(message: Mapping[str, Any], to: str, link: int) -> str:  # noqa: C901, PLR0911, PLR0912 - one case per message
+    """Say what the sender of *message* does."""
+    proposal, for_link = number(message.get("proposal_id")), f"for link {link}"
+    match message["type"]:
+        case "Prepare":
+            return f"asks {to} to promise {proposal} {for_link}"
+        case "Promise":
+            had = acceptance(message["accepted_id"], message["accepted_value"])
+            promises = f"it promises {proposal} {for_link}"
+            return f"tells {to} that {promises}, and that it has accepted {had}"
+        case "Accept":
+            return f"asks {to} to accept {value(message['value'])} under {proposal} {for_link}"
+        case "Accepted":
+            what = "" if message["value"] is None else f" with {value(message['value'])}"
+            return f"tells {to} that it has accepted {proposal}{what} {for_link}"
+        case "Nack":
+            promised = number(message["promised_id"])
+            return f"tells {to} that it refuses {proposal} {for_link}: it has promised {promised}"
+        case "Sync":
+            return f"tells {to} that it is at link {link}{_sync_extras(message, link)}"
+        case "CatchUp":
+            return f"tells {to} the state after all links below {link}"
+        case "Decided":
+            return f"tells {to} what was decided: {message_content(message)}"
+        case "SnapshotPart" | "FetchPart":
+            verb = f"asks {to} for" if message["type"] == "FetchPart" else f"sends {to}"
+            return f"{verb} part {message['number']} of the state before link {message['at']}"
+        case "OtherChain":
+            return f"tells {to} that it keeps another chain"
+        case "Forward" if is_to_be_named(message):
+            return f"asks {to} for a link that names it a member"
+        case "Forward":
+            return f"hands {counted(len(message['updates']), 'request')} of its clients on to {to}"
+        case "Answered":
+            read = request_name(message["request_id"])
+            return f"tells {to} the result of its read {read}, as of link {message['link']}"
+        case "WhereAreYou":
+            return f"asks {to} at which link it is"
+        case "IAmAt":
+            return f"tells {to} that it {_position(message, to)}"
+        case _:
+            return f"sends {label(message)} to {to}"
 
 
-def _prepare(sender: str, receiver: str, link: int, message: Mapping[str, Any]) -> str:
-    return f"{sender} asks {receiver} to promise {number(message['proposal_id'])} for link {link}."
-
-
-def _promise(sender: str, receiver: str, link: int, message: Mapping[str, Any]) -> str:
-    accepted = acceptance(message["accepted_id"], message["accepted_value"])
-    return (
-        f"{sender} tells {receiver} that it promises {number(message['proposal_id'])} for link "
-        f"{link}, and that it has accepted {accepted}."
-    )
-
-
-def _accept(sender: str, receiver: str, link: int, message: Mapping[str, Any]) -> str:
-    return (
-        f"{sender} asks {receiver} to accept {value(message['value'])} under "
-        f"{number(message['proposal_id'])} for link {link}."
-    )
-
-
-def _accepted(sender: str, receiver: str, link: int, message: Mapping[str, Any]) -> str:
-    what = "" if message["value"] is None else f" with {value(message['value'])}"
-    return (
-        f"{sender} tells {receiver} that it has accepted {number(message['proposal_id'])}{what} "
-        f"for link {link}."
-    )
-
-
-def _nack(sender: str, receiver: str, link: int, message: Mapping[str, Any]) -> str:
-    return (
-        f"{sender} tells {receiver} that it refuses {number(message['proposal_id'])} for link "
-        f"{link}: it has promised {number(message['promised_id'])}."
-    )
-
-
-def _sync(sender: str, receiver: str, link: int, message: Mapping[str, Any]) -> str:
-    waits = message["votes_from"]
+def _sync_extras(message: Mapping[str, Any], link: int) -> str:
+    waits, digest = message["votes_from"], message.get("digest")
     sits_out = f", and votes on no link below {waits}" if waits > link else ""
-    digest = message.get("digest")
-    sums = f", and a digest of its state before link {digest[0]}" if digest else ""
-    return f"{sender} tells {receiver} that it is at link {link}{sits_out}{sums}."
+    return sits_out + (f", and a digest of its state before link {digest[0]}" if digest else "")
 
 
-def _catch_up(sender: str, receiver: str, link: int, _message: Mapping[str, Any]) -> str:
-    return f"{sender} tells {receiver} the state after all links below {link}."
-
-
-def _decided(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
-    return f"{sender} tells {receiver} what was decided: {_links(message)}."
-
-
-def _part(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
-    return (
-        f"{sender} sends {receiver} part {message['number']} of the state before link "
-        f"{message['at']}."
-    )
-
-
-def _fetch(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
-    return (
-        f"{sender} asks {receiver} for part {message['number']} of the state before link "
-        f"{message['at']}."
-    )
-
-
-def _other_chain(sender: str, receiver: str, _link: int, _message: Mapping[str, Any]) -> str:
-    return f"{sender} tells {receiver} that it keeps another chain."
-
-
-def _forward(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
-    if is_to_be_named(message):
-        return f"{sender} asks {receiver} for a link that names it a member."
-    requests = counted(len(message["updates"]), "request")
-    return f"{sender} hands {requests} of its clients on to {receiver}."
-
-
-def _answered(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
-    return (
-        f"{sender} tells {receiver} the result of its read {request_name(message['request_id'])}, "
-        f"as of link {message['link']}."
-    )
-
-
-def _where(sender: str, receiver: str, _link: int, _message: Mapping[str, Any]) -> str:
-    return f"{sender} asks {receiver} at which link it is."
-
-
-def _i_am_at(sender: str, receiver: str, _link: int, message: Mapping[str, Any]) -> str:
+def _position(message: Mapping[str, Any], receiver: str) -> str:
     if message["newborn"]:
-        return f"{sender} tells {receiver} that it is new, too."
+        return "is new, too"
     at = message["may_have_voted_on"]
     if not message.get("release"):
-        return f"{sender} tells {receiver} that it may have voted on links up to {at}."
+        return f"may have voted on links up to {at}"
     heard = message["heard"]
     if heard is None:
-        return f"{sender} tells {receiver} that it is at link {at}, and has heard no vote of it."
+        return f"is at link {at}, and has heard no vote of it"
     return (
-        f"{sender} tells {receiver} that it is at link {at}, and that the newest vote that it has "
-        f"heard of {receiver} is {number(heard[1])} on link {heard[0]}."
+        f"is at link {at}, and that the newest vote that it has heard of {receiver} is "
+        f"{number(heard[1])} on link {heard[0]}"
     )
-
-
-_SAYS: Mapping[str, Callable[[str, str, int, Mapping[str, Any]], str]] = {
-    "Prepare": _prepare,
-    "Promise": _promise,
-    "Accept": _accept,
-    "Accepted": _accepted,
-    "Nack": _nack,
-    "Sync": _sync,
-    "CatchUp": _catch_up,
-    "Decided": _decided,
-    "SnapshotPart": _part,
-    "FetchPart": _fetch,
-    "OtherChain": _other_chain,
-    "Forward": _forward,
-    "Answered": _answered,
-    "WhereAreYou": _where,
-    "IAmAt": _i_am_at,
-}

@@ -9,10 +9,9 @@ from multipaxos.chain.settings import Settings
 from multipaxos.instruments.invariants.conformance.combined import Combined, told
 from multipaxos.instruments.invariants.conformance.feed import Feed
 from multipaxos.instruments.invariants.conformance.gaps import find_gaps
-from multipaxos.instruments.invariants.conformance.kind import machine_of
+from multipaxos.instruments.invariants.conformance.headers import check_stack, machine_of
 from multipaxos.instruments.invariants.conformance.merge import Merge
 from multipaxos.instruments.invariants.conformance.source import Line, Source, read_sources
-from multipaxos.instruments.invariants.conformance.stack import check_stack
 from multipaxos.instruments.invariants.linearizability import (
     History,
     UndecidedError,

@@ -2,7 +2,7 @@
 Whether what the clients saw fits one order of single steps (I11 Linearizable).
 
 Read it in this order: operation, stepping, parts, links, alike, search, detours, simple,
-explanation. With processes, asked, edn and porcupine a history is written for other checkers; with
+explanation. With interchange, edn and porcupine a history is written for other checkers; with
 edn_values and reading one is read from a file.
 """
 

@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from multipaxos.instruments.invariants.linearizability.asked import asked
+from multipaxos.instruments.invariants.linearizability.interchange import asked
 from multipaxos.instruments.invariants.linearizability.operation import Operation
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import inner

@@ -19,14 +19,19 @@ import math
 from collections.abc import Iterator
 from dataclasses import replace
 
-from multipaxos.instruments.invariants.linearizability.asked import Asked, asked
+from multipaxos.instruments.invariants.linearizability.interchange import (
+    Asked,
+    HistoryEntry,
+    Phase,
+    asked,
+    entries,
+)
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
     History,
     Operation,
     Status,
 )
-from multipaxos.instruments.invariants.linearizability.processes import HistoryEntry, Phase, entries
 from multipaxos.machines.state_machine import Failure, StateMachine
 
 OTHER_VALUE = ":met-another-value"

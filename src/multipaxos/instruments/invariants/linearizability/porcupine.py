@@ -14,14 +14,13 @@ keys.
 import json
 from collections.abc import Iterator
 
-from multipaxos.instruments.invariants.linearizability.asked import asked
+from multipaxos.instruments.invariants.linearizability.interchange import Phase, asked, entries
 from multipaxos.instruments.invariants.linearizability.operation import (
     UNTOLD,
     History,
     Operation,
     Status,
 )
-from multipaxos.instruments.invariants.linearizability.processes import Phase, entries
 from multipaxos.machines.state_machine import Failure, StateMachine
 
 NAMES = {"read": "get", "write": "put", "delete": "put", "append": "append"}

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any, TypedDict
 
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
+from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.lab.explain.ballots import Ballot
 from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
 from multipaxos.instruments.lab.explain.context import Causes, EventContext, Why
@@ -16,7 +17,7 @@ from multipaxos.instruments.lab.explain.state import ClusterState
 from multipaxos.instruments.lab.explain.why import RULES, why
 from multipaxos.instruments.words.events import sentence
 from multipaxos.instruments.words.messages import label
-from multipaxos.instruments.words.values import text
+from multipaxos.instruments.words.values import SENTENCE_LENGTH_MAX, clipped, text
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.text import why_refused
 
@@ -188,7 +189,7 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
     _explain_arrivals(events, causes, reasons)
     used = dict.fromkeys(reason[0] for reason in reasons if reason is not None)
     return Explanation(
-        said=tuple(sentence(event, past.uids) for event in events),
+        said=tuple(_sentence(event, past.uids) for event in events),
         why=tuple(reasons),
         rules=_rules(past, used),
         messages=messages_of(events, causes),
@@ -196,6 +197,15 @@ def explain(events: Sequence[TraceEvent]) -> Explanation:
         proposals=tuple(proposals),
         violations=tuple(_violations(past, events)),
     )
+
+
+def _sentence(event: TraceEvent, servers: Sequence[str]) -> str:
+    """Describe *event*. A violation begins with what goes wrong, not with an invariant's name."""
+    said = sentence(event, servers)
+    name = str(event.fields["name"]) if event.kind == "violated" else ""
+    if name not in HARMS or not said.startswith(name):
+        return said
+    return clipped(HARMS[name].capitalize() + said.removeprefix(name), SENTENCE_LENGTH_MAX)
 
 
 def _violations(past: ClusterState, events: Sequence[TraceEvent]) -> Iterator[Violation]:

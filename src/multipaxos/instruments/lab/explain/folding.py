@@ -3,9 +3,9 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from multipaxos.instruments.diagram.reading import CHOICES_MAX
 from multipaxos.instruments.lab.explain.ballots import Report, proposer_of
 from multipaxos.instruments.lab.explain.state import (
-    CHOICES_MAX,
     Choice,
     ClusterState,
     ServerState,

@@ -107,8 +107,6 @@ LARGEST_CLUSTER = 1000
 """Maximum size of a cluster. A header that names more servers is not trusted."""
 UNTIMED = ("steps", "order of causes")
 """Clocks that count events instead of seconds."""
-CHOICES_MAX = 16
-"""Maximum choices compared per link. Two different ones already break agreement."""
 
 MASTERS_KEPT = 64
 """The number of recent elections to remember."""

@@ -6,8 +6,8 @@ import { runEvidence, runEvidenceWords, runNames } from "./run-evidence.js";
 const LAMPS_STATES = {
   holds: ["✓", "holds"],
   broken: ["✗", "is broken"],
-  open: ["·", "not judged yet"],
-  unjudged: ["·", "not judged in this trace"],
+  open: ["·", "not checked yet"],
+  unchecked: ["·", "not checked in this trace"],
 };
 
 /** Make the row of lamps in *element*. */
@@ -59,7 +59,8 @@ function lampsOne(invariant, store, actions) {
     domNode("button", { type: "button", class: "lamp", "data-lamp": number, onclick: choose },
       domNode("span", { class: "lamp-sign", "aria-hidden": "true" }),
       domNode("b", { text: number }),
-      domNode("span", { class: "lamp-name", text: name })));
+      domNode("span", { class: "lamp-name", text: name }),
+      domNode("span", { class: "lamp-harm", text: invariant.harm })));
 }
 
 /** What the clients saw is judged at a run's end; whether it goes on for ever, no finite run tells. */
@@ -68,7 +69,7 @@ function lampsState(invariant, place, broken, run, at) {
   const isOfClients = place === 10;
   const isOfProgress = place === 11;
   if (isOfProgress || (isOfClients && at < run.events.length)) return "open";
-  return run.payload.judged.includes(invariant.name) ? "holds" : "unjudged";
+  return run.payload.judged.includes(invariant.name) ? "holds" : "unchecked";
 }
 
 /** Say whose evidence is missing: what is not seen of their votes is believed. */

@@ -67,8 +67,11 @@ function spacetimeEventItem(payload, index, place, known) {
       value: payload.decisions[decision]?.value ?? "",
     };
   }
-  if (event.kind === "violated")
-    return { ...base, type: "violated", forms: [event.text, `${event.name} is broken`].filter(Boolean).map((words) => `✗ ${words}`) };
+  if (event.kind === "violated") {
+    const harm = payload.invariants.find(({ name }) => name === event.name)?.harm;
+    const forms = [payload.said[index], harm, "a rule is broken"].filter(Boolean);
+    return { ...base, type: "violated", forms: forms.map((words) => `✗ ${words}`) };
+  }
   if (event.kind === "members") return { ...base, type: "members", forms: [runMembersWords(known.members.get(index))] };
   if (event.kind === "wires") return { ...base, type: "wires", forms: [spacetimeWires(event)] };
   const x = place.x.get(event.server);

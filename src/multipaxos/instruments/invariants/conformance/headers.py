@@ -1,4 +1,4 @@
-"""Determines which state machine the traces belong to."""
+"""Checks the traces' headers: which state machine and which strategies the servers ran."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -44,3 +44,20 @@ def _kinds(sources: Sequence[Source]) -> Iterator[str]:
                 for one in decided:
                     if one["link"]["type"] == "Founding":
                         yield one["link"]["machine_kind"]
+
+
+def check_stack(
+    sources: Sequence[Source], *, extra: Sequence[str] = (), without: Sequence[str] = ()
+) -> None:
+    """Raise BadTracesError unless all had the *extra* strategies, and none of the others."""
+    for source in sources:
+        about: Any = source.lines[0].event.fields["about"]
+        had = about.get("strategies")
+        if not isinstance(had, list) and (extra or without):
+            raise BadTracesError(f"{source.path} does not say which strategies its servers had.")
+        for name in extra:
+            if name not in had:
+                raise BadTracesError(f"{source.path} is of servers without the strategy {name}.")
+        for name in without:
+            if name in had:
+                raise BadTracesError(f"{source.path} is of servers with the strategy {name}.")
