@@ -32,6 +32,7 @@ from multipaxos.strategies.expiry import Expiring
 from multipaxos.strategies.fixed_order import FixedOrder
 from multipaxos.strategies.flexible_quorums import FlexibleQuorums
 from multipaxos.strategies.forwarding import Forwarding
+from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.strategies.lease import LeaseRespect
 from multipaxos.strategies.master import MasterLease
 from multipaxos.strategies.reads import LocalReads
@@ -55,6 +56,7 @@ ORDER: tuple[type[BaseReplicatedValue], ...] = (
     MeetingStrangers,
     Rejoining,
     LocalReads,
+    HandingOver,
     MasterLease,
     Detouring,
     Forwarding,

@@ -22,7 +22,7 @@ from multipaxos.machines.charter import (
 
 class LeaderHooks(RequestQueue):
     """
-    What the strategies ``master``, ``lease``, ``reads`` and ``forwarding`` share.
+    What the strategies ``master``, ``hand-over``, ``lease``, ``reads`` and ``forwarding`` share.
 
     *lease*: the timer that runs while this server may answer reads alone; None if it may not.
     """
@@ -53,6 +53,21 @@ class LeaderHooks(RequestQueue):
             return not self.memoryless and self.is_member and self.instance >= self.votes_from
         asks = (update.command for update in self.queue.values())
         return uid in self.voters and not any(named_by(command) == uid for command in asks)
+
+    # -- handing over ------------------------------------------------------------------------------
+
+    def hand_over(self, *candidates: PeerID) -> None:
+        """Pass mastership to the first of the *candidates* to answer, if this server is master."""
+
+    @property
+    def is_handing_over(self) -> bool:
+        """Whether a hand-over is under way."""
+        return False
+
+    @property
+    def is_ready_to_stop(self) -> bool:
+        """Whether the work that ``prepare_to_stop`` began is done, and no update is queued."""
+        return not (self.queue or self.is_handing_over)
 
     # -- forwarding --------------------------------------------------------------------------------
 

@@ -67,7 +67,7 @@ class RequestQueue(ChainPosition):
             self.queue.pop(request_id, None)
 
     def prepare_to_stop(self) -> None:
-        """Propose what a stop would lose. The server runs on briefly while updates are queued."""
+        """Propose what a stop would lose. The server runs on briefly if that is not done."""
 
     def take_update(self, update: Update, *, origin: PeerID) -> None:  # noqa: ARG002 - for strategies
         """

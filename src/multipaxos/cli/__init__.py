@@ -17,6 +17,7 @@ NAMES = {
         "history",
         "members",
         "rules",
+        "handover",
         "recover",
         "keygen",
         "backup",

@@ -148,6 +148,20 @@ class Client:
             return reply.decode()
         raise ProtocolError(f"the server answered: {reply}")
 
+    def hand_over(self, uid: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
+        """
+        Ask the server, which must be the master, to pass mastership to *uid*; or RefusedError.
+
+        This returns once the hand-over has begun. The status of *uid* shows whether it succeeded.
+        """
+        reply = self._reply_to(pack("MULTIPAXOS", "HANDOVER", uid), timeout_seconds)
+        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith("REFUSED "):
+            raise RefusedError(str(reply).removeprefix("REFUSED "))
+        if isinstance(reply, hiredis.ReplyError) and "unknown subcommand" in str(reply):
+            raise RefusedError("the master's version cannot hand over: upgrade it first")
+        if isinstance(reply, hiredis.ReplyError):
+            raise ProtocolError(f"the server answered: {reply}")
+
     def usages(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, str]:
         """Return the syntax of each command of the state machine, by its name in capitals."""
         reply = self._reply_to(pack("COMMAND", "DOCS"), timeout_seconds)

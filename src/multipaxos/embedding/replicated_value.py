@@ -36,7 +36,7 @@ from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.redis.commands.own_commands import fault_of
 from multipaxos.runtime.redis.commands.request_reader import limits_for
-from multipaxos.runtime.server import Server
+from multipaxos.runtime.server import FINISHING_LOOKS, FINISHING_SECONDS_MAX, Server
 from multipaxos.runtime.storage import default_directory
 from multipaxos.system.clock import wall_milliseconds
 from multipaxos.system.forking import tell_after_fork
@@ -183,14 +183,26 @@ class ReplicatedValue(AsyncMethods):
             await event_loop.sleep(PAUSE_SECONDS_MAX)
 
     async def stop(self) -> None:
-        """Stop the server. Its saved state stays; open requests have an unknown outcome."""
-        if self._event_loop is not None:
-            self._event_loop.check_thread()
-            if self.server is not None:
-                self.server.driver.run(self.server.replica.prepare_to_stop)
-            self._end("it was stopped")
-            # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
-            await self._event_loop.sleep(0)
+        """
+        Stop the server. Its saved state stays; open requests have an unknown outcome.
+
+        A master first hands over to another server, which takes a second at most.
+        """
+        server, event_loop = self.server, self._event_loop
+        if event_loop is None:
+            return
+        event_loop.check_thread()
+        try:
+            if server is not None:
+                server.driver.run(server.replica.prepare_to_stop)
+                for _ in range(FINISHING_LOOKS):
+                    if self.server is server and server.replica.is_handing_over:
+                        await event_loop.sleep(FINISHING_SECONDS_MAX / FINISHING_LOOKS)
+        finally:
+            if self.server is server:
+                self._end("it was stopped")
+        # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
+        await event_loop.sleep(0)
 
     def after_fork(self) -> None:
         """Leave the server to the parent: two under one uid would break each other's promises."""

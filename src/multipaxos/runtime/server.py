@@ -169,7 +169,8 @@ class Server(Node):
             raise NotStartedError(f"--io-workers {obstacle}")
 
     def _await_clients(self, looks: int, then: Callable[[], None]) -> None:
-        if (self.port.connections or self.replica.queue) and looks and not self.driver.halted:
+        is_busy = self.port.connections or not self.replica.is_ready_to_stop
+        if is_busy and looks and not self.driver.halted:
             seconds = FINISHING_SECONDS_MAX / FINISHING_LOOKS
             self.reactor.callLater(seconds, lambda: self._await_clients(looks - 1, then))
         else:

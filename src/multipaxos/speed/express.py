@@ -38,6 +38,7 @@ from multipaxos.strategies.comparison import Comparison
 from multipaxos.strategies.detours import Detouring
 from multipaxos.strategies.expiry import Expiring
 from multipaxos.strategies.forwarding import Forwarding
+from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.strategies.lease import LeaseRespect
 from multipaxos.strategies.master import MasterLease
 from multipaxos.strategies.reads import LocalReads
@@ -63,6 +64,7 @@ class Express(
     MeetingStrangers,
     Rejoining,
     LocalReads,
+    HandingOver,
     MasterLease,
     Detouring,
     Forwarding,
@@ -95,8 +97,9 @@ class Express(
         "express",
         needs=(
             *("expiry", "vouching", "recovery", "upgrade", "strangers", "rejoin", "reads"),
-            *("master", "detours", "forwarding", "lease", "replay", "parts", "comparison", "sync"),
-            *("resolution", "batching", "courtesy", "brevity", "group-commit"),
+            *("hand-over", "master", "detours", "forwarding", "lease", "replay", "parts"),
+            *("comparison", "sync", "resolution", "batching", "courtesy", "brevity"),
+            "group-commit",
         ),
         is_plain=False,
         for_masters=True,
@@ -138,7 +141,8 @@ class Express(
 
     def _is_steady_master(self) -> bool:
         """Return whether this server is master, and its lease runs."""
-        return self.in_office and self.lease is not None and self._is_steady()
+        holds_lease = self.in_office and self.lease is not None
+        return holds_lease and not self.is_handing_over and self._is_steady()
 
     def _has_updates_only(self) -> bool:
         """Return whether a link is due, and can hold only clients' updates."""

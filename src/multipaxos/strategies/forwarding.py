@@ -8,7 +8,7 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import Link, NewMaster, RequestID, Update
+from multipaxos.chain.links import Link, NewMaster, RequestID, Snapshot, Update
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
@@ -43,6 +43,7 @@ class Forwarding(BaseReplicatedValue):
         self._to_be_forwarded: list[Update] = []
         self._oldest_waiting: RequestID | None = None
         self._relays: dict[RequestID, PeerID] = {}
+        self._is_master_new = False
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
@@ -88,6 +89,12 @@ class Forwarding(BaseReplicatedValue):
             self._forward_oldest()
 
     @override
+    def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
+        # A new master has none of the waiting updates, so it gets them all, not just the oldest.
+        self._is_master_new = isinstance(learned, NewMaster) and learned.uid != self.master
+        super().advance_instance(instance, snapshot, learned=learned)
+
+    @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
         if self._relays:
@@ -95,7 +102,8 @@ class Forwarding(BaseReplicatedValue):
             for uid in sorted({self._relays.pop(request_id) for request_id in done}):
                 self.help_peer(uid, self.instance - 1)
         if isinstance(learned, NewMaster):
-            self._forward_oldest()
+            self._forward_oldest(len(self.queue) if self._is_master_new else None)
+        self._is_master_new = False
 
     def timeout_forward(self) -> None:
         """Forward the waiting updates again."""
@@ -108,8 +116,8 @@ class Forwarding(BaseReplicatedValue):
     def _is_done(self, update: Update) -> bool:
         return update.request_id not in self.queue and not self.machine.is_read(update.command)
 
-    def _forward_oldest(self) -> None:
-        oldest = tuple(self.queue.values())[: self.forwards_at_once_max]
+    def _forward_oldest(self, count: int | None = None) -> None:
+        oldest = tuple(self.queue.values())[: count or self.forwards_at_once_max]
         # There is no need to ask the master for an outcome that is known here.
         self._forward([update for update in oldest if not self.settle(update, self.snapshot)])
 

@@ -98,8 +98,8 @@ class MasterLease(BaseReplicatedValue):
 
     @override
     def send_accept(self, accept: Accept) -> None:
-        if self.lease is not None and self._removes_us(accept.value):
-            # Servers that learn this link know that the lease is over, and elect a new master.
+        if self.lease is not None and self._deposes_us(accept.value):
+            # Servers that learn this link stop respecting the lease, perhaps before we learn it.
             self._end_lease()
         if accept.value == self.bid and self._bid_timer is None:
             # The others learn of the bid's success later, and respect the lease from then on, so
@@ -148,7 +148,10 @@ class MasterLease(BaseReplicatedValue):
             # If this bid still wins, its lease has already expired.
             self._drop_bid()
 
-    def _removes_us(self, link: Link) -> bool:
+    def _deposes_us(self, link: Link) -> bool:
+        """Tell whether *link* names another master, or removes this server from the members."""
+        if isinstance(link, NewMaster):
+            return link.uid != self.uid
         charter = self.snapshot.charter
         if charter is None or not isinstance(link, Updates):
             return False

@@ -9,6 +9,7 @@ from multipaxos.instruments.bugs.leases import (
     CountsFromLearning,
     ForgetsLeasesAtRestart,
     ForgetsLeasesInCatchUp,
+    HandsOverWithItsLease,
     RespectsFromPrepare,
 )
 from multipaxos.instruments.bugs.mastership import (
@@ -211,6 +212,18 @@ BUGS_OF_CHAINS = (
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
         shortest=(Counterexample(breaks=_READER, steps=12, states=1_239),),
+    ),
+    Bug(
+        name="lease-kept-in-hand-over",
+        culprit=HandsOverWithItsLease,
+        mixin=HandsOverWithItsLease,
+        breaks=(_READER, _LINEARIZABLE),
+        master=True,
+        # With brevity the old master is usually the first to learn the link.
+        plan={"operations": True, "without": ("brevity",)},
+        bounds={"servers": 3, "links": 3, "elected": 1, "handovers": 1, "firings": 0},
+        unexplored=_QUICK,
+        shortest=(Counterexample(breaks=_READER, steps=9, states=17_357),),
     ),
     Bug(
         name="lease-not-waited-out",

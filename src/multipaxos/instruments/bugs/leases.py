@@ -75,6 +75,29 @@ class CountsFromCatchUp(BaseReplicatedValue):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
 
+class HandsOverWithItsLease(BaseReplicatedValue):
+    """
+    Trusts its lease until it learns that its hand-over is chosen.
+
+    Mistake: "I am master until the chain names another". The others may learn of the hand-over
+    first. They stop respecting the old lease, and grant the successor a new one, while the old
+    master still answers reads alone.
+
+    Rule: a holder may give up a lease early, but must stop relying on it before it says so (Gray
+    and Cheriton, Leases, 1989, section 2).
+
+    Met: where leadership transfer is added to a system that already reads under a lease.
+    """
+
+    @override
+    def send_accept(self, accept: Accept) -> None:
+        lease = self.lease
+        super().send_accept(accept)
+        if lease is not None and self.lease is None and isinstance(accept.value, NewMaster):
+            self.lease = lease
+            del self.outbox.timers[lease]
+
+
 class ForgetsLeasesAtRestart(BaseReplicatedValue):
     """
     Respects no lease after a restart.

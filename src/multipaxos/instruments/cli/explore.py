@@ -32,6 +32,7 @@ CHAIN_ONLY = {
     "joins",
     "leaves",
     "losses",
+    "handovers",
     "master",
     "elected",
 }
@@ -69,6 +70,7 @@ def _bound(name: str, text: str) -> Callable[[F], F]:
     "leaves", "Chain: 1 removes the first server, or replaces it if there is a join. Default: 0."
 )
 @_bound("losses", "Chain: the number of times a server loses its state. Default: 0.")
+@_bound("handovers", "Chain: the number of times a master is asked to hand over. Default: 0.")
 @elect_master_option("Chain: let the servers elect a master.")
 @click.option("--elected", is_flag=True, help="Chain: start with an elected master.")
 @strategy_options

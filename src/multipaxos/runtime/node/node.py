@@ -38,6 +38,7 @@ from multipaxos.runtime.peers.messenger import (
 from multipaxos.runtime.peers.readiness import Position, why_not_ready
 from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.speed.express import Express
+from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.system.clock import clock_name, wall_milliseconds
 from multipaxos.system.memory import OUT_OF_MEMORY
 from multipaxos.trace import TraceObserver
@@ -330,6 +331,18 @@ class Node:
                 "start it without these options, and ask again"
             )
         return replica.chain_id
+
+    def hand_over(self, uid: PeerID) -> str | None:
+        """Begin to pass mastership to *uid*; return why not, or None."""
+        replica = self.replica
+        if replica.master != self.uid:
+            return f"server {self.uid} is not the master; {replica.master or 'nobody'} is"
+        if uid not in replica.voters:
+            return f"{uid} is not a member that votes; these are: {', '.join(replica.voters)}"
+        if not isinstance(replica, HandingOver):
+            return f"server {self.uid} was started with --plain or without its strategy 'hand-over'"
+        self.driver.run(replica.hand_over, uid)
+        return None
 
     def history(self, count: int) -> str:
         """Return the newest *count* stored links as JSON, or as many as fit in a reply."""

@@ -55,7 +55,7 @@ class ChainBounds:
 
     An operator adds the last *joins* servers, one per link. *leaves* removes the first server; with
     both, the last server replaces it. After each of the *losses* of memory, a server knows only
-    link 0.
+    link 0. With *handovers*, the operator asks a master that often to pass mastership on.
 
     *state* names the state machine. The clients of a user's machine take its commands in turn.
     """
@@ -75,6 +75,7 @@ class ChainBounds:
     joins: int = 0
     leaves: int = 0
     losses: int = 0
+    handovers: int = 0
     master: bool = False
     state: str = Register.kind
 
@@ -90,6 +91,8 @@ class ChainBounds:
             raise BoundsError("the last member cannot leave: servers must be 2 or more")
         if self.elected and not self.master:
             raise BoundsError("a server can be elected only with --elect-master")
+        if self.handovers and not (self.master and self.servers > 1 and self.links > 1):
+            raise BoundsError("a hand-over needs --elect-master, and two or more servers and links")
         if self.elected and self.links == 1:
             raise BoundsError("the election takes the first link: links must be 2 or more")
         if self.swaps and self.state not in (Register.kind, Dictionary.kind):
@@ -112,6 +115,7 @@ class ChainBounds:
             "joins": (0, self.servers - 1),
             "leaves": (0, 1),
             "losses": (0, CRASHES_MAX),
+            "handovers": (0, CALLS_MAX),
         }
 
     @property

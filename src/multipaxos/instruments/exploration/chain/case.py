@@ -15,7 +15,7 @@ from multipaxos.trace import TraceEvent
 
 REGISTER = Register.kind
 SERVERS_AT_EASE = 2
-OF_MEMBERS = ("joins", "leaves", "losses")
+OF_OPERATORS = ("joins", "leaves", "losses", "handovers")
 """Bounds that are printed only if they are not zero."""
 
 PARTS: Mapping[str, Mapping[str, int]] = MappingProxyType(
@@ -88,7 +88,7 @@ def chain_case(
     stands_for = {
         name: number
         for name, number in {**asdict(whole), "master": int(whole.master)}.items()
-        if isinstance(number, int) and (number or name not in OF_MEMBERS)
+        if isinstance(number, int) and (number or name not in OF_OPERATORS)
     }
     with_master = "with masters" if whole.master else "without a master"
     title = title or f"a few links of a chain, {with_master}, kept by the real servers"

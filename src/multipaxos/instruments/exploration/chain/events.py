@@ -80,8 +80,13 @@ class Forget:
     """
 
 
+@dataclass(frozen=True, slots=True)
+class HandOver:
+    """The operator asks the master to pass mastership to any of its peers."""
+
+
 Interruptible: TypeAlias = Receive | Fire | Call
-Event: TypeAlias = Interruptible | Look | Restart | Forget
+Event: TypeAlias = Interruptible | Look | Restart | Forget | HandOver
 
 
 @dataclass(slots=True)
@@ -160,6 +165,8 @@ class EventPlayer:
                 self._perform(played, lambda: replica.propose_update(request_id, command, since))
             case Look(runs):
                 self._look(played, runs=runs)
+            case HandOver():
+                self._perform(played, lambda: replica.hand_over(*replica.peers))
         played.process = played.process._replace(drawn=chance.drawn)
         return played
 

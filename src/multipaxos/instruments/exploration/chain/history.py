@@ -34,6 +34,7 @@ class History:
 
     crashes: int = 0
     losses: int = 0
+    handovers: int = 0
     firings: int = 0
     retries: int = 0
     calls: tuple[CallSoFar, ...] = ()

@@ -26,6 +26,7 @@ from multipaxos.instruments.exploration.chain.events import (
     Event,
     Fire,
     Forget,
+    HandOver,
     Receive,
     Restart,
 )
@@ -151,6 +152,8 @@ class ChainModel(Model[State, Action]):
         used_up: set[type] = set() if may_crash else {Restart}
         if past.losses >= self.bounds.losses:
             used_up.add(Forget)
+        if past.handovers >= self.bounds.handovers:
+            used_up.add(HandOver)
         for n, server in enumerate(self.servers):
             shown = shown_by[n], shown_by_all
             for outcome, local in server.outcomes(state[n]):
@@ -195,7 +198,7 @@ class ChainModel(Model[State, Action]):
             yield "a server restarts within a link", self._restarted_within
 
     def _has_rivals(self) -> bool:
-        return self.bounds.acting > 1 and self.bounds.firings != 0
+        return bool(self.bounds.handovers) or (self.bounds.acting > 1 and self.bounds.firings != 0)
 
     def _uses_number_one(self, state: State) -> bool:
         return any(
@@ -299,6 +302,8 @@ class ChainModel(Model[State, Action]):
                 return crashed if during is None else self._used(crashed, n, during)
             case Forget():
                 return past.replaced(losses=past.losses + 1)
+            case HandOver():
+                return past.replaced(handovers=past.handovers + 1)
             case Fire(timer=timer) if self.bounds.firings is not None and timer not in UNCOUNTED:
                 return past.replaced(firings=past.firings + 1)
             case Call(request_id=request_id):

@@ -22,6 +22,7 @@ from multipaxos.instruments.exploration.chain.events import (
     EventPlayer,
     Fire,
     Forget,
+    HandOver,
     Look,
     Played,
     Receive,
@@ -205,6 +206,8 @@ class ChainServer:
             yield Look(runs=True)
             yield Look(runs=False)
             return
+        if self.bounds.handovers and process.replica.master == process.replica.uid:
+            yield HandOver()
         acts = self.index < self.bounds.acting
         for timer in sorted(process.timers):
             if acts or timer in UNCOUNTED:

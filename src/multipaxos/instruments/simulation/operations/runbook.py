@@ -42,6 +42,7 @@ SETTLE_SECONDS = 3.0
 PAUSES = (0.0, 0.0, 0.05, 0.7, 3.0)
 """The seconds between two stops or starts."""
 LARGE_BYTES_MAX = 4000
+HAND_OVERS_MAX = 6
 SMALL = 3
 """A cluster grows at least to this size."""
 
@@ -198,6 +199,15 @@ class Runbook:
         yield from self._shut_down(chosen)
         yield from self._start_up(chosen)
 
+    def _hand_over(self) -> Procedure:
+        """Move mastership a few times in quick succession, also to servers that are down."""
+        cluster, rng = self._cluster, self._rng
+        for _ in range(rng.randint(1, HAND_OVERS_MAX)):
+            for server in cluster.live():
+                if server.replica.master == server.uid:
+                    cluster.hand_over(server.uid, rng.choice(self._charter.voters))
+            yield rng.choice(PAUSES) + LOOK_SECONDS * rng.random()
+
     def _load(self) -> Procedure:
         """Let a server miss more links than any server leaves unsaved."""
         yield from self._stop()
@@ -246,7 +256,9 @@ class Runbook:
             if server.up:
                 cluster.prepare_to_stop(uid)
                 end = cluster.time.now + STOP_SECONDS_MAX
-                while server.driver and server.replica.queue and cluster.time.now < end:
+                while (
+                    server.driver and not server.replica.is_ready_to_stop and cluster.time.now < end
+                ):
                     yield LOOK_SECONDS
                 cluster.stop(uid)
                 while server.driver:

@@ -33,6 +33,7 @@ class StepKind(StrEnum):
     RESTORE = "restore"
     RECOVER = "recover"
     MAJORITY = "majority"
+    HAND_OVER = "hand over"
 
 
 WEIGHTS = dict.fromkeys(StepKind, 1) | {
@@ -40,6 +41,7 @@ WEIGHTS = dict.fromkeys(StepKind, 1) | {
     StepKind.STOP: 2,
     StepKind.WIPE: 2,
     StepKind.MAJORITY: 2,
+    StepKind.HAND_OVER: 2,
 }
 ALWAYS = (StepKind.GROW, StepKind.MAJORITY)
 

@@ -15,7 +15,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.invariants.leases import check_respected
+from multipaxos.instruments.invariants.leases import check_given_up, check_respected
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.transfers import TRANSFERS, check_transfer
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -77,7 +77,10 @@ class Audit:
         if server.driver is None or server.driver.is_saving:
             return
         bid = server.driver.replica.snapshot.master
-        if bid is None or bid.uid == server.uid:
+        if bid is None:
+            return
+        self._check_former_masters(server, bid.uid)
+        if bid.uid == server.uid:
             return
         master = self._servers[bid.uid]
         # A stalled server is in the middle of an event, and has not set its timers yet.
@@ -91,3 +94,18 @@ class Audit:
                 follower=server.uid,
                 respected_seconds=server.true_seconds_left(Timer.FOREIGN_LEASE),
             )
+
+    def _check_former_masters(self, server: SimulatedServer, master: PeerID) -> None:
+        """I10: check that no earlier master trusts a lease once *server* knows of *master*."""
+        for other in self._servers.values():
+            if other.uid == master or other.driver is None or other.stalled:
+                continue
+            former, replica = other.driver.replica, server.replica
+            is_earlier = former.chain_id == replica.chain_id and former.instance < replica.instance
+            if former.lease is not None and is_earlier:
+                check_given_up(
+                    former=other.uid,
+                    trusted_seconds=other.true_seconds_left(former.lease),
+                    witness=server.uid,
+                    master=master,
+                )

@@ -58,6 +58,12 @@ class Processes(ClusterAssembly):
         assert server.driver is not None, f"{uid} is down"
         server.gate.run(partial(server.driver.run, server.replica.prepare_to_stop))
 
+    def hand_over(self, uid: PeerID, successor: PeerID) -> None:
+        """Ask the process of *uid*, which must be up, to pass mastership to *successor*."""
+        server = self.servers[uid]
+        assert server.driver is not None, f"{uid} is down"
+        server.gate.run(partial(server.driver.run, server.replica.hand_over, successor))
+
     def stop(self, uid: PeerID) -> None:
         """End the process of *uid* between two events, after any save in the background."""
         server = self.servers[uid]

@@ -188,6 +188,13 @@ class GoOnAlone:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HandOver:
+    """Begin to pass mastership to the server *uid*."""
+
+    uid: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TellHistory:
     """Reply with the newest *count* links."""
 
@@ -284,6 +291,7 @@ Action: TypeAlias = (
     | TellStatus
     | TellMembers
     | GoOnAlone
+    | HandOver
     | TellHistory
     | TellBackup
     | TellInfo

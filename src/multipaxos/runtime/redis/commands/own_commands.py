@@ -30,6 +30,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Action,
     GoOnAlone,
     Greet,
+    HandOver,
     Propose,
     ReadStale,
     RefusedError,
@@ -178,6 +179,10 @@ def _recover(request: Request) -> Action:
     return GoOnAlone(chain_id=shown(request.arguments[0]))
 
 
+def _hand_over(request: Request) -> Action:
+    return HandOver(uid=shown(request.arguments[0]))
+
+
 def _change(request: Request, word: bytes) -> Action:
     return Propose(
         request_id=None,
@@ -245,6 +250,10 @@ MULTIPAXOS = Container(
         "RECOVER": Entry(
             CommandForm(usage="MULTIPAXOS RECOVER chain", arguments_min=1, arguments_max=1),
             _recover,
+        ),
+        "HANDOVER": Entry(
+            CommandForm(usage="MULTIPAXOS HANDOVER uid", arguments_min=1, arguments_max=1),
+            _hand_over,
         ),
         "HELLO": Entry(
             CommandForm(usage="MULTIPAXOS HELLO [cluster uid]", arguments_max=2, reads=True),

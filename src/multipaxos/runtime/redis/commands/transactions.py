@@ -21,6 +21,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Execute,
     GoOnAlone,
     Greet,
+    HandOver,
     Propose,
     Queued,
     Quit,
@@ -60,6 +61,7 @@ _ALONE = (
     Execute,
     WatchKeys,
     GoOnAlone,
+    HandOver,
     TellBackup,
 )
 """Actions not allowed in a transaction: they change the connection or use the protocol directly."""

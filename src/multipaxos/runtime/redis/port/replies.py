@@ -29,6 +29,7 @@ from multipaxos.runtime.redis.commands.actions import (
     ConnectionState,
     FlushScripts,
     GoOnAlone,
+    HandOver,
     ReadStale,
     Say,
     TellClients,
@@ -50,6 +51,7 @@ Question: TypeAlias = (
     | TellStatus
     | TellMembers
     | GoOnAlone
+    | HandOver
     | TellHistory
     | TellInfo
     | TellClients
@@ -60,7 +62,7 @@ Question: TypeAlias = (
 )
 
 
-def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
+def reply_at_once(  # noqa: C901, PLR0911, PLR0912 - a case for each question
     question: Question, port: PortContext, session: ConnectionState
 ) -> resp.Reply:
     """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
@@ -75,6 +77,9 @@ def reply_at_once(  # noqa: C901, PLR0911 - a case for each question
             return resp.bulk(port.service.members(asks_around=asks_around))
         case GoOnAlone(chain_id=chain_id):
             return _go_on_alone(chain_id, port.service)
+        case HandOver(uid=uid):
+            refusal = port.service.hand_over(uid)
+            return resp.OK if refusal is None else resp.error(f"REFUSED {refusal}")
         case TellHistory(count=count):
             return _history(count, port.service)
         case TellInfo(sections=sections):

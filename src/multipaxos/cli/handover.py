@@ -1,0 +1,82 @@
+"""``multipaxos handover``: move mastership to another server while the cluster runs."""
+
+import time
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from multipaxos.cli.entry import FailedError
+from multipaxos.cli.failures import failure_of
+from multipaxos.cli.requests import tell
+from multipaxos.cli.status import ask_everybody
+from multipaxos.cli.targets import Targets, client_options
+from multipaxos.client import ClientError
+from multipaxos.trace import printable
+
+POLL_SECONDS = 0.05
+
+
+@click.command(short_help="Make another server the master, without a gap in service.")
+@click.argument("uid", metavar="SERVER")
+@client_options
+def handover(targets: Targets, uid: str) -> None:
+    """
+    Ask the master to pass mastership to SERVER, and wait until that holds the lease.
+
+    Requests wait a few round trips, and none fails. If SERVER does not answer the master, nothing
+    changes. A master that is stopped with SIGTERM or Ctrl+C hands over by itself.
+
+    Exit code 0: SERVER is the master. Exit code 1: there is no master, or SERVER did not take over.
+    Exit code 2: the command is invalid.
+    """
+    targets, answers = ask_everybody(targets)
+    master = _master_in(answers)
+    successor = answers.get(uid)
+    if successor is None:
+        raise FailedError(
+            f"Not done: there is no server {printable(uid)}, only {', '.join(answers)}."
+        )
+    if isinstance(successor, ClientError):
+        raise FailedError(f"Not done: {uid} does not answer: {successor}.")
+    try:
+        if master != uid:
+            with targets.client(targets.servers[master]) as client:
+                client.hand_over(uid, timeout_seconds=targets.timeout_seconds)
+        _await_lease(targets, uid)
+    except ClientError as error:
+        raise failure_of(error) from error
+    said = f"{uid} is the master"
+    tell(targets, f"done: {said}", done=said, master=uid, before=master)
+
+
+def _master_in(answers: Mapping[str, Mapping[str, Any] | ClientError]) -> str:
+    """Return the master that the most advanced server names; it must have answered too."""
+    statuses = [each for each in answers.values() if not isinstance(each, ClientError)]
+    if not statuses:
+        raise FailedError(f"Not done: none of {', '.join(answers)} answers.")
+    master: str | None = max(statuses, key=lambda status: status["link"])["master"]
+    if master is None:
+        raise FailedError(
+            "Not done: the cluster has no master. Servers elect one if they run with "
+            "--elect-master."
+        )
+    if not isinstance(answers.get(master), Mapping):
+        raise FailedError(f"Not done: the master, {master}, does not answer. Try again shortly.")
+    return master
+
+
+def _await_lease(targets: Targets, uid: str) -> None:
+    deadline = time.monotonic() + targets.timeout_seconds
+    with targets.client(targets.servers[uid]) as client:
+        while True:
+            status = client.status(timeout_seconds=targets.timeout_seconds)
+            if status["lease"] is not None and status["lease"]["kind"] == "held":
+                return
+            if time.monotonic() > deadline:
+                raise FailedError(
+                    f"{uid} did not take over within {targets.timeout_seconds:g} s; it knows "
+                    f"{status['master'] or 'nobody'} as the master. It must be up to date, run "
+                    "with --elect-master, and be reachable from the master."
+                )
+            time.sleep(POLL_SECONDS)

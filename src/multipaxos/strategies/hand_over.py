@@ -1,0 +1,122 @@
+"""Hand-over: a master names its successor, so that nobody has to wait out its lease."""
+
+from typing import Any
+
+from typing_extensions import override
+
+from composable_paxos import PeerID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import Link, NewMaster, Snapshot
+from multipaxos.chain.messages import Envelope, IAmAt, Sync
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.chain.strategy import Strategy
+
+HAND_OVER = Timer("hand over")
+ASKS = 5
+"""How often a master asks for a successor, within half a lease, before it gives up."""
+
+
+class HandingOver(BaseReplicatedValue):
+    """
+    Passes mastership to another server, on request and before an orderly stop.
+
+    The master first asks where the candidates are, because a successor that is down would cost a
+    whole lease. It then proposes a NewMaster link that names the first one to answer. It stops
+    trusting its own lease before that proposal leaves (OneReader; see ``MasterLease.send_accept``).
+
+    The other servers need nothing new, so they may be plain or of an older release. They respect
+    whichever master the chain names. The successor made no bid for that link, so it gains no lease
+    from it: it bids at once, as does any server that finds itself named, and has no rival.
+
+    State: the *candidates* that are being asked, since which link, and how many more times; the
+    *successor* that has answered; and the link that names it, until the successor's own bid wins.
+    """
+
+    strategy = Strategy("hand-over", needs=("master", "rejoin"), for_masters=True, is_plain=False)
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self._candidates: tuple[PeerID, ...] = ()
+        self._asked_since = self._asks_left = 0
+        self._successor: PeerID | None = None
+        self._naming: NewMaster | None = None
+
+    @property
+    @override
+    def is_handing_over(self) -> bool:
+        return bool(self._candidates or self._successor or self._naming)
+
+    @override
+    def prepare_to_stop(self) -> None:
+        super().prepare_to_stop()
+        self.hand_over(*self.peers)
+
+    @override
+    def hand_over(self, *candidates: PeerID) -> None:
+        super().hand_over(*candidates)
+        if self.master == self.uid:
+            self._candidates = tuple(uid for uid in candidates if uid in self.peers)
+            self._asked_since, self._asks_left = self.instance, ASKS
+            self.timeout_hand_over()
+
+    def timeout_hand_over(self) -> None:
+        """Ask the candidates where they are, or give up and remain master."""
+        if not (self._candidates and self._asks_left):
+            self._stop_asking()
+            return
+        self._asks_left -= 1
+        for uid in self._candidates:
+            self.ask_where(uid)
+        self.set_timer(HAND_OVER, self.settings.lease_seconds / 2 / ASKS)
+
+    @override
+    def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
+        super().receive_i_am_at(envelope, message)
+        if envelope.sender in self._candidates and self._can_succeed(envelope, message):
+            self._stop_asking()
+            self._successor = envelope.sender
+            self.propose_next()
+
+    @override
+    def next_link(self) -> Link | None:
+        """Return the link that names the successor, if there is one; super() has all others."""
+        if self._successor is None:
+            return super().next_link()
+        self._naming = NewMaster(
+            uid=self._successor, lease_seconds=self.settings.lease_seconds, bid=self.draw_name()
+        )
+        self._successor = None
+        return self._naming
+
+    @override
+    def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
+        # instance_began comes too late: new members may make this server propose before it.
+        master, charter = snapshot.master, snapshot.charter
+        if master != self._naming:
+            self._naming = None
+        # Only the master knows that no lease runs, and only a member can succeed it.
+        if master is None or master.uid != self.uid or charter is not self.snapshot.charter:
+            self._stop_asking()
+            self._successor = None
+        super().advance_instance(instance, snapshot, learned=learned)
+
+    @override
+    def instance_began(self, *, learned: Link | None) -> None:
+        super().instance_began(learned=learned)
+        if self._naming is not None and learned == self._naming:
+            # Everybody waits for the successor now, and it may not know that yet.
+            self.send(self._naming.uid, Sync(votes_from=self.votes_from))
+
+    def _can_succeed(self, envelope: Envelope, message: IAmAt) -> bool:
+        """Tell whether the sender votes in this chain, and was at most one link behind."""
+        charter = self.snapshot.charter
+        return (
+            envelope.chain_id == self.chain_id
+            and envelope.instance >= self._asked_since - 1
+            and (charter is None or charter.names(envelope.sender, message.birth))
+        )
+
+    def _stop_asking(self) -> None:
+        if self._asked_since:
+            self._candidates, self._asked_since, self._asks_left = (), 0, 0
+            self.cancel_timer(HAND_OVER)

@@ -1,0 +1,16 @@
+"""A hand-over, in every order of events."""
+
+from multipaxos.instruments.exploration.chain.case import chain_case
+from multipaxos.instruments.exploration.engine import explore
+
+
+def test_a_hand_over_never_leaves_two_masters() -> None:
+    """Leases may run out at any moment, and in some run the successor is master."""
+    bounds = {"master": 1, "elected": 1, "handovers": 1, "links": 3, "writes": 0, "firings": 0}
+
+    found = explore(chain_case(bounds).model)
+
+    assert found.complete
+    assert found.violation is None
+    assert not found.missing
+    assert (found.states, found.transitions, found.depth) == (21_664, 100_416, 20)

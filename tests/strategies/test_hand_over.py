@@ -1,0 +1,199 @@
+"""Hand-over: mastership moves without a gap in service, and never leaves two masters."""
+
+from dataclasses import replace
+
+import pytest
+from tests.strategies.support import MASTER, others, result_of, running_with_master, traced
+
+from composable_paxos import PeerID
+from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.chain.settings import Settings
+from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.servers.server import Equipment
+from multipaxos.machines.charter import MULTIPAXOS
+
+BRIEF_SECONDS = 0.15
+"""A few simulated round trips: far less than a lease, or the wait for a retransmission."""
+
+
+def is_master(cluster: SimulatedCluster, uid: PeerID) -> bool:
+    """Tell whether *uid* holds the lease within a few round trips."""
+    return cluster.run_until(lambda: cluster.trusting() == [uid], limit_seconds=BRIEF_SECONDS)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_named_server_is_master_within_a_few_round_trips(seed: int) -> None:
+    """It stays master afterwards."""
+    cluster, master = running_with_master(seed)
+    successor = others(cluster, master)[seed % 2]
+
+    cluster.hand_over(master, successor)
+
+    assert is_master(cluster, successor)
+    cluster.run_for(5.0)
+    assert cluster.trusting() == [successor]
+    assert not cluster.servers[master].replica.is_handing_over
+
+
+def test_no_request_waits_for_a_timer() -> None:
+    """More requests wait at each server than one message forwards."""
+    cluster, master = running_with_master()
+    cluster.run_for(0.1)
+    successor, _ = others(cluster, master)
+    cluster.hand_over(master, successor)
+    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=BRIEF_SECONDS)
+
+    calls = [
+        cluster.submit(uid, ("SET", "x") if count % 4 else ("GET",))
+        for count in range(200)
+        for uid in cluster.uids
+    ]
+    cluster.run_for(2 * BRIEF_SECONDS)
+
+    assert all(call.answered for call in calls)
+
+
+def test_a_master_that_is_cut_off_in_a_hand_over_answers_no_read() -> None:
+    """It cannot know whether the others have learned the link, and gone on without it."""
+    cluster, master = running_with_master()
+    successor, third = others(cluster, master)
+    cluster.hand_over(master, successor)
+    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=BRIEF_SECONDS)
+
+    cluster.partition([master], [successor, third])
+    read, write = cluster.submit(master, ("GET",)), cluster.submit(third, ("SET", "new"))
+    assert cluster.run_until(lambda: write.answered, limit_seconds=10.0)
+    assert not read.answered
+    cluster.heal()
+
+    assert cluster.run_until(lambda: read.answered, limit_seconds=15.0)
+    assert result_of(read) == "new"
+
+
+def test_a_successor_that_is_down_changes_nothing() -> None:
+    """The master asks a few times, and keeps its lease throughout."""
+    cluster, master = running_with_master()
+    successor, _ = others(cluster, master)
+    cluster.crash(successor)
+
+    cluster.hand_over(master, successor)
+    cluster.run_for(0.6)
+
+    assert not cluster.servers[master].replica.is_handing_over
+    assert not traced(cluster, "lease ended")
+
+
+def test_a_lost_question_is_repeated() -> None:
+    """One lost datagram does not fail the command."""
+    cluster, master = running_with_master()
+    successor, _ = others(cluster, master)
+    cluster.block(master, successor)
+    cluster.hand_over(master, successor)
+    cluster.run_for(0.09)
+
+    cluster.heal()
+    cluster.run_for(0.05)
+
+    assert is_master(cluster, successor)
+
+
+@pytest.mark.parametrize("fault", ["behind", "lost its disk", "on another chain"])
+def test_a_server_that_could_not_serve_is_not_named(fault: str) -> None:
+    """Its answer shows that."""
+    cluster, master = running_with_master()
+    cluster.run_for(2.0)
+    successor, _ = others(cluster, master)
+    replica, birth = cluster.servers[master].replica, cluster.servers[successor].replica.birth
+    answer = IAmAt(
+        asked_in=replica.birth,
+        birth="another" if fault == "lost its disk" else birth,
+        newborn=False,
+        may_have_voted_on=0,
+        founders=(),
+        founding=None,
+    )
+    envelope = Envelope(
+        cluster=replica.membership.cluster,
+        chain_id="" if fault == "on another chain" else replica.chain_id,
+        instance=replica.instance - 2 * (fault == "behind"),
+        sender=successor,
+        receiver=master,
+        message=answer,
+    )
+    replica.hand_over(successor)
+
+    replica.receive(envelope)
+    assert replica.lease is not None
+    fit = replace(answer, birth=birth)
+    replica.receive(
+        replace(envelope, chain_id=replica.chain_id, instance=replica.instance, message=fit)
+    )
+    assert replica.lease is None
+
+
+def test_a_change_of_members_ends_the_search_for_a_successor() -> None:
+    """The candidate may be the one that left."""
+    cluster, master = running_with_master()
+    successor, _ = others(cluster, master)
+    cluster.crash(successor)
+    cluster.hand_over(master, successor)
+
+    removal = cluster.submit(master, (MULTIPAXOS, "MEMBERS", "REMOVE", "0", successor))
+
+    assert cluster.run_until(lambda: removal.answered, limit_seconds=BRIEF_SECONDS)
+    assert not cluster.servers[master].replica.is_handing_over
+
+
+def test_only_the_master_hands_over() -> None:
+    """Another server cannot end the master's lease."""
+    cluster, master = running_with_master()
+    follower, third = others(cluster, master)
+
+    cluster.hand_over(follower, third)
+    cluster.prepare_to_stop(follower)
+
+    assert cluster.servers[follower].replica.is_ready_to_stop
+    assert not is_master(cluster, third)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_master_that_stops_leaves_a_successor_in_office(seed: int) -> None:
+    """It picks a server that answers."""
+    cluster, master = running_with_master(seed, "ABCDE")
+    cluster.crash(others(cluster, master)[0])
+    replica = cluster.servers[master].replica
+
+    cluster.prepare_to_stop(master)
+    assert cluster.run_until(lambda: replica.is_ready_to_stop, limit_seconds=BRIEF_SECONDS)
+    cluster.stop(master)
+
+    write = cluster.submit(others(cluster, master)[1], ("SET", "x"))
+    assert cluster.run_until(lambda: write.answered, limit_seconds=BRIEF_SECONDS)
+
+
+@pytest.mark.parametrize("elects", [True, False], ids=["with masters", "without"])
+def test_a_plain_server_can_be_named(*, elects: bool) -> None:
+    """One that never bids proposes for the others until they elect a master again."""
+    plain = compose(strategy_names(master=elects, without=[SHORTCUTS]))
+    cluster = SimulatedCluster(
+        ("A", "B", "C"),
+        seed=0,
+        strategies=MASTER,
+        founded=True,
+        equipment={"C": Equipment(plain, Settings())},
+    )
+    cluster.start("A", "B")
+    assert cluster.run_until(lambda: bool(cluster.trusting()), limit_seconds=5.0)
+    (master,) = cluster.trusting()
+    cluster.start("C")
+    cluster.run_for(0.2)
+
+    cluster.hand_over(master, "C")
+    assert cluster.run_until(lambda: not cluster.trusting(), limit_seconds=BRIEF_SECONDS)
+    write = cluster.submit(master, ("SET", "x"))
+
+    assert cluster.run_until(lambda: write.answered, limit_seconds=BRIEF_SECONDS)
+    cluster.run_for(2.0)
+    assert (cluster.trusting() == ["C"]) == elects
+    assert cluster.trusting()
