@@ -25,7 +25,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A value, as a JSON string with quotes and escapes: "
             "<runtime.codec.VALUE_BYTES_DEFAULT> bytes. `limits.value_bytes_max` can raise this to "
-            "<runtime.codec.VALUE_BYTES_MAX> bytes."
+            "<configuration.limits.VALUE_BYTES_MAX> bytes."
         ),
         (
             "All arguments of a command or a transaction, as JSON: "
