@@ -98,13 +98,13 @@ def test_servers_are_killed_and_stand_still_and_the_others_go_on(cluster: Page) 
 def test_a_page_that_is_opened_anew_shows_the_faults_as_they_are(cluster: Page) -> None:
     """And one that changes leaves the others alone."""
     cluster.click('[data-cut="A->C"]')
-    cluster.wait(lambda: said(cluster) == "The network is troubled." or None, "a cut")
+    cluster.wait(lambda: said(cluster) == "The network is faulty." or None, "a cut")
 
     cluster.open()
     cut = '[data-cut="A->C"]:checked'
     cluster.wait(lambda: cluster.all(cut) or None, "the cut is shown")
     cluster.one("[data-live=loss]").send_keys(cluster.keys.ARROW_RIGHT)
-    cluster.wait(lambda: said(cluster) == "The network is troubled." or None, "some loss")
+    cluster.wait(lambda: said(cluster) == "The network is faulty." or None, "some loss")
     cluster.open()
 
     cluster.wait(lambda: cluster.all(cut) or None, "the cut is still there")
@@ -160,7 +160,7 @@ def test_until_it_is_followed_the_picture_is_said_to_be_another_run(cluster: Pag
 def test_a_stretch_is_frozen_into_the_viewer(cluster: Page) -> None:
     """As a run of its own, with its decision and the message that was cut off."""
     cluster.click('[data-cut="A->C"]')
-    cluster.wait(lambda: said(cluster) == "The network is troubled." or None, "a cut")
+    cluster.wait(lambda: said(cluster) == "The network is faulty." or None, "a cut")
     ask(cluster, "A", "frozen")
     dropped = '.live-line[data-kind="dropped"]'
     cluster.wait(lambda: cluster.all(dropped) or None, "a message is cut off")

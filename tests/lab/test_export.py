@@ -141,10 +141,11 @@ def test_the_labs_own_files_can_be_bundled(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_every_module_of_the_lab_is_one_that_the_page_imports() -> None:
-    """One that nothing imports is left over, but for those that the two pages begin with."""
+    """One that nothing imports is left over, but for those that the three pages begin with."""
     used = set(re.findall(r'"\./([\w-]+\.js)"', "".join(map(own, files.names()))))
 
     assert {name for name in files.names() if name.endswith(".js")} - used == {
+        "attack.js",
         "lab.js",
         "story.js",
     }

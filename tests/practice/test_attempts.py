@@ -45,9 +45,9 @@ def verdict_on(attempt: str, kind: str, monkeypatch: pytest.MonkeyPatch) -> Asse
 @pytest.mark.parametrize("attempt", attempts("right"))
 def test_a_right_attempt_passes(attempt: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The checks judge the rule, not the numbers or the shape of the model solution."""
-    verdict = verdict_on(attempt, "right", monkeypatch)
+    assessment = verdict_on(attempt, "right", monkeypatch)
 
-    assert verdict.outcome is Outcome.RIGHT, verdict
+    assert assessment.outcome is Outcome.RIGHT, assessment
 
 
 @pytest.mark.parametrize("attempt", attempts("wrong"))
@@ -57,10 +57,10 @@ def test_a_wrong_attempt_fails_a_case_at_its_own_lines(
     """The verdict names a situation, two answers that differ, and lines of the attempt."""
     lines = source_of(attempt, "wrong").splitlines()
 
-    verdict = verdict_on(attempt, "wrong", monkeypatch)
+    assessment = verdict_on(attempt, "wrong", monkeypatch)
 
-    assert verdict.outcome is Outcome.WRONG, verdict
-    assert verdict.right != verdict.yours
-    shown = re.findall(r"^(\d+): (.*)$", verdict.code, re.MULTILINE)
+    assert assessment.outcome is Outcome.WRONG, assessment
+    assert assessment.right != assessment.yours
+    shown = re.findall(r"^(\d+): (.*)$", assessment.code, re.MULTILINE)
     assert shown
     assert all(lines[int(number) - 1] == text for number, text in shown)

@@ -20,10 +20,10 @@ def test_a_skeleton_is_not_written_yet(name: str) -> None:
     """It is Python, it has the functions that are asked for, and it fails in one clear way."""
     Path(f"{name}.py").write_text(exercises()[name].skeleton)
 
-    verdict = check(name)
+    assessment = check(name)
 
-    assert verdict.outcome is Outcome.UNWRITTEN
-    assert exercises()[name].functions[0] in verdict.said
+    assert assessment.outcome is Outcome.UNWRITTEN
+    assert exercises()[name].functions[0] in assessment.said
 
 
 @pytest.mark.parametrize(
@@ -61,10 +61,10 @@ def test_an_error_in_the_solution_is_reported(source: str, said: str) -> None:
     """Nobody has to read a traceback through the checker."""
     Path("quorum.py").write_text(source)
 
-    verdict = check("quorum")
+    assessment = check("quorum")
 
-    assert verdict.outcome is Outcome.FAILED
-    assert said in verdict.said
+    assert assessment.outcome is Outcome.FAILED
+    assert said in assessment.said
 
 
 def test_a_solution_that_changes_what_it_imports_proves_nothing(
@@ -79,10 +79,10 @@ def test_a_solution_that_changes_what_it_imports_proves_nothing(
         "    return True\n"
     )
 
-    verdict = check("quorum")
+    assessment = check("quorum")
 
-    assert verdict.outcome is Outcome.FAILED
-    assert "changes composable_paxos.paxos.Quorums.size" in verdict.said
+    assert assessment.outcome is Outcome.FAILED
+    assert "changes composable_paxos.paxos.Quorums.size" in assessment.said
 
 
 def test_nothing_is_asked_after_an_error(capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from multipaxos.instruments.cli.practice_report import tell_verdict
+from multipaxos.instruments.cli.practice_report import tell_assessment
 from multipaxos.instruments.invariants.names import HARMS
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
@@ -186,11 +186,13 @@ def _in_a_folder_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.chdir(tmp_path)
 
 
-def report_of(verdict: Assessment) -> str:
-    """Return what a terminal of 80 columns shows of *verdict*."""
+def report_of(assessment: Assessment) -> str:
+    """Return what a terminal of 80 columns shows of *assessment*."""
     screen = StringIO()
-    script = Path("run.txt") if verdict.script else None
-    tell_verdict(Console(file=screen, width=80), verdict, printed="", script=script, following="")
+    script = Path("run.txt") if assessment.script else None
+    tell_assessment(
+        Console(file=screen, width=80), assessment, printed="", script=script, following=""
+    )
     return screen.getvalue()
 
 
@@ -199,10 +201,10 @@ def test_the_model_solution_is_right(name: str) -> None:
     """There is one for each exercise, and neither questions nor attacks find fault with it."""
     Path(f"{name}.py").write_text((SOLUTIONS / f"{name}.py").read_text())
 
-    verdict = check(name)
+    assessment = check(name)
 
-    assert verdict.outcome is Outcome.RIGHT, verdict
-    assert verdict.passed == verdict.cases > 0
+    assert assessment.outcome is Outcome.RIGHT, assessment
+    assert assessment.passed == assessment.cases > 0
 
 
 @pytest.mark.parametrize(
@@ -217,16 +219,16 @@ def test_a_plausible_mistake_is_found_and_shown(
     assert right in source
     Path(f"{name}.py").write_text(source.replace(right, wrong))
 
-    verdict = check(name)
+    assessment = check(name)
 
-    assert verdict.outcome is Outcome.WRONG
-    assert hint in verdict.hint
+    assert assessment.outcome is Outcome.WRONG
+    assert hint in assessment.hint
     if harm.startswith("I"):
-        broken = play(verdict.script).stage.cluster.violations.values()
-        assert any(v.name.startswith(harm) and HARMS[v.name] == verdict.harm for v in broken)
+        broken = play(assessment.script).stage.cluster.violations.values()
+        assert any(v.name.startswith(harm) and HARMS[v.name] == assessment.harm for v in broken)
     else:
-        assert harm in verdict.harm if harm else not verdict.harm
-    report = report_of(verdict)
+        assert harm in assessment.harm if harm else not assessment.harm
+    report = report_of(assessment)
     assert len(report.splitlines()) <= SCREEN_LINES, report
     assert "  line " in report
     untaught = UNTAUGHT if name == "behind" else f"{UNTAUGHT}|link"

@@ -23,10 +23,10 @@ BEGINNING = "def is_quorum(votes, servers):\n"
 )
 def test_a_forbidden_operation_gives_a_clear_error(body: str, said: str) -> None:
     """An endless loop, a flood, or a way out of the process."""
-    verdict, _ = check_apart("quorum", f"{BEGINNING}{body}\n")
+    assessment, _ = check_apart("quorum", f"{BEGINNING}{body}\n")
 
-    assert verdict.outcome is Outcome.FAILED
-    assert said in verdict.said
+    assert assessment.outcome is Outcome.FAILED
+    assert said in assessment.said
 
 
 def test_a_solution_cannot_write_connect_or_sleep() -> None:
@@ -46,9 +46,9 @@ def test_a_solution_sees_no_environment_and_prints_to_its_reader(
     """What the reader's shell knows, such as a password, does not get there."""
     monkeypatch.setenv("SECRET", "open sesame")
 
-    verdict, printed = check_apart(
+    assessment, printed = check_apart(
         "quorum", f"import os\nprint(os.environ.get('SECRET'))\n{BEGINNING}    return True\n"
     )
 
-    assert verdict.outcome is Outcome.WRONG
+    assert assessment.outcome is Outcome.WRONG
     assert printed == "None\n"

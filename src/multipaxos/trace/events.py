@@ -213,9 +213,9 @@ class TraceObserver:
         # A timer set in this same event is not reported yet; it counts from the event's start.
         since, end = self._instant(began), began + seconds
         if event.kind is EventKind.LEASE_BEGAN:
-            hourglass = event.details["lease"]
-            assert isinstance(hourglass, Timer)
-            since, end = self._running.get(hourglass, (since, end))
+            lease_timer = event.details["lease"]
+            assert isinstance(lease_timer, Timer)
+            since, end = self._running.get(lease_timer, (since, end))
         return {"from": round(since, DECIMALS), "until": round(self._instant(end), DECIMALS)}
 
     # -- clients -----------------------------------------------------------------------------------

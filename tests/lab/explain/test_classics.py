@@ -35,7 +35,7 @@ def test_a_value_that_was_accepted_binds_the_next_proposer(told: Callable[[str],
         (
             "B and C have promised 3.C (C itself is one of them): a quorum, 2 of 3. B reports 2.A "
             'with "x". That binds C: "x" may be chosen already, and no other value can be. So C '
-            'asks for "x", not for its own wish, set "z", which goes into a later link.'
+            'asks for "x", not for its own request, set "z", which goes into a later link.'
         )
     ]
     assert paragraphs(run, "crash") == [
@@ -79,8 +79,8 @@ def test_of_two_reports_the_higher_one_binds(told: Callable[[str], Told]) -> Non
             "A and C have promised 3.C (C itself is one of them): a quorum, 2 of 3. A reports 2.B "
             "with "
             '"y"; C reports 2.A with "x". The highest of these, 2.B, binds C: "y" may be chosen '
-            'already, and no other value can be. So C asks for "y", not for its own wish, set "z", '
-            "which goes into a later link."
+            'already, and no other value can be. So C asks for "y", not for its own request, '
+            'set "z", which goes into a later link.'
         )
     ]
 

@@ -86,7 +86,7 @@ class Process:
         return self._log_path.stat().st_size
 
     def write(self, message: object, *, awaited: str) -> None:
-        """Send *message*, and begin to wait for what is *awaited*."""
+        """Send *message*, and begin to wait for the reply that *awaited* names."""
         self._waited_seconds, self.awaited = 0.0, awaited
         self._lines = self._bytes = 0
         # If it has died, reading finds out why.

@@ -44,8 +44,8 @@ class Run:
     """
     What happened in a run, and the rule that it broke, if any.
 
-    *calm_from* is the number of steps before the calm; None if it did not get that far. It is
-    *undecided* if its history was too hard to check.
+    *calm_from* is the number of steps before the calm; None if it did not get that far. *undecided*
+    is set if its history was too hard to check.
     """
 
     setup: Setup

@@ -114,7 +114,7 @@ def measurement_of(
     faults: Sequence[str] = (),
 ) -> Measurement:
     """
-    Combine the *results* of the load processes with what was *observed* on the servers.
+    Combine the *results* of the load processes with the servers' figures in *observed*.
 
     The given *faults* are listed first.
     """

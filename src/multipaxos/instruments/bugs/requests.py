@@ -48,7 +48,7 @@ class IgnoresRequestIDs(BaseReplicatedValue):
 
 class NotesAgeAnew(BaseReplicatedValue):
     """
-    Judges a request's age by its newest attempt.
+    Takes a request's age from its newest attempt.
 
     Mistake: the chain remembers a limited number of clients. For a forgotten one, only the
     request's age shows whether it may have been applied. This server uses the link at which the

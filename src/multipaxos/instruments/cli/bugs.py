@@ -13,7 +13,8 @@ from rich.text import Text
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import json_option
-from multipaxos.instruments.bugs import BUGS, Bug, Disaster, UnknownBugError, find_bug
+from multipaxos.instruments.bugs import BUGS, Bug, UnknownBugError, find_bug
+from multipaxos.instruments.bugs.bug import Counterexample
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.trace.colours import ERROR_STYLE
 
@@ -66,7 +67,7 @@ def described(bug: Bug) -> dict[str, Any]:
         "commands": list(bug.commands),
         "not_explored": bug.not_explored,
         "not_simulated": bug.not_simulated,
-        "shortest": [dataclasses.asdict(disaster) for disaster in bug.shortest],
+        "shortest": [dataclasses.asdict(example) for example in bug.shortest],
         "code": code_of(bug),
     }
 
@@ -114,7 +115,7 @@ def story(bug: Bug, width: int) -> Iterator[Text]:
             "found by",
             [*(f"`{command}`" for command in bug.commands), bug.not_explored, bug.not_simulated],
         ),
-        ("shortest", [in_words(disaster) for disaster in bug.shortest]),
+        ("shortest", [in_words(example) for example in bug.shortest]),
     ):
         if any(paragraphs):
             yield Text()
@@ -123,11 +124,11 @@ def story(bug: Bug, width: int) -> Iterator[Text]:
     yield from (Text(line, style="dim") for line in code_of(bug).splitlines())
 
 
-def in_words(disaster: Disaster) -> str:
+def in_words(example: Counterexample) -> str:
     """Describe the shortest run that shows a bug."""
     return (
-        f"{disaster.steps} steps until {disaster.breaks} breaks, found after "
-        f"{disaster.states:,} states"
+        f"{example.steps} steps until {example.breaks} breaks, found after "
+        f"{example.states:,} states"
     )
 
 

@@ -104,19 +104,19 @@ def _start(exercises: "Exercises", name: str) -> None:
 
 
 def _check(exercises: "Exercises", name: str) -> None:
-    from multipaxos.instruments.cli.practice_report import tell_verdict
+    from multipaxos.instruments.cli.practice_report import tell_assessment
     from multipaxos.instruments.practice.assessment import Outcome
     from multipaxos.instruments.practice.subprocess_check import check_apart
 
     path = Path(f"{name}.py")
     source = _read(path)
     console = open_console()
-    verdict, printed = check_apart(name, source)
-    _note(name, source, verdict.outcome)
-    script = _save_script(name, verdict.script)
+    assessment, printed = check_apart(name, source)
+    _note(name, source, assessment.outcome)
+    script = _save_script(name, assessment.script)
     following = next((other for other in exercises if not Path(f"{other}.py").exists()), "")
-    tell_verdict(console, verdict, printed=printed, script=script, following=following)
-    sys.exit(0 if verdict.outcome is Outcome.RIGHT else EXIT_FAILED)
+    tell_assessment(console, assessment, printed=printed, script=script, following=following)
+    sys.exit(0 if assessment.outcome is Outcome.RIGHT else EXIT_FAILED)
 
 
 def _read(path: Path) -> str:

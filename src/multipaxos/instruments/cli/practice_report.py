@@ -57,38 +57,38 @@ def _tell_table(console: Console, rows: Sequence[Sequence[str]]) -> None:
         console.print(line, soft_wrap=True)
 
 
-def tell_verdict(
+def tell_assessment(
     console: Console,
-    verdict: Assessment,
+    assessment: Assessment,
     *,
     printed: str,
     script: Path | None,
     following: str,
 ) -> None:
-    """Print *verdict* on a solution, what it *printed*, and the *following* exercise."""
+    """Print *assessment*, the output in *printed*, and the next exercise, *following*."""
     page = Page(console)
     _tell_printed(page, printed)
-    if verdict.outcome is Outcome.RIGHT:
+    if assessment.outcome is Outcome.RIGHT:
         page.say("Right.", style=f"bold {GREEN}")
-        page.say(f"Tested and attacked: {printable(verdict.said)}.")
+        page.say(f"Tested and attacked: {printable(assessment.said)}.")
         if following:
             page.say(f"Next: multipaxos practice start {following}")
         return
-    page.say(printable(verdict.headline), style=f"bold {RED}")
-    for line in verdict.story.splitlines():
+    page.say(printable(assessment.headline), style=f"bold {RED}")
+    for line in assessment.story.splitlines():
         for part in wrap(
             printable(line), page.width, initial_indent=INDENT, subsequent_indent=INDENT
         ):
             console.print(Text(part))
-    if verdict.situation:
+    if assessment.situation:
         page.say()
-        page.say(printable(verdict.situation))
-    if verdict.right:
-        page.label("right", printable(verdict.right), GREEN)
-        page.label("yours", printable(verdict.yours), RED)
-    _tell_code(page, verdict.code)
-    if verdict.hint:
-        page.label("hint", printable(verdict.hint), AMBER)
+        page.say(printable(assessment.situation))
+    if assessment.right:
+        page.label("right", printable(assessment.right), GREEN)
+        page.label("yours", printable(assessment.yours), RED)
+    _tell_code(page, assessment.code)
+    if assessment.hint:
+        page.label("hint", printable(assessment.hint), AMBER)
     if script is not None:
         page.label("step by step", f"multipaxos lab --script {script}")
 

@@ -43,7 +43,7 @@ class ServerProcess:
     *on_line* is called with each line that the server prints, from a separate thread.
 
     State: the process; its newest lines of output, which are enough to explain a failure; whether
-    it has printed that it *is ready*.
+    it has printed that it is ready.
     """
 
     def __init__(

@@ -230,7 +230,7 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
     page.label("what happened", violation.explanation)
 
 
-def tell_disaster(page: Page, plan: RunPlan, original: RunPlan) -> None:
+def tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     """Print the run of *plan*, which was shrunk from *original*, as a diagram."""
     run = real_run(replace(plan, traced=True))
     violation: InvariantViolation | None = None

@@ -12,7 +12,7 @@ from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError
 from multipaxos.instruments.cli.simulate_report import (
     Page,
     tell_command,
-    tell_disaster,
+    tell_counterexample,
     tell_plan,
     tell_result,
     tell_violation,
@@ -73,7 +73,7 @@ def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> N
     # Ctrl+C stops the search and shows the smallest run so far.
     with suppress(KeyboardInterrupt), _shrinking() as status:
         smallest = shrink(plan, violation, play=play_plan, on_attempt=tell_attempt)
-    tell_disaster(page, smallest, plan)
+    tell_counterexample(page, smallest, plan)
     tell_command(page, smallest)
 
 

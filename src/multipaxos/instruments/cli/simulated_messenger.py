@@ -24,7 +24,7 @@ EPHEMERAL_PORT = 50_000
 
 @dataclass(frozen=True, slots=True)
 class Packet:
-    """A *text* from a *source*, as a datagram or *by stream*."""
+    """A *text* from *source*; *by_stream* is false for a datagram."""
 
     text: bytes
     source: SocketAddress

@@ -111,8 +111,8 @@ class Scene:
     """
     A whole diagram: its columns and its *steps*.
 
-    *clients* is empty if the trace has none. Times are relative to *origin*. The scene is *untimed*
-    if everything happens at one instant, and *stepwise* if it counts steps instead of seconds.
+    *clients* is empty if the trace has none. Times are relative to *origin*. *untimed* is true if
+    everything happens at one instant, and *stepwise* if the scene counts steps instead of seconds.
     """
 
     servers: tuple[str, ...]

@@ -21,7 +21,7 @@ class Answers:
     """Checks each answer against the chain."""
 
     def __init__(self, applied: Applied) -> None:
-        """Compare with what was *applied*."""
+        """Compare answers with the state in *applied*."""
         self.applied = applied
 
     def check(

@@ -44,8 +44,8 @@ def _bug(bug: Bug) -> Mapping[str, object]:
         "breaks": [invariant.partition(" ")[0] for invariant in bug.breaks],
         "master": bug.master,
         "shortest": [
-            {"breaks": disaster.breaks.partition(" ")[0], "steps": disaster.steps}
-            for disaster in bug.shortest
+            {"breaks": example.breaks.partition(" ")[0], "steps": example.steps}
+            for example in bug.shortest
         ],
     }
 

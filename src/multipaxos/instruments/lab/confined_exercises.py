@@ -22,9 +22,9 @@ def check_confined(name: str, source: str) -> Mapping[str, Any]:
     the server. Raises ExerciseError.
     """
     find_exercise(name)
-    verdict, printed = check_apart(name, source)
-    run = _run(verdict.trace, title=f"What {name}.py does")
-    return asdict(verdict) | {"headline": verdict.headline, "run": run, "printed": printed}
+    assessment, printed = check_apart(name, source)
+    run = _run(assessment.trace, title=f"What {name}.py does")
+    return asdict(assessment) | {"headline": assessment.headline, "run": run, "printed": printed}
 
 
 def _run(trace: str, *, title: str) -> Run | None:

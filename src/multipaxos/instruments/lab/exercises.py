@@ -38,11 +38,11 @@ def check_told(name: str, source: str) -> Mapping[str, Any]:
     Path(f"{name}.py").write_text(source, encoding="utf-8")
     printed = Output()
     with redirect_stdout(printed):
-        verdict = check(name, traces=False)
+        assessment = check(name, traces=False)
     with redirect_stdout(Output()):
-        run = run_of(play(verdict.script)) if verdict.script else None
-    return asdict(verdict) | {
-        "headline": verdict.headline,
+        run = run_of(play(assessment.script)) if assessment.script else None
+    return asdict(assessment) | {
+        "headline": assessment.headline,
         "run": run,
         "printed": printed.getvalue()[:PRINTED_LENGTH_MAX],
     }

@@ -77,7 +77,7 @@ def go_on(played: Played, command: str) -> Played:
     """
     Append *command* to the *played* run, changing its stage in place.
 
-    The run must be unjudged: linearizability is checked once, at the end. Raises as :func:`play`
+    The run must be unchecked: linearizability is checked once, at the end. Raises as :func:`play`
     does.
     """
     script = f"{played.script.rstrip()}\n{command}\n"

@@ -60,7 +60,7 @@ Run: TypeAlias = dict[str, Any]
 
 
 def run_of(played: Played) -> Run:
-    """Return the run that was *played*."""
+    """Return the run of the script in *played*."""
     stage = played.stage
     events = votes_first(stage.events)
     run = _run(events, explain(events), title=title_of(played.script), source="script")

@@ -64,7 +64,7 @@ def check(name: str, *, traces: bool = True) -> Assessment:
     """
     Check the solution of the exercise *name* in the current folder.
 
-    If it *traces*, the run that goes wrong has a trace. Standard output gets what the solution
+    If *traces* is true, the run that goes wrong has a trace. Standard output gets what the solution
     printed in the first case that it failed, or else in all cases.
 
     Raises ExerciseError if there is no such exercise.
@@ -74,12 +74,12 @@ def check(name: str, *, traces: bool = True) -> Assessment:
     try:
         solution = read_solution(name)
         untouched.check()
-        verdict = _check(name, exercise, solution, traces=traces)
+        assessment = _check(name, exercise, solution, traces=traces)
         solution.check_memory()
         untouched.check()
     except SolutionError as error:
         return _failed(name, exercise, error)
-    return verdict
+    return assessment
 
 
 def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -> Assessment:
@@ -96,7 +96,7 @@ def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -
         if not wrong:
             raise
         harm, tried = None, []
-    verdict = Assessment(
+    assessment = Assessment(
         outcome=Outcome.WRONG if wrong or harm else Outcome.RIGHT,
         said=phrase([counted(len(answers) + len(variations), "case"), *tried]),
         passed=sum(answer.is_right for answer in answers),
@@ -105,8 +105,8 @@ def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -
     if harm is not None:
         is_of_votes = exercise.mixin is None
         story = story_of_votes(harm.events) if is_of_votes else story_of_script(harm.commands)
-        verdict = replace(
-            verdict,
+        assessment = replace(
+            assessment,
             said=harm.what,
             harm=harm.what,
             story="\n".join(story),
@@ -117,8 +117,8 @@ def _check(name: str, exercise: Exercise, solution: Solution, *, traces: bool) -
         if not wrong:
             with redirect_stdout(_Discarded()):
                 lines = last_statements(solution, lambda: replay(harm))
-            return replace(verdict, code=_numbered(lines))
-    return _compared(verdict, wrong, solution) if wrong else verdict
+            return replace(assessment, code=_numbered(lines))
+    return _compared(assessment, wrong, solution) if wrong else assessment
 
 
 def _ask(case: Case, solution: Solution) -> _Answer:
@@ -146,14 +146,14 @@ def _first_wrong(answers: Iterable[_Answer]) -> _Answer | None:
     return next((answer for answer in answers if not answer.is_right), None)
 
 
-def _compared(verdict: Assessment, wrong: _Answer, solution: Solution) -> Assessment:
-    """Add the *wrong* answer, the lines that gave it, and the right answer to *verdict*."""
+def _compared(assessment: Assessment, wrong: _Answer, solution: Solution) -> Assessment:
+    """Add the *wrong* answer, the lines that gave it, and the right answer to *assessment*."""
     case = wrong.case
     right, yours = in_words(case.answer), in_words(wrong.value)
     if right == yours:
         right, yours = in_words(repr(case.answer)), in_words(repr(wrong.value))
     return replace(
-        verdict,
+        assessment,
         said=f"{case.situation} Right: {right}. This one: {yours}.",
         situation=case.situation,
         right=right,

@@ -28,21 +28,21 @@ FORMULA = tuple("=+-@\t\r")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grade:
-    """The *verdict* on a *student*'s solution of an *exercise*; None if it is missing."""
+    """A student's result in one exercise; *assessment* is None without a solution."""
 
     student: str
     exercise: str
-    verdict: Assessment | None
+    assessment: Assessment | None
 
     @property
     def cells(self) -> tuple[str, ...]:
         """The grade as printable strings, in the order of HEAD."""
-        verdict = self.verdict
-        if verdict is None:
+        assessment = self.assessment
+        if assessment is None:
             return (printable(self.student), self.exercise, MISSING, "", "")
-        cases = f"{verdict.passed}/{verdict.cases}" if verdict.cases else ""
-        why = "" if verdict.outcome is Outcome.RIGHT else verdict.said
-        return (printable(self.student), self.exercise, verdict.outcome, cases, printable(why))
+        cases = f"{assessment.passed}/{assessment.cases}" if assessment.cases else ""
+        why = "" if assessment.outcome is Outcome.RIGHT else assessment.said
+        return (printable(self.student), self.exercise, assessment.outcome, cases, printable(why))
 
 
 def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[Grade]:
@@ -58,8 +58,8 @@ def grade(folder: Path, exercises: Exercises, names: Sequence[str]) -> Iterator[
     def graded(task: tuple[str, str]) -> Grade:
         student, name = task
         solution = handed_in[student].get(name)
-        verdict = check_apart(name, solution)[0] if isinstance(solution, str) else solution
-        return Grade(student=student, exercise=name, verdict=verdict)
+        assessment = check_apart(name, solution)[0] if isinstance(solution, str) else solution
+        return Grade(student=student, exercise=name, assessment=assessment)
 
     tasks = [(student, name) for student in handed_in for name in wanted]
     with ThreadPoolExecutor(os.cpu_count()) as threads:

@@ -42,8 +42,8 @@ def play_orders(
         return None, found.depth - (1 if found.complete else 2)
     worst = found
     with suppress(SolutionError):  # On the way there, the solution itself may fail.
-        disaster = _explore(orders, exercise, solution, (AGREEMENT,))
-        worst = found if disaster.violation is None else disaster
+        two_values = _explore(orders, exercise, solution, (AGREEMENT,))
+        worst = found if two_values.violation is None else two_values
     harm = _play(head, orders, worst.path) or _told(orders, exercise, solution, worst)
     return harm, len(worst.path)
 

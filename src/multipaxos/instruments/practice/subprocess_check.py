@@ -33,11 +33,11 @@ def check_apart(name: str, source: str) -> tuple[Assessment, str]:
         (Path(folder) / f"{name}.py").write_text(source, encoding="utf-8")
         printed = Path(folder) / "printed.txt"
         ended = _run(name, Path(folder), printed)
-        verdict = _read_verdict(Path(folder) / "verdict.json") or Assessment(
+        assessment = _read_verdict(Path(folder) / "verdict.json") or Assessment(
             outcome=Outcome.FAILED, said=_why_not(ended)
         )
         with printed.open(encoding="utf-8", errors="replace") as file:
-            return verdict, file.read(PRINTED_LENGTH_MAX)
+            return assessment, file.read(PRINTED_LENGTH_MAX)
 
 
 def _run(name: str, folder: Path, printed: Path) -> int | None:
@@ -81,12 +81,12 @@ def _read_verdict(path: Path) -> Assessment | None:
     try:
         with path.open(encoding="utf-8") as file:
             told = json.loads(file.read(RESULT_LENGTH_MAX))
-        verdict = Assessment(**{**told, "outcome": Outcome(told["outcome"])})
+        assessment = Assessment(**{**told, "outcome": Outcome(told["outcome"])})
     except (OSError, ValueError, TypeError, LookupError):
         return None
     kinds = {field.name: int if field.type is int else str for field in fields(Assessment)}
-    are_right = all(isinstance(getattr(verdict, name), kind) for name, kind in kinds.items())
-    return verdict if are_right else None
+    are_right = all(isinstance(getattr(assessment, name), kind) for name, kind in kinds.items())
+    return assessment if are_right else None
 
 
 def _why_not(ended: int | None) -> str:

@@ -1,7 +1,7 @@
 """
 The reader's solutions as strategies, by the names of their exercises.
 
-``with multipaxos.instruments.practice.yours:promise`` in a script of the lab weaves the file
+``with multipaxos.instruments.practice.yours:promise`` in a script of the lab mixes in the file
 ``promise.py`` of the current folder into each server, in the place of the right code.
 """
 

@@ -81,7 +81,7 @@ class Gate:
     Passes a server's events through, or queues them while the server is paused.
 
     A resumed process reads its sockets before it checks its timers, so external events go first.
-    Each kind keeps its order. State: whether the gate is *closed*, and the queued events.
+    Each kind keeps its order. State: *closed* is true during a pause; and the queued events.
     """
 
     def __init__(self, perform: Callable[[Action], None] = lambda action: action()) -> None:

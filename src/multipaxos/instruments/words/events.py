@@ -120,7 +120,7 @@ _DISK = {
 
 
 def _disk(fields: Fields) -> str:
-    return _DISK.get(fields["fault"], f"has trouble with its disk: {name(fields['fault'])}")
+    return _DISK.get(fields["fault"], f"has a disk fault: {name(fields['fault'])}")
 
 
 # -- messages --------------------------------------------------------------------------------------

@@ -136,7 +136,7 @@ class ChainReplay:
     """
 
     def __init__(self, model: ChainModel, about: Mapping[str, object]) -> None:
-        """Begin with the header, which says what the run is *about*, and the servers' start."""
+        """Begin with the header, in which *about* describes the run, and the servers' start."""
         self.model = model
         self.events: list[TraceEvent] = []
         self.step = 0

@@ -43,7 +43,7 @@ class RoleChecker:
     """Applies the rules *checked*, causes before their consequences."""
 
     def __init__(self, uids: tuple[PeerID, ...], quorums: Quorums, checked: frozenset[str]) -> None:
-        """Judge servers *uids* that count with *quorums*."""
+        """Check the servers *uids*, which use *quorums*."""
         self.uids = uids
         self.quorums = quorums
         self.checked = checked

@@ -45,7 +45,7 @@ class RoleReplay:
     """
 
     def __init__(self, model: RolesModel, about: Mapping[str, object]) -> None:
-        """Begin with the header, which says what the run is *about*."""
+        """Begin with the header, in which *about* describes the run."""
         self.quorums = model.quorums
         self.servers = {uid: model.new_server(uid, learners_apart=False) for uid in model.uids}
         self.local: dict[PeerID, Local] = {}

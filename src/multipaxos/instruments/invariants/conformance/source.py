@@ -18,7 +18,7 @@ LOOKS_MAX = 10_000
 
 
 class BadTracesError(MultipaxosError):
-    """The traces cannot be judged; the message says in a sentence why."""
+    """The traces cannot be checked; the message says why."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,7 @@ def read_source(path: Path, lines: Iterable[str]) -> Source:
 
 
 def checked(sources: Sequence[Source]) -> Sequence[Source]:
-    """Return *sources* if they can be judged together. Raises BadTracesError."""
+    """Return *sources* if they can be checked together. Raises BadTracesError."""
     for source in sources:
         if source.engine not in ENGINES:
             raise BadTracesError(

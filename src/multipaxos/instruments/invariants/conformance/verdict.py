@@ -1,4 +1,4 @@
-"""The judgement on the traces of a cluster: what was checked, what could not be, what is wrong."""
+"""The verdict on the traces of a cluster: what was checked, what could not be, what is wrong."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -97,7 +97,7 @@ def judge(
     on_progress: Callable[[int], None] = lambda _events: None,
 ) -> Verdict:
     """
-    Judge the traces at *paths*: all of one cluster, one file for each server, or one for all.
+    Check the traces at *paths*: all of one cluster, one file for each server, or one for all.
 
     The traces name their state machine; pass *machine* if it is not built in. Raises BadTracesError
     if they cannot be checked, or if their servers lack a strategy in *extra* or have one in
@@ -114,12 +114,12 @@ def check_sources(
     machine: StateMachine | None = None,
     on_progress: Callable[[int], None] = lambda _events: None,
 ) -> Verdict:
-    """Judge traces that were read and :func:`checked` already, as :func:`judge` does."""
+    """Do what :func:`judge` does, for traces that were read and validated already."""
     return _Checker(sources, machine_of(sources, machine)).run(on_progress)
 
 
 class _Checker:
-    """One judgement; all state is the *verdict* and what feeds it."""
+    """One check of the traces; all state is the *verdict* and what feeds it."""
 
     def __init__(self, sources: Sequence[Source], machine: StateMachine) -> None:
         self.sources = sources
@@ -196,7 +196,7 @@ class _Checker:
     def _links(self) -> dict[int, Link]:
         return {number: link.value for number, link in self.feed.invariants.chosen.items()}
 
-    # -- what limits the judgement -----------------------------------------------------------------
+    # -- the limits of the check -- ----------------------------------------------------------------
 
     def _limit(self) -> None:
         verdict, gaps = self.verdict, self.gaps

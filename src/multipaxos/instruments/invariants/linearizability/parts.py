@@ -1,5 +1,5 @@
 """
-The parts of a history that can be judged one by one: those that share no key.
+The parts of a history that can be checked one by one: those that share no key.
 
 A history is linearizable exactly if its part for each object is (Herlihy and Wing, Linearizability,
 1990). Keys are objects of their own as long as no command is about two of them.

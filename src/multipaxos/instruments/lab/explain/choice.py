@@ -140,7 +140,7 @@ def _own_value(past: ClusterState, ballot: Ballot) -> str:
     held = requests_in(ballot.value)
     for request, fields in past.server(ballot.proposer).requests.items():
         if request not in held:
-            return f", not for its own wish, {call(fields)}, which goes into a later link"
+            return f", not for its own request, {call(fields)}, which goes into a later link"
     return ""
 
 

@@ -136,7 +136,7 @@ class LiveCluster:
             # Writing to a paused server could fill its pipe and block us.
             if self._processes.state(uid) == "up":
                 self._tell(uid)
-        return "The network is whole." if faults == NetworkFaults() else "The network is troubled."
+        return "The network is whole." if faults == NetworkFaults() else "The network is faulty."
 
     def _tell(self, uid: str) -> None:
         self._processes.tell(uid, json.dumps(self.faults.plain()))

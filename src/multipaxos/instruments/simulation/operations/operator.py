@@ -29,7 +29,7 @@ class Operator:
     Adds, replaces and removes members at random, and sets a rule, until told to stop.
 
     It reads the members from a server that may be behind; the chain refuses the change if they have
-    changed since. State: how many changes it *asked* for.
+    changed since. State: *asked* counts the changes that it requested.
     """
 
     def __init__(self, cluster: SimulatedCluster, *, seed: int) -> None:

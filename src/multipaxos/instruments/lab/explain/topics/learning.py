@@ -163,7 +163,7 @@ RULES = (
 
 
 def why_chosen(now: EventContext) -> Why:
-    """Explain the instant of choice; a second one that differs is a disaster."""
+    """Explain the instant of choice; a second one that differs is a violation."""
     link, proposal_id = now.fields["instance"], now.fields["proposal_id"]
     acceptors, n = now.fields["acceptors"], number(proposal_id)
     said = (

@@ -200,7 +200,7 @@ def why_forwarded(now: EventContext) -> Why:
     )
 
 
-def why_hourglass_set(now: EventContext) -> Why:
+def why_lease_timer_set(now: EventContext) -> Why:
     """Explain the lease timer that starts with a bid."""
     lease = now.server.lease
     if lease is not None and lease["lease"] == now.fields["timer"]:
@@ -218,7 +218,7 @@ def why_hourglass_set(now: EventContext) -> Why:
     )
 
 
-def why_hourglass_fired(now: EventContext) -> Why:
+def why_lease_timer_fired(now: EventContext) -> Why:
     """Explain the expiry of a lease timer."""
     if now.server.lease is not None and now.server.lease["lease"] == now.fields["timer"]:
         return "lease-ended", (

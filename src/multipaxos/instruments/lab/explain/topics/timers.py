@@ -7,8 +7,8 @@ from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.topics.leases import (
     why_election_fired,
     why_foreign_lease_fired,
-    why_hourglass_fired,
-    why_hourglass_set,
+    why_lease_timer_fired,
+    why_lease_timer_set,
 )
 from multipaxos.instruments.lab.explain.topics.rounds import why_backoff_set
 from multipaxos.instruments.words.values import duration, name, number
@@ -27,7 +27,7 @@ _PURPOSES: Mapping[str, tuple[str, str]] = {
     "own vote": ("early-send", "to vote itself, if the others' votes have not sufficed by then"),
     "rejoin": ("waiting", "to ask the others again where they are"),
     "vouch": ("refuse-unsure", "to ask the others again whether it has forgotten a vote"),
-    "doubt": ("refuse-other-chain", "to judge what the others say of their chain"),
+    "doubt": ("refuse-other-chain", "to weigh what the others say of their chain"),
     "upgrade": ("waiting", "to ask again whether all servers are of this version"),
     "expiry": ("chains-time", "to remove the next key that expires"),
     "compare": ("differs", "to send the others a digest of its state"),
@@ -68,7 +68,7 @@ def why_timer_set(now: EventContext) -> Why:
     if timer == "backoff":
         return why_backoff_set(now)
     if "hourglass" in timer:
-        return why_hourglass_set(now)
+        return why_lease_timer_set(now)
     purpose = _PURPOSES.get(timer)
     if purpose is None:
         return _why_of_a_strategy(timer)
@@ -122,6 +122,6 @@ _SPECIAL: Mapping[str, Callable[[EventContext], Why]] = {
     "foreign lease": why_foreign_lease_fired,
     "election": why_election_fired,
     "renewal": why_election_fired,
-    "left hourglass": why_hourglass_fired,
-    "right hourglass": why_hourglass_fired,
+    "left hourglass": why_lease_timer_fired,
+    "right hourglass": why_lease_timer_fired,
 }
