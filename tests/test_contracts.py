@@ -17,7 +17,7 @@ from importlinter.contracts.layers import LayersContract
 PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
 SETTINGS = tomllib.loads(PYPROJECT.read_text(encoding="utf-8"))["tool"]["importlinter"]
 CONTRACTS = {contract["id"]: contract for contract in SETTINGS["contracts"]}
-CLASSES = {
+CLASSES: dict[str, Any] = {
     "acyclic_siblings": AcyclicSiblingsContract,
     "forbidden": ForbiddenContract,
     "independence": IndependenceContract,
@@ -61,7 +61,7 @@ def is_kept(name: str, graph: grimp.ImportGraph) -> bool:
     contract = CLASSES[options["type"]](
         name, SETTINGS | {"include_external_packages": "True"}, options
     )
-    return contract.check(copy.deepcopy(graph), verbose=False).kept
+    return bool(contract.check(copy.deepcopy(graph), verbose=False).kept)
 
 
 @pytest.mark.parametrize("name, importer, imported", BREACHES)

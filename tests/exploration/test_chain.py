@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import date
+from typing import Any
 
 import pytest
 from typing_extensions import override
@@ -34,7 +35,7 @@ from multipaxos.instruments.exploration.roles.bounds import BoundsError
 Bounds = Mapping[str, int]
 
 
-def chain(*without: str, **bounds: int) -> ChainModel:
+def chain(*without: str, **bounds: Any) -> ChainModel:
     """Return the model of the right servers, some strategies left out."""
     master = bool(bounds.pop("master", 1))
     names = strategy_names(master=master, without=(*NEEDLESS_IN_EXPLORATION, *without))
@@ -211,7 +212,7 @@ def test_flexible_quorums_are_checked_with_their_own_sizes(
 
 def part(title: str, mixin: type[BaseReplicatedValue] = BaseReplicatedValue) -> ChainModel:
     """Return a part of what is explored by default, with *mixin* around the right servers."""
-    bounds = dict(PARTS[title])
+    bounds: dict[str, Any] = dict(PARTS[title])
     master = bool(bounds.pop("master", 0))
     woven = compose(strategy_names(master=master, without=NEEDLESS_IN_EXPLORATION))
     layers = (woven,) if mixin is BaseReplicatedValue else (mixin, woven)

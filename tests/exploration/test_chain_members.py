@@ -1,5 +1,7 @@
 """Members that come and go in the explored chain: every order of events within small bounds."""
 
+from typing import Any
+
 import pytest
 from tests.exploration.disasters import case_of, disaster_of
 
@@ -42,7 +44,7 @@ def test_changes_of_the_members_are_safe(
     assert (found.states, found.transitions, found.depth) == (states, transitions, depth)
 
 
-def master_is_removed(**bounds: int) -> ChainModel:
+def master_is_removed(**bounds: Any) -> ChainModel:
     """Return a model in which link 1 has elected a master, and an operator removes it."""
     quick = ("batching", "brevity", "group-commit")
     strategies = strategy_names(master=True, without=(*NEEDLESS_IN_EXPLORATION, *quick))

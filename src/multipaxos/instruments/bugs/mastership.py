@@ -4,8 +4,8 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.events import Reason, Refusal
+from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.replicated_value import (
-    LOWEST_ORDINARY_NUMBER,
     MASTERS_NUMBER,
     BaseReplicatedValue,
 )

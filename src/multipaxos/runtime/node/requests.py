@@ -151,9 +151,9 @@ class Requests:
             commands = source.pop(replica.queue_max - taken)
             # When memory is short, a deletion must not be refused with another client's write.
             groups = [commands] if room > 0 else [dict([item]) for item in commands.items()]
-            for request in chain.from_iterable(map(source.join, groups)):
-                self._trace_call(*request[:2])
-                gathered.append(request)
+            for coalesced in chain.from_iterable(map(source.join, groups)):
+                self._trace_call(*coalesced[:2])
+                gathered.append(coalesced)
             if source.waits:
                 self._plan(ROOM_SECONDS)
         if self.is_held is not None:
