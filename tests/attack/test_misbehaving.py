@@ -48,6 +48,7 @@ def test_a_bad_message_is_explained(
     """The milestones have no services, or a student could leave the work to them."""
     monkeypatch.setattr(scheduler, "IN_FLIGHT_MAX", 50)
     monkeypatch.setattr(scheduler, "STEPS_MAX", 100)
+    monkeypatch.setattr("multipaxos.instruments.attack.run.FAULTY_STEPS_MAX", 50)
     command = server(tmp_path, f"    def on_propose(self, client, body): {deed}")
 
     violation = attacked(command, 1).last.violation
