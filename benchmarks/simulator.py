@@ -7,9 +7,14 @@ is checked, as always; and each run is repeated with the trace on, to see what t
 """
 
 import argparse
+import os
+import resource
+import subprocess
 import sys
+import tempfile
 import time
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from rich.console import Console
 from rich.table import Table
@@ -22,6 +27,10 @@ BUSY = RunPlan(seed=1, faults="calm", founded=True, rate=1000.0, clients=8, seco
 
 TARGETS = {"one request a second": 1_000, "saturated": 40_000}
 """Simulated seconds, and delivered messages, per real second."""
+
+ROOT = Path(__file__).parents[1]
+COMPARED = ("simulate", "--seed", "1", "--seconds", "2000", "--faults", "calm")
+"""The command that ``--against`` times."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,20 +76,57 @@ def rows(*, repeat: int, share: float) -> list[tuple[str, ...]]:
     return found
 
 
+def processor_seconds(source: Path) -> float:
+    """Return the processor time of the COMPARED command, with the packages in *source*."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    subprocess.run(  # noqa: S603 - this same program
+        [sys.executable, "-m", "multipaxos", *COMPARED],
+        env={**os.environ, "PYTHONPATH": str(source)},
+        stdout=subprocess.DEVNULL,
+        check=True,
+    )
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def compare(commit: str, *, repeat: int) -> str:
+    """Time this checkout and *commit* in turns, and return the ratio of their best times."""
+    archive = subprocess.run(  # noqa: S603 - the user's own git
+        ["git", "archive", commit, "src"],  # noqa: S607
+        cwd=ROOT,
+        stdout=subprocess.PIPE,
+        check=True,
+    )
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.run(["tar", "x"], cwd=directory, input=archive.stdout, check=True)  # noqa: S607
+        sources = (ROOT / "src", Path(directory, "src"))
+        # One more turn, because the first one compiles the sources.
+        turns = [[processor_seconds(source) for source in sources] for _ in range(repeat + 1)]
+    here, there = map(min, zip(*turns, strict=True))
+    return f"{here:.2f} s here, {there:.2f} s at {commit}: {here / there:.2f} times as long"
+
+
 def main() -> None:
     """Measure, and print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--repeat", type=int, default=3, help="take the best of so many runs")
     parser.add_argument("--share", type=float, default=1.0, help="of the usual length")
+    parser.add_argument("--against", metavar="COMMIT", help="only compare with that commit")
     options = parser.parse_args()
     if options.repeat < 1 or not 0 < options.share <= 1:
         parser.error("--repeat must be 1 or more, --share above 0 and at most 1")
+    console = Console(file=sys.stdout)
+    if options.against is not None:
+        try:
+            console.print(compare(options.against, repeat=options.repeat))
+        except subprocess.CalledProcessError:
+            parser.error(f"cannot run the simulator of {options.against}")
+        return
     table = Table(title="three servers, calm, per real second on one core", box=None)
     for name in ("load", "servers", "simulated s", "messages", "requests", "trace costs x"):
         table.add_column(name, justify="left" if name in {"load", "servers"} else "right")
     for row in rows(repeat=options.repeat, share=options.share):
         table.add_row(*row)
-    console = Console(file=sys.stdout)
     console.print(table)
     console.print(
         f"wanted: {TARGETS['one request a second']:,} simulated s at one request a second, "

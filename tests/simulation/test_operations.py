@@ -72,7 +72,7 @@ def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) ->
         ),
         (
             "intact server gives up its vote",
-            Scripted(seed=0, kinds=(StepKind.LOAD, StepKind.MAJORITY)),
+            Scripted(seed=0, kinds=(StepKind.LOAD,)),
             "I12 .* gives up its vote",
         ),
         (

@@ -71,7 +71,7 @@ OPERATIONS = 0.1
 DECIDED_BY_OPERATIONS = ("focus", "seconds", "spares", "storage")
 """A campaign adds no such operator if the user has set one of these."""
 OPERATIONS_SECONDS = 40.0
-FOUNDERS = (1, 1, 2, 3, 3)
+FOUNDERS = (1, 1, 1, 2, 3, 3)
 """The size of an operator's cluster at first. Few founders soon become a minority."""
 MACHINES_OF_OPERATOR = 5
 

@@ -8,7 +8,7 @@ stop, and must leave a cluster in which any majority can decide.
 
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 from random import Random
 from typing import TypeAlias
@@ -37,9 +37,9 @@ STOP_SECONDS_MAX = 1.0
 """The grace period of a server that is told to stop."""
 TRUCE_SECONDS_MAX = 60.0
 """Much longer than a majority needs to decide without faults."""
-SETTLE_SECONDS = 3.0
+SETTLE_SECONDS = 2.0
 """Longer than servers take to find each other, or to found a chain."""
-PAUSES = (0.0, 0.0, 0.05, 0.7, 3.0)
+PAUSES = (0.0, 0.0, 0.0, 0.05, 0.05, 0.7, 2.0)
 """The seconds between two stops or starts."""
 LARGE_BYTES_MAX = 4000
 HAND_OVERS_MAX = 6
@@ -116,8 +116,10 @@ class Runbook:
 
     def _grow(self) -> Procedure:
         size = max(SMALL, len(self._charter.voters) + 1)
-        for uid in self._outsiders()[: size - len(self._charter.voters)]:
-            yield from self._add(uid)
+        # Under faults, growing can take all of a run, and no other step would follow.
+        with nullcontext() if self.taken else self._quiet_period():
+            for uid in self._outsiders()[: size - len(self._charter.voters)]:
+                yield from self._add(uid)
 
     def _remove(self) -> Procedure:
         for uid in self._dispensable()[:1]:
@@ -209,13 +211,12 @@ class Runbook:
             yield rng.choice(PAUSES) + LOOK_SECONDS * rng.random()
 
     def _load(self) -> Procedure:
-        """Let a server miss more links than any server leaves unsaved."""
+        """Let a server miss more links than any server leaves unsaved; then try a majority."""
         yield from self._stop()
         with self._quiet_period():
             for _ in range(UNSAVED_LINKS + 8):
                 yield from self._write()
-        if self._rng.random() < 1 / 2:
-            yield from self._majority()
+        yield from self._majority()
 
     def _large_values(self) -> Procedure:
         """Write and read values of about the size that a link can hold, if that is small."""
@@ -280,7 +281,11 @@ class Runbook:
         with self._quiet_period():
             yield from self._until(lambda: not any(server.stalled for server in cluster.live()))
             yield SETTLE_SECONDS
-            for uid in self._spared()[:1]:
+            spared = self._spared()
+            if self._rng.random() < 2 / 3:
+                # The shorter its list of servers, the more easily it founds another chain.
+                spared.sort(key=lambda uid: len(cluster.listed_by(uid)))
+            for uid in spared[:1]:
                 yield from self._shut_down([uid])
                 cluster.wipe(uid)
                 chains = len(cluster.chains.known)

@@ -38,7 +38,9 @@ class StepKind(StrEnum):
 
 WEIGHTS = dict.fromkeys(StepKind, 1) | {
     StepKind.GROW: 3,
+    StepKind.MOVE: 2,
     StepKind.STOP: 2,
+    StepKind.LOAD: 2,
     StepKind.WIPE: 2,
     StepKind.MAJORITY: 2,
     StepKind.HAND_OVER: 2,
