@@ -60,7 +60,7 @@ def answer(server: Server, first: Envelope) -> Envelope:
 # ------------------------------------------------------------------ the chain and the configuration
 
 
-def test_expected_member_is_only_at_the_chains_address() -> None:
+def test_an_expected_member_is_reached_only_at_its_address_in_the_chain() -> None:
     """The removed server of that name may still run at the configured one."""
     server = member()
     server.arrive(sync())
@@ -127,7 +127,9 @@ def test_empty_server_at_the_old_address_does_not_take_the_members_place() -> No
     ],
     ids=["added while away", "moved while away", "disk lost", "disk lost, moved", "founded anew"],
 )
-def test_stranger_is_heard_once_it_has_answered(position: tuple[str, int], first: Envelope) -> None:
+def test_an_unknown_sender_is_accepted_after_it_answers_a_probe(
+    position: tuple[str, int], first: Envelope
+) -> None:
     """One stray datagram changes nothing."""
     server = member(position)
 
@@ -145,7 +147,7 @@ def test_stranger_is_heard_once_it_has_answered(position: tuple[str, int], first
     [sync(), sync(chain_id="chain-2", instance=9), sync(sender="D", chain_id="")],
     ids=["not ahead", "known name on another chain", "no chain"],
 )
-def test_stranger_that_cannot_know_better_is_not_asked(first: Envelope) -> None:
+def test_an_unknown_sender_without_newer_links_is_not_probed(first: Envelope) -> None:
     """It has to be added first."""
     server = member()
 
@@ -177,7 +179,7 @@ def test_stranger_on_a_stream_is_answered_at_the_port_that_it_names() -> None:
     assert [attempt.where for attempt in server.reactor.attempts] == [ELSEWHERE]
 
 
-def test_only_so_many_strangers_are_remembered() -> None:
+def test_the_number_of_unknown_senders_is_bounded() -> None:
     """Stray traffic cannot fill the memory."""
     server = member()
 

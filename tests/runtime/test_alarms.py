@@ -31,7 +31,7 @@ def founded(directory: Path) -> Watched:
 
 
 def test_a_healthy_server_has_no_alarm(tmp_path: Path) -> None:
-    """Nor has one that is still on its way to serving: its phase says that."""
+    """Nor does a server that is still starting: its phase reports that."""
     assert alarms(founded(tmp_path)) == {}
     assert alarms(Watched(3, directory=tmp_path)) == {}
 
@@ -53,8 +53,8 @@ def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_pat
     assert alarms(server)["MultipaxosMemoryNearlyFull"] == said
 
 
-def test_a_server_that_is_behind_says_for_how_long(tmp_path: Path) -> None:
-    """A moment is none."""
+def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
+    """A short lag raises none."""
     server = founded(tmp_path)
     ahead = Envelope(
         cluster="main",
@@ -79,8 +79,8 @@ def test_a_server_that_is_behind_says_for_how_long(tmp_path: Path) -> None:
     }
 
 
-def test_a_slow_disk_is_told_but_not_one_long_save(tmp_path: Path) -> None:
-    """A checkpoint may take a moment."""
+def test_repeated_slow_saves_raise_an_alarm(tmp_path: Path) -> None:
+    """One slow save does not, because a checkpoint may take a moment."""
     server = founded(tmp_path)
     said = []
     for number in range(1, 4):
@@ -93,8 +93,8 @@ def test_a_slow_disk_is_told_but_not_one_long_save(tmp_path: Path) -> None:
     assert said[2]["MultipaxosSlowSaves"].startswith("saves slowly: 3 of its last ")
 
 
-def test_another_state_is_told(tmp_path: Path) -> None:
-    """Until the other server's is the same again."""
+def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
+    """It clears when the digests match again."""
     server = Watched(2, directory=tmp_path)
     other = Watched(2, directory=tmp_path)
     server.replica.digests.append(1)  # type: ignore[attr-defined]
@@ -114,8 +114,8 @@ def test_another_state_is_told(tmp_path: Path) -> None:
     assert hear(1) == {}
 
 
-def test_a_clock_that_runs_too_fast_is_told(tmp_path: Path) -> None:
-    """One that is within the setting is not, nor is the other's mistake held against it twice."""
+def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
+    """Drift within the allowance for both clocks does not."""
     server = founded(tmp_path)
     server.hear_clock("B", rate=1.015)
     assert alarms(server) == {}
@@ -129,8 +129,8 @@ def test_a_clock_that_runs_too_fast_is_told(tmp_path: Path) -> None:
     }
 
 
-def test_a_changed_file_that_cannot_be_used_is_told(tmp_path: Path) -> None:
-    """The server goes on, and would not start again."""
+def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
+    """The server keeps running, but would fail to restart."""
     server = founded(tmp_path)
     server.troubles = ("cluster_key_file: line 2 of keys is no key",)
 
@@ -150,18 +150,18 @@ def test_a_changed_file_that_cannot_be_used_is_told(tmp_path: Path) -> None:
         (-1, "shows clients a certificate that has ended"),
     ],
 )
-def test_a_certificate_that_ends_soon_is_told(
+def test_an_expiring_certificate_raises_an_alarm(
     tmp_path: Path, days: float, said: str | None
 ) -> None:
-    """Early enough for whoever makes them to be asked."""
+    """Early enough to get a new one."""
     server = founded(tmp_path)
     server.certificate = SimpleNamespace(ends=datetime.now(UTC) + timedelta(days=days))
 
     assert alarms(server).get("MultipaxosCertificateEnds") == said
 
 
-def test_messages_that_a_configuration_is_to_blame_for_are_told(tmp_path: Path) -> None:
-    """A server that is down is none, nor is a stranger who knocks once."""
+def test_many_messages_refused_through_misconfiguration_raise_an_alarm(tmp_path: Path) -> None:
+    """An unreachable peer or a few stray messages do not."""
     server = founded(tmp_path)
     server.messenger.refused[Refusal.UNREACHABLE] += 500
     server.messenger.refused[Refusal.OTHER_CLUSTER] += 3
@@ -184,7 +184,7 @@ def test_messages_that_a_configuration_is_to_blame_for_are_told(tmp_path: Path) 
         (4e7, 1e9, 1e6, True),
     ],
 )
-def test_a_disk_is_nearly_full_by_its_size_and_by_the_state(
+def test_the_full_disk_threshold_depends_on_disk_size_and_state_size(
     free: float, size: float, state: float, *, is_full: bool
 ) -> None:
     """A large one that is almost full has room for years; a small one is small on purpose."""
@@ -193,8 +193,8 @@ def test_a_disk_is_nearly_full_by_its_size_and_by_the_state(
     assert is_nearly_full(room) is is_full
 
 
-def test_a_disk_without_room_is_told(tmp_path: Path) -> None:
-    """With how much is left, and how much the state takes."""
+def test_a_nearly_full_disk_raises_an_alarm(tmp_path: Path) -> None:
+    """It gives the free space and the size of the state."""
     server = founded(tmp_path)
     with server.options.state_path.open("wb") as file:
         file.truncate(2**43)  # The file is all hole.

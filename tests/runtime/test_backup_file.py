@@ -53,13 +53,13 @@ def state_in(text: bytes) -> State:
 
 @settings(max_examples=40)
 @given(STATES)
-def test_any_state_is_read_as_it_was(state: State) -> None:
+def test_any_state_survives_the_round_trip(state: State) -> None:
     """Whatever a state machine may keep, with keys or without, is the same afterwards."""
     assert is_same(state_in(backup_of(state)), state)
 
 
-def test_first_line_says_what_it_is() -> None:
-    """Where it comes from, as of which link, and the rules by their names."""
+def test_the_header_describes_the_backup() -> None:
+    """It gives the cluster, the chain, the link and the rules."""
     header = BackupReader(io.BytesIO(backup_of(SMALL))).header
 
     assert (header.cluster, header.chain, header.link) == ("test", "chain-1", 6)
@@ -68,7 +68,7 @@ def test_first_line_says_what_it_is() -> None:
 
 
 def test_a_file_cut_anywhere_is_refused() -> None:
-    """Were it only the last line's end that is missing."""
+    """Even if only the final newline is missing."""
     text = backup_of(SMALL)
 
     for length in range(len(text)):
@@ -87,15 +87,15 @@ def test_a_file_with_any_byte_changed_is_refused() -> None:
                     state_in(text[:place] + bytes([other]) + text[place + 1 :])
 
 
-def test_a_newer_format_is_refused_in_words() -> None:
-    """Nobody guesses what it means."""
+def test_a_newer_format_is_refused() -> None:
+    """The error names both formats."""
     newer = backup_of(SMALL).replace(b'"multipaxos_backup":1', b'"multipaxos_backup":2')
 
     with pytest.raises(BackupError, match=r"format 2, from a newer version .* reads format 1"):
         state_in(newer)
 
 
-def test_a_compressed_file_is_read_and_one_cut_short_refused(tmp_path: Path) -> None:
+def test_a_compressed_backup_is_read_unless_it_is_truncated(tmp_path: Path) -> None:
     """Many pipe a backup through gzip."""
     path, text = tmp_path / "b.gz", gzip.compress(backup_of(SMALL))
     path.write_bytes(text)
@@ -110,7 +110,7 @@ def test_a_compressed_file_is_read_and_one_cut_short_refused(tmp_path: Path) -> 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
 @pytest.mark.parametrize("block_bytes", [601, 2**20])
-def test_a_backup_is_read_as_windows_or_an_editor_saved_it(
+def test_a_backup_is_read_with_any_line_ending_and_encoding(
     encoding: str, end: str, block_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Line endings within values stay as they are."""
@@ -154,8 +154,8 @@ def test_an_endless_backup_is_refused_before_it_fills_the_memory(
         beginning_of(BackupReader(file), Dictionary(), now_microseconds=0)
 
 
-def test_python_alone_can_read_it() -> None:
-    """Each line is JSON; an entry that ends has its end beside it."""
+def test_a_backup_can_be_parsed_with_the_json_module_alone() -> None:
+    """Each line is JSON; an expiring entry includes its expiry time."""
     header, *entries, _ = map(json.loads, backup_of(SMALL).splitlines())
 
     seconds_left = {
@@ -167,8 +167,8 @@ def test_python_alone_can_read_it() -> None:
 # ------------------------------------------------------------------------------------ a new chain
 
 
-def test_a_new_chain_begins_with_the_state_and_above_its_links(tmp_path: Path) -> None:
-    """Its time goes on; no link number comes again, and no old request is taken for a new one."""
+def test_a_restored_chain_has_the_state_and_higher_link_numbers(tmp_path: Path) -> None:
+    """Its time continues, and no link number or old request is reused."""
     path = tmp_path / "A.backup"
     path.write_bytes(backup_of(SMALL))
 
@@ -209,7 +209,7 @@ def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:
         (FirstDictionary(), "it holds version 2 of a dictionary, and this program has only"),
     ],
 )
-def test_what_the_servers_do_not_run_is_refused(
+def test_a_backup_for_an_incompatible_state_machine_is_refused(
     tmp_path: Path, machine: StateMachine, words: str
 ) -> None:
     """The server does not start, and says what is wrong."""

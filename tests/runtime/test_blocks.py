@@ -74,7 +74,7 @@ def test_a_checkpoint_saves_what_changed(tmp_path: Path) -> None:
     assert reloaded(tmp_path) == state
 
 
-def test_keys_that_are_gone_stay_gone(tmp_path: Path) -> None:
+def test_deleted_keys_stay_deleted_after_a_reload(tmp_path: Path) -> None:
     """An older block still has them."""
     links = [
         *sets(*[(f"k{n}", "v" * 100) for n in range(20)]),
@@ -111,10 +111,10 @@ def test_the_log_grows_with_the_data_and_not_with_time(
     assert reloaded(tmp_path) == state
 
 
-def test_the_garbage_goes_after_a_restart_too(
+def test_garbage_is_collected_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A server that never runs for long has as much of it."""
+    """Frequent restarts do not let it accumulate."""
     monkeypatch.setattr(f"{STORAGES}.blocks.GARBAGE_BYTES_MIN", 1000)
     state = many(20)
     for life in range(60):
@@ -129,8 +129,10 @@ def test_the_garbage_goes_after_a_restart_too(
     assert reloaded(tmp_path) == state
 
 
-def test_new_entries_are_no_garbage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A log that grows with the data is not written again for that."""
+def test_new_entries_do_not_count_as_garbage(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A log that grows with the data is not rewritten."""
     monkeypatch.setattr(f"{STORAGES}.blocks.GARBAGE_BYTES_MIN", 1000)
 
     saved(tmp_path, list(sets(*[(f"key-{n}", "v" * 100) for n in range(200)])))
@@ -139,8 +141,8 @@ def test_new_entries_are_no_garbage(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert rows(tmp_path, "SELECT blocks_from FROM snapshot") == [0]
 
 
-def test_what_changed_before_a_restart_is_saved_after_it(tmp_path: Path) -> None:
-    """The checkpoint comes in another life than the links that it is for."""
+def test_a_checkpoint_includes_changes_from_before_a_restart(tmp_path: Path) -> None:
+    """The links were saved by an earlier process."""
     state = many(1000)
     with closing(storage(tmp_path)) as disk:
         disk.save(Save(state=state))
@@ -155,8 +157,8 @@ def test_what_changed_before_a_restart_is_saved_after_it(tmp_path: Path) -> None
     assert reloaded(tmp_path) == state
 
 
-def test_a_catch_up_saves_what_differs(tmp_path: Path) -> None:
-    """No link says what that is; so all entries are compared."""
+def test_a_catch_up_saves_only_the_entries_that_differ(tmp_path: Path) -> None:
+    """There are no links to name them, so all entries are compared."""
     state = many(1000)
     values = state.snapshot.value.set("key-3", "other").delete("key-4").set("new", "value")
     far = replace(state, instance=10**9, snapshot=replace(state.snapshot, value=values))
@@ -189,8 +191,8 @@ def test_a_catch_up_saves_what_differs(tmp_path: Path) -> None:
         "DROP TABLE blocks",
     ],
 )
-def test_a_log_that_is_not_what_was_saved_is_damage(tmp_path: Path, statement: str) -> None:
-    """A changed block, a lost one, one in the place of another."""
+def test_altered_blocks_are_reported_as_damage(tmp_path: Path, statement: str) -> None:
+    """A block may be changed, lost or swapped."""
     with closing(storage(tmp_path)) as disk:
         disk.save(Save(state=many(3000)))
     assert len(rows(tmp_path, "SELECT number FROM blocks")) > 2
@@ -214,7 +216,7 @@ def test_a_block_with_the_right_checksum_is_still_checked(tmp_path: Path, text: 
         reloaded(tmp_path)
 
 
-def test_entries_that_cannot_be_written_are_not_saved(tmp_path: Path) -> None:
+def test_an_entry_that_cannot_be_encoded_fails_the_save(tmp_path: Path) -> None:
     """A state that could not be read again is an error now, not at the next start."""
     state = many(1)
     values = state.snapshot.value.set("k", "\ud800")
@@ -226,8 +228,8 @@ def test_entries_that_cannot_be_written_are_not_saved(tmp_path: Path) -> None:
     assert reloaded(tmp_path) == state
 
 
-def test_the_programs_own_way_with_garbage_is_left_alone(tmp_path: Path) -> None:
-    """A program that has turned Python's collector off has it off when its server has started."""
+def test_loading_preserves_the_garbage_collector_setting(tmp_path: Path) -> None:
+    """If the program has disabled Python's collector, it stays disabled."""
     with closing(storage(tmp_path)) as disk:
         disk.save(Save(state=many(1)))
     was_enabled = gc.isenabled()
@@ -240,10 +242,10 @@ def test_the_programs_own_way_with_garbage_is_left_alone(tmp_path: Path) -> None
         (gc.enable if was_enabled else gc.disable)()
 
 
-def test_blocks_that_count_no_more_may_be_gone(
+def test_obsolete_blocks_are_not_needed_to_load(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They wait to be deleted, some with each checkpoint."""
+    """Each checkpoint deletes a few of them."""
     monkeypatch.setattr(f"{STORAGES}.blocks.GARBAGE_BYTES_MIN", 0)
     monkeypatch.setattr(f"{STORAGES}.blocks.BLOCK_BYTES", 100)
     monkeypatch.setattr(f"{STORAGES}.blocks.SWEPT_TOGETHER", 1)
@@ -334,7 +336,7 @@ def fill_boxes(kinds: list[str]) -> list[Link]:
     return [command("PUT", f"k{n % 3}", kind, sequence=n + 1) for n, kind in enumerate(kinds)]
 
 
-def test_values_that_are_equal_and_not_the_same_are_told_apart(tmp_path: Path) -> None:
+def test_equal_values_of_different_types_stay_distinct(tmp_path: Path) -> None:
     """1, 1.0 and True are equal in Python, and nowhere else."""
     machine = Boxes()
     for directory, kinds in enumerate([["one", "true"], ["true", "float"], ["zero", "below"]]):
@@ -354,8 +356,8 @@ def test_values_that_are_equal_and_not_the_same_are_told_apart(tmp_path: Path) -
         assert repr(found.snapshot.value["k"]) == repr(value)
 
 
-def test_any_state_can_be_kept_by_key(tmp_path: Path) -> None:
-    """Maps, tuples, nothing: what a state may be made of."""
+def test_any_value_can_be_stored_under_a_key(tmp_path: Path) -> None:
+    """Including maps, tuples and None."""
     machine = Boxes()
 
     state = saved(tmp_path, fill_boxes([*Boxes.things] * 5), machine)
@@ -364,8 +366,8 @@ def test_any_state_can_be_kept_by_key(tmp_path: Path) -> None:
     assert reloaded(tmp_path, machine=machine) == state
 
 
-def test_a_machine_that_adds_what_it_did_not_name_is_found_out(tmp_path: Path) -> None:
-    """Its keys are counted: the state on disk is the state all the same."""
+def test_keys_that_a_machine_adds_without_declaring_them_are_saved(tmp_path: Path) -> None:
+    """The storage notices because the number of keys differs."""
     machine = Boxes()
     words = [("TOUCH", "key-1"), *(("PUT", f"key-{n}", "long") for n in range(20))]
     links = [command(*each, sequence=sequence) for sequence, each in enumerate(words)]
@@ -381,8 +383,8 @@ def test_a_machine_that_adds_what_it_did_not_name_is_found_out(tmp_path: Path) -
     assert reloaded(tmp_path, machine=machine) == state
 
 
-def test_a_large_state_that_is_not_keyed_is_written_seldom(tmp_path: Path) -> None:
-    """It is written as a whole: not before the links take as much room."""
+def test_a_large_unkeyed_state_is_checkpointed_rarely(tmp_path: Path) -> None:
+    """It is written whole, so only when the links take as much space."""
     machine = Sealed()
     state = replace(many(0), snapshot=Snapshot(value=Map({"old": "v" * 9000})))
     with closing(storage(tmp_path, machine=machine)) as disk:
@@ -399,10 +401,10 @@ def test_a_large_state_that_is_not_keyed_is_written_seldom(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("order", [(Boxes, Sealed, Boxes), (Sealed, Boxes, Sealed)])
-def test_a_machine_may_become_keyed_or_cease_to_be(
+def test_a_machine_may_switch_between_keyed_and_unkeyed(
     tmp_path: Path, order: tuple[type[StateMachine], ...]
 ) -> None:
-    """Its author finds out later; the chain is the same."""
+    """The saved state loads either way."""
     state = first(Boxes())
     for life, kind in enumerate(order):
         machine = kind()

@@ -30,8 +30,8 @@ def values_after(log: ChangeLog, link: int, index: int = END_OF_LINK) -> list[ob
     return [change.value for change in log.since(log.number_after(Position(link, index)))]
 
 
-def test_changes_come_in_order_from_a_position_on() -> None:
-    """Whoever knows link 1 is told of what came after it."""
+def test_changes_after_a_position_are_returned_in_order() -> None:
+    """A reader that knows link 1 gets everything after it."""
     log = log_of((1, "a"), (3, "b"), (4, "c"))
 
     assert values_after(log, 1) == ["b", "c"]
@@ -40,8 +40,8 @@ def test_changes_come_in_order_from_a_position_on() -> None:
     assert values_after(log, 9) == []
 
 
-def test_a_link_can_be_left_in_its_midst() -> None:
-    """A position counts the changes of its link, so none of them comes twice."""
+def test_reading_can_resume_in_the_middle_of_a_link() -> None:
+    """A position counts the changes within its link, so none is repeated."""
     log = ChangeLog(1)
     log.take(Changes(link=1, changes=(("k", "a"), ("l", "b"), ("k", None))))
 
@@ -49,8 +49,8 @@ def test_a_link_can_be_left_in_its_midst() -> None:
     assert next(log.since(0)) == PlacedChange(Position(1, 0), "k", "a")
 
 
-def test_what_was_before_the_start_is_not_known() -> None:
-    """A server that was started at link 5 can tell of link 5 on, to those who know link 4."""
+def test_changes_before_the_start_are_reported_missing() -> None:
+    """A server that started at link 5 can serve readers that know link 4."""
     log = log_of((5, "e"), instance=5)
 
     assert values_after(log, 4) == ["e"]
@@ -58,8 +58,8 @@ def test_what_was_before_the_start_is_not_known() -> None:
         log.number_after(Position(4, 0))
 
 
-def test_a_catch_up_is_a_gap_for_all() -> None:
-    """Whoever was up to date, or behind, learns that changes are missing; others go on after it."""
+def test_a_catch_up_leaves_a_gap_for_all_earlier_positions() -> None:
+    """Readers before it learn that changes are missing; later ones continue."""
     log = log_of((1, "a"))
     up_to_date, behind = log.number_after(Position(1, END_OF_LINK)), 0
     log.take(Changes(link=7, changes=None))
@@ -73,8 +73,8 @@ def test_a_catch_up_is_a_gap_for_all() -> None:
         log.number_after(Position(6, END_OF_LINK))
 
 
-def test_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a link of which one change is forgotten, the rest can be told to who knows that one."""
+def test_the_oldest_changes_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The rest of a partly dropped link can still be read."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
     log = ChangeLog(1)
     log.take(Changes(link=1, changes=(("k", "a"), ("l", "b"))))
@@ -85,7 +85,7 @@ def test_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
         log.number_after(Position(0, END_OF_LINK))
 
 
-def test_many_characters_are_forgotten_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_values_are_dropped_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few large values do not fill the memory."""
     monkeypatch.setattr(change_log, "CHARACTERS_MAX", 10)
 
@@ -96,8 +96,8 @@ def test_many_characters_are_forgotten_sooner(monkeypatch: pytest.MonkeyPatch) -
         log.number_after(Position(0, END_OF_LINK))
 
 
-def test_who_waits_is_woken_until_it_waits_no_more() -> None:
-    """Each change, and each gap, wakes all who asked for it."""
+def test_a_waiter_is_woken_until_it_unregisters() -> None:
+    """Every change and every gap wakes it."""
     log, woken = log_of(), list[int]()
     log.wake("one", woken.append)
     log.take(Changes(link=1, changes=((None, "a"),)))
@@ -108,8 +108,8 @@ def test_who_waits_is_woken_until_it_waits_no_more() -> None:
     assert woken == [0, 1]
 
 
-def test_who_waits_for_a_key_sleeps_on_while_others_change() -> None:
-    """But for a gap, in which it may have changed, and for the end."""
+def test_a_waiter_on_a_key_is_not_woken_by_other_keys() -> None:
+    """A gap or the closing of the log does wake it."""
     log, woken = log_of(), list[int]()
     log.wake("one", woken.append, "k")
     log.wake("two", woken.append, "k")
@@ -170,8 +170,8 @@ def told_after(
     return [(*each.position, each.key, each.value) for each in log.since(number)]
 
 
-def test_what_a_link_changed_is_found_out_when_somebody_asks() -> None:
-    """Until then nothing is computed; then all is there, in order, each change in its place."""
+def test_changes_are_computed_only_on_demand() -> None:
+    """They then come in order, each with its position."""
     chain = Chain()
     chain.apply(("SET", "k", "a"), ("MSET", "k", "b", "l", "c"))
     chain.apply(("INCR", "n"), ("SET", "k", "b"), ("DEL", "l", "k"))
@@ -189,8 +189,8 @@ def test_what_a_link_changed_is_found_out_when_somebody_asks() -> None:
     assert chain.machine.asked == 5
 
 
-def test_who_listens_is_told_of_each_link_at_once() -> None:
-    """Of those that were put off before it listened it is told nothing: it asks for them."""
+def test_a_listener_gets_each_new_link_at_once() -> None:
+    """It must ask for the links from before it registered."""
     chain, heard = Chain(), list[Changes]()
     chain.apply(("SET", "k", "a"))
     chain.log.listen("me", heard.append)
@@ -206,8 +206,8 @@ def test_who_listens_is_told_of_each_link_at_once() -> None:
     assert [each[0] for each in told_after(chain.log, 0)] == [1, 2, 3, 3, 4]
 
 
-def test_who_waits_is_woken_when_the_change_can_be_read() -> None:
-    """What it reads then is all up to there."""
+def test_a_waiter_is_woken_only_when_the_change_is_readable() -> None:
+    """It can read everything up to that change."""
     chain, woken = Chain(), list[int]()
     chain.apply(("SET", "k", "a"))
     number = chain.log.number_after(Position(1, END_OF_LINK))
@@ -218,8 +218,8 @@ def test_who_waits_is_woken_when_the_change_can_be_read() -> None:
     assert woken == [2]
 
 
-def test_a_skip_makes_all_that_was_put_off_incomplete() -> None:
-    """It stays in its place: what came before it is gone, what comes after it is told."""
+def test_a_skip_discards_earlier_pending_links() -> None:
+    """Links after the skip are still reported."""
     chain = Chain()
     chain.apply(("SET", "k", "a"))
     chain.log.take(Changes(link=7, changes=None))
@@ -233,8 +233,8 @@ def test_a_skip_makes_all_that_was_put_off_incomplete() -> None:
         chain.log.number_after(Position(1, END_OF_LINK))
 
 
-def test_changes_and_what_was_applied_keep_their_order() -> None:
-    """Whatever the log is told comes out in that order."""
+def test_computed_and_pending_changes_stay_in_order() -> None:
+    """They come out in the order in which the log took them."""
     chain = Chain()
     chain.apply(("SET", "k", "a"))
     chain.log.take(Changes(link=2, changes=(("k", "b"),)))
@@ -248,8 +248,8 @@ def test_changes_and_what_was_applied_keep_their_order() -> None:
     "bound, most",
     [("CHANGES_MAX", 3), ("CHARACTERS_MAX", 3 * len("SETk!"))],
 )
-def test_what_is_put_off_is_bounded(bound: str, most: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The oldest links are forgotten, unasked; whoever was there learns that they are missing."""
+def test_pending_links_are_bounded(bound: str, most: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The oldest are dropped uncomputed, and their readers learn of the gap."""
     monkeypatch.setattr(change_log, bound, most)
     chain = Chain()
     early = chain.log.next_number

@@ -77,7 +77,7 @@ def test_large_values_are_not_written_a_second_time_at_once(tmp_path: Path) -> N
     assert checkpoint(tmp_path / "more") > 9
 
 
-def test_what_was_skipped_is_saved_as_a_snapshot(tmp_path: Path) -> None:
+def test_a_catch_up_is_saved_as_a_snapshot(tmp_path: Path) -> None:
     """After a catch-up there are no links that would lead to the state."""
     state = saved(tmp_path, [put("k", "v")])
     far = replace(state, instance=10**9, snapshot=replace(state.snapshot, value=MACHINE.initial()))
@@ -91,8 +91,8 @@ def test_what_was_skipped_is_saved_as_a_snapshot(tmp_path: Path) -> None:
     assert reloaded(tmp_path) == save.state
 
 
-def test_several_links_of_one_event_lead_there_together(tmp_path: Path) -> None:
-    """A server that is alone decides more than one link at once."""
+def test_several_links_of_one_event_are_saved_together(tmp_path: Path) -> None:
+    """A single server can decide several links at once."""
     save = after(first(), put("k", "v"), Nothing(), put("k", "w", sequence=2))
     with closing(storage(tmp_path)) as disk:
         disk.save(Save(state=first()))
@@ -102,8 +102,8 @@ def test_several_links_of_one_event_lead_there_together(tmp_path: Path) -> None:
     assert reloaded(tmp_path) == save.state
 
 
-def test_a_short_history_keeps_what_the_state_needs(tmp_path: Path) -> None:
-    """It shows no more than it should; and the state is all there."""
+def test_a_short_history_still_keeps_the_links_needed_to_load(tmp_path: Path) -> None:
+    """Only the configured number is shown."""
     state = saved(tmp_path, [put("k", str(n), sequence=n + 1) for n in range(90)], history_max=2)
 
     assert checkpoint(tmp_path) == 0
@@ -113,8 +113,8 @@ def test_a_short_history_keeps_what_the_state_needs(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [0, 2, 4])
-def test_a_link_that_is_gone_is_damage(tmp_path: Path, number: int) -> None:
-    """What it led to cannot be known: the server must learn it from the others."""
+def test_a_missing_link_is_reported_as_damage(tmp_path: Path, number: int) -> None:
+    """The state cannot be rebuilt, so the server must get it from the others."""
     saved(tmp_path, [put("k", str(n), sequence=n + 1) for n in range(5)])
     with closing(sqlite3.connect(tmp_path / "A.sqlite3")) as database:
         database.execute("DELETE FROM links WHERE number = ?", (number,))
@@ -125,8 +125,10 @@ def test_a_link_that_is_gone_is_damage(tmp_path: Path, number: int) -> None:
 
 
 @pytest.mark.parametrize("sessions_max", [1, 9])
-def test_another_setting_changes_nothing_that_was_saved(tmp_path: Path, sessions_max: int) -> None:
-    """The links were applied under the old one; the next save begins under the new one."""
+def test_changing_sessions_max_does_not_alter_the_saved_state(
+    tmp_path: Path, sessions_max: int
+) -> None:
+    """The links were applied under the old setting; the next save uses the new one."""
     links = [put("k", str(n), client=f"c{n}") for n in range(6)]
     state = saved(tmp_path, links)
 
@@ -186,7 +188,7 @@ steps = st.tuples(
 @settings(max_examples=50)
 @given(run=st.lists(steps, max_size=12))
 @pytest.mark.usefixtures("hasty")
-def test_whatever_happens_what_is_loaded_is_what_was_saved(
+def test_any_sequence_of_events_loads_as_it_was_saved(
     tmp_path_factory: pytest.TempPathFactory,
     run: list[tuple[str, bool, list[Link], Link | None]],
 ) -> None:
@@ -220,8 +222,8 @@ def test_whatever_happens_what_is_loaded_is_what_was_saved(
     assert list(found.snapshot.sessions) == list(state.snapshot.sessions)
 
 
-def test_many_small_values_in_one_command_are_no_large_one(tmp_path: Path) -> None:
-    """A program fills a dictionary: all servers would write megabytes at one link, and wait."""
+def test_many_small_values_in_one_command_trigger_checkpoints(tmp_path: Path) -> None:
+    """Otherwise all servers would write megabytes at the same link."""
     texts = [[f"k{place}-{n}", "v" * 100] for n in range(60) for place in range(400)]
     links = [
         command("MSET", *chain.from_iterable(texts[n * 400 : n * 400 + 400]), sequence=n + 1)

@@ -81,8 +81,8 @@ def become(
 
 
 @pytest.mark.parametrize("name", ["APPEND", "append", "aPPend"])
-def test_what_grows_a_text_goes_with_its_bound(name: str) -> None:
-    """The chain itself says how long a text may become, so no server can see it otherwise."""
+def test_append_is_proposed_with_its_size_limit(name: str) -> None:
+    """The limit is in the chain, so all servers apply the same one."""
     plain = ask(name, "k", "v", rules=DICTIONARY)
     named = ask("MULTIPAXOS", "PROPOSE", "c", "7", "0", name, "k", "v", rules=DICTIONARY)
 
@@ -162,22 +162,22 @@ def test_what_grows_a_text_goes_with_its_bound(name: str) -> None:
         ),
     ],
 )
-def test_mistakes_are_answered_as_redis_does(arguments: list[str | bytes], reply: bytes) -> None:
+def test_invalid_commands_get_the_errors_of_redis(
+    arguments: list[str | bytes], reply: bytes
+) -> None:
     """An error has Redis' form, stays one line, and changes nothing."""
     assert say(*arguments) == reply
 
 
 @given(st.lists(st.binary(max_size=30), min_size=1, max_size=5), st.booleans(), st.booleans())
-def test_any_request_means_something_or_is_refused(
-    request: list[bytes], is_trusted: bool, is_dictionary: bool
-) -> None:
-    """Nothing that arrives raises."""
+def test_no_request_raises(request: list[bytes], is_trusted: bool, is_dictionary: bool) -> None:
+    """Each becomes an action or is refused."""
     rules = DICTIONARY if is_dictionary else PROTECTED
     interpret(request, session=ConnectionState(is_trusted=is_trusted), rules=rules)
 
 
-def test_each_argument_has_its_bound() -> None:
-    """A key takes nothing away from its value; what is too large is told in words."""
+def test_the_size_limit_applies_to_each_argument() -> None:
+    """The key does not count against the value, and the error gives the limit."""
     assert isinstance(ask("SET", "k", "x" * 98, rules=DICTIONARY), Propose)
     assert say("SET", "k", "x" * 99, rules=DICTIONARY) == (
         b"-REFUSED the value is too large: it takes 101 bytes in a message, and at most 100 fit\r\n"
@@ -194,8 +194,8 @@ def test_each_argument_has_its_bound() -> None:
         ["SET", "x" * 99],
     ],
 )
-def test_what_cannot_be_queued_spoils_a_transaction(request_words: list[str]) -> None:
-    """Its client is told at once, and nothing of it is done."""
+def test_a_command_that_cannot_be_queued_aborts_the_transaction(request_words: list[str]) -> None:
+    """The client gets an error at once, and EXEC runs nothing."""
     begun = ask("MULTI")
     assert isinstance(begun, Become)
 
@@ -210,14 +210,14 @@ def test_what_cannot_be_queued_spoils_a_transaction(request_words: list[str]) ->
 
 
 @pytest.mark.parametrize("name", ["EXEC", "DISCARD"])
-def test_a_transaction_ends_only_where_one_began(name: str) -> None:
+def test_ending_a_transaction_without_multi_is_an_error(name: str) -> None:
     """As in Redis."""
     assert say(name) == f"-ERR {name} without MULTI\r\n".encode()
 
 
 @pytest.mark.parametrize("name", ["POST", "Host:"])
-def test_web_pages_are_cut_off(name: str) -> None:
-    """What a browser sends is no command, and what follows in its body is none either."""
+def test_an_http_request_closes_the_connection(name: str) -> None:
+    """Nothing that a browser sends may run as a command, not even in the body."""
     assert ask(name, "/", "HTTP/1.1") == Quit(reply=b"")
 
 
@@ -237,8 +237,8 @@ class Stopwatch(StateMachine):
 
 
 @pytest.mark.parametrize("name", Stopwatch.forms)
-def test_what_came_later_takes_no_command_from_anybody(name: str) -> None:
-    """A machine that has had a command of that name goes on having it."""
+def test_new_server_commands_do_not_shadow_those_of_a_machine(name: str) -> None:
+    """A state machine keeps a command that it already had under that name."""
     rules = Rules(machine=Stopwatch(), value_bytes_max=100)
     machine = Pipelining(GuardedMachine(Stopwatch()))
 
@@ -269,8 +269,10 @@ def test_what_came_later_takes_no_command_from_anybody(name: str) -> None:
         (["COMMAND", "DOCS", "nope"], b"*0\r\n"),
     ],
 )
-def test_small_talk(arguments: list[str | bytes], reply: bytes) -> None:
-    """What clients ask at connect and in between is answered at once, as Redis does."""
+def test_connection_commands_are_answered_at_once(
+    arguments: list[str | bytes], reply: bytes
+) -> None:
+    """The replies are the same as Redis's."""
     assert say(*arguments) == reply
 
 
@@ -290,8 +292,8 @@ def test_commands_of_the_state_machine_are_proposed() -> None:
     assert named.encoding is None, "it is told of the link, too"
 
 
-def test_what_needs_the_server_becomes_an_action() -> None:
-    """The rest is for the connection to perform."""
+def test_commands_that_need_the_server_become_actions() -> None:
+    """The connection performs them."""
     assert ask("QUIT") == Quit(reply=b"+OK\r\n")
     assert ask("ROLE") == TellRole()
     assert ask("INFO") == ask("INFO", "all", "server") == TellInfo(sections=frozenset())
@@ -301,7 +303,7 @@ def test_what_needs_the_server_becomes_an_action() -> None:
     assert ask("MULTIPAXOS", "STALE", "get") == ReadStale(command=("GET",))
 
 
-def test_clients_learn_which_commands_there_are() -> None:
+def test_command_lists_the_commands() -> None:
     """COMMAND has Redis' table: arity, flags, and where the keys are."""
     reader = hiredis.Reader()
     reader.feed(say("COMMAND", "INFO", "mset", "get", "ping", "client", rules=DICTIONARY))
@@ -321,7 +323,7 @@ def test_clients_learn_which_commands_there_are() -> None:
 # -- the session -----------------------------------------------------------------------------------
 
 
-def test_clients_have_names() -> None:
+def test_client_names_are_kept_until_reset() -> None:
     """SETNAME and SETINFO are kept for GETNAME and INFO; RESET forgets them."""
     session = become("CLIENT", "SETNAME", "ann")
     session = become("CLIENT", "SETINFO", "LIB-NAME", "redis-py", session=session)
@@ -358,14 +360,14 @@ def test_clients_have_names() -> None:
         (["HELLO", "3", "SETNAME"], b"-ERR Syntax error in HELLO option 'SETNAME'\r\n"),
     ],
 )
-def test_a_session_is_not_changed_by_a_mistake(arguments: list[str], reply: bytes) -> None:
-    """A name without blanks, a protocol that there is."""
+def test_invalid_connection_settings_are_refused(arguments: list[str], reply: bytes) -> None:
+    """A name must have no spaces, and the protocol version must exist."""
     assert say(*arguments) == reply
 
 
 @pytest.mark.parametrize("version", [2, 3])
-def test_hello_says_what_this_is(version: int) -> None:
-    """A map in RESP3, names and values in turn in RESP2; it is Redis, as far as clients care."""
+def test_hello_describes_the_server(version: int) -> None:
+    """It is a map in RESP3 and a flat list in RESP2."""
     session = become("HELLO", str(version), "SETNAME", "ann")
     reader = hiredis.Reader(encoding="utf-8")
     reader.feed(welcome(session, Role(link=3)))
@@ -384,8 +386,8 @@ def test_hello_says_what_this_is(version: int) -> None:
     }
 
 
-def test_hello_without_a_version_keeps_it() -> None:
-    """Whoever only asks goes on as before."""
+def test_hello_without_a_version_keeps_the_protocol() -> None:
+    """The connection is unchanged."""
     assert become("HELLO", session=IN_RESP3) == IN_RESP3
 
 
@@ -395,8 +397,8 @@ def test_hello_without_a_version_keeps_it() -> None:
 @pytest.mark.parametrize(
     "arguments", [["AUTH", "sésame"], ["AUTH", "default", "sésame"], ["auth", "default", "sésame"]]
 )
-def test_whoever_knows_the_password_is_trusted(arguments: list[str]) -> None:
-    """With the name of the only user, or without."""
+def test_the_right_password_authenticates(arguments: list[str]) -> None:
+    """With or without the default user's name."""
     assert become(*arguments, session=STRANGER, rules=PROTECTED).is_trusted
 
 
@@ -423,19 +425,19 @@ def test_hello_takes_the_password() -> None:
         (["MULTIPAXOS", "HELLO"], b"-NOAUTH Authentication required.\r\n"),
     ],
 )
-def test_strangers_are_told_nothing(arguments: list[str], reply: bytes) -> None:
-    """Until the password is there, all that can be asked is to be let in, or out."""
+def test_commands_are_refused_before_authentication(arguments: list[str], reply: bytes) -> None:
+    """A client can only authenticate or quit."""
     assert say(*arguments, session=STRANGER, rules=PROTECTED) == reply
     assert ask("QUIT", session=STRANGER, rules=PROTECTED) == Quit(reply=b"+OK\r\n")
 
 
 def test_reset_asks_for_the_password_again() -> None:
-    """A connection that goes back into a pool is nobody's."""
+    """A connection that returns to a pool must authenticate again."""
     assert not become("RESET", rules=PROTECTED).is_trusted
 
 
-def test_a_password_that_nobody_asked_for() -> None:
-    """Without a password AUTH is a mistake, except in the form that client libraries send."""
+def test_auth_without_a_configured_password_is_an_error() -> None:
+    """The exception is the form that client libraries send."""
     assert say("AUTH", "x") == (
         b"-ERR AUTH <password> called without any password configured for the default user. "
         b"Are you sure your configuration is correct?\r\n"
@@ -465,8 +467,10 @@ def test_a_password_is_not_shown() -> None:
         (("a", (None, 1)), b"*2\r\n$1\r\na\r\n*2\r\n$-1\r\n:1\r\n", None),
     ],
 )
-def test_results_in_both_protocols(told: Result, older: bytes, newer: bytes | None) -> None:
-    """Done, not done, nothing, a number, a text, an error, or several of them."""
+def test_results_are_encoded_in_both_protocols(
+    told: Result, older: bytes, newer: bytes | None
+) -> None:
+    """Success, failure, nil, a number, a string, an error, or a list of them."""
     assert resp.Encoding(2).result(told) == older
     assert resp.Encoding(3).result(told) == (newer or older.replace(b"$-1", b"_"))
 
@@ -483,7 +487,7 @@ def test_info_has_the_sections_that_were_asked_for() -> None:
 
 
 def test_role_names_the_master() -> None:
-    """A server that hands on its clients' requests says to whom, and how far it is itself."""
+    """A server that forwards requests reports the master's address and its own link."""
     master = Address(host="b.example.org", port=7002)
 
     assert role_reply(Role(link=5)) == b"*3\r\n$6\r\nmaster\r\n:5\r\n*0\r\n"
@@ -494,8 +498,8 @@ def test_role_names_the_master() -> None:
     assert b"$9\r\nconnected\r\n" in role_reply(followed)
 
 
-def test_all_texts_of_a_command_together_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each may be as large as a value; so many that no message holds them are refused."""
+def test_the_total_size_of_a_command_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each argument may be as large as a value, but all must fit in one message."""
     monkeypatch.setattr("multipaxos.runtime.redis.commands.command_table.COMMAND_BYTES_MAX", 150)
 
     fits = values([b"x" * 70, b"y" * 70], 100)

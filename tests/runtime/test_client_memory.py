@@ -165,7 +165,7 @@ def test_the_largest_client_is_evicted_when_all_hold_too_much(holding: bytes) ->
     assert with_replica(service).port.info()["Stats"]["evicted_clients"] == 1
 
 
-def test_a_closed_connection_holds_nothing() -> None:
+def test_a_closed_connection_releases_its_buffers() -> None:
     """The garbage collector may not come for a long time."""
     connection, _ = Service(value_bytes_max=2**20).connect()
     connection.dataReceived(MULTI + (request("SET", "k", LARGE) * 2)[:-10])

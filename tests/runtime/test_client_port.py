@@ -47,7 +47,7 @@ def test_value_is_set_and_got() -> None:
     assert transport.take() == b"$5\r\nvalue\r\n"
 
 
-def test_greeting_of_the_right_server_is_answered() -> None:
+def test_hello_to_the_right_server_is_answered() -> None:
     """HELLO tells the link in progress, and what follows is served."""
     service = Service()
     connection, transport = service.connect()
@@ -59,8 +59,8 @@ def test_greeting_of_the_right_server_is_answered() -> None:
 
 
 @pytest.mark.parametrize("cluster, uid", [("other", "A"), ("main", "B"), ("MAIN", "A")])
-def test_what_was_meant_for_another_server_is_not_served(cluster: str, uid: str) -> None:
-    """After a HELLO to somebody else the server says who it is, and hands nothing on."""
+def test_hello_to_the_wrong_server_closes_the_connection(cluster: str, uid: str) -> None:
+    """The server identifies itself and runs nothing."""
     service = Service()
     connection, transport = service.connect()
 
@@ -72,8 +72,8 @@ def test_what_was_meant_for_another_server_is_not_served(cluster: str, uid: str)
     assert service.asked == []
 
 
-def test_requests_of_a_connection_wait_for_each_other() -> None:
-    """One thing at a time is in the protocol; the next begins when it is answered."""
+def test_requests_of_a_connection_run_one_at_a_time() -> None:
+    """The next one starts when the previous one is answered."""
     service = Service()
     connection, transport = service.connect()
 
@@ -91,7 +91,7 @@ def test_requests_of_a_connection_wait_for_each_other() -> None:
     assert transport.take() == b"+OK\r\n+PONG\r\n"
 
 
-def test_answers_at_once_serve_a_long_pipeline() -> None:
+def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
     """A server that answers at once serves thousands of waiting requests without recursion."""
     service = Service()
     service.at_once = lambda _: Chosen(link=5, result=None)
@@ -112,8 +112,8 @@ def test_answers_at_once_serve_a_long_pipeline() -> None:
         (Unknown(reason="who knows"), b"-UNKNOWN who knows\r\n"),
     ],
 )
-def test_outcome_of_a_named_request(outcome: Outcome, reply: bytes) -> None:
-    """A client that names its request is told the link and the result, or why there is none."""
+def test_a_request_with_an_id_gets_its_link_and_result(outcome: Outcome, reply: bytes) -> None:
+    """Or the reason why there is none."""
     service = Service()
     connection, transport = service.connect()
 
@@ -139,8 +139,8 @@ def test_two_connections_may_wait_for_one_request() -> None:
     assert first_transport.take() == second_transport.take() != b""
 
 
-def test_answer_for_a_vanished_client_goes_nowhere() -> None:
-    """A request goes on without its client; its answer finds nobody and harms nobody."""
+def test_the_answer_for_a_disconnected_client_is_dropped() -> None:
+    """The request continues without its client."""
     service = Service()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
@@ -153,8 +153,8 @@ def test_answer_for_a_vanished_client_goes_nowhere() -> None:
     assert not service.clock.getDelayedCalls()
 
 
-def test_whoever_only_ends_its_own_stream_is_answered() -> None:
-    """As ``printf ... | nc -N`` does: all that was sent is done and answered, then it is over."""
+def test_a_half_closed_connection_gets_all_its_replies() -> None:
+    """As with ``printf ... | nc -N``: everything sent is answered before the close."""
     service = Service()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "a") * 200 + request("PING") + request("GET")[:-1])
@@ -170,8 +170,8 @@ def test_whoever_only_ends_its_own_stream_is_answered() -> None:
     assert service.withdrawn == []
 
 
-def test_whoever_ends_its_stream_without_a_request_is_gone() -> None:
-    """There is nothing to wait for; the same goes for whoever watches."""
+def test_a_half_closed_connection_without_a_request_is_closed() -> None:
+    """The same holds for a watcher."""
     service = Service()
     idle, idle_transport = service.connect()
     watching, watching_transport = service.connect()
@@ -183,7 +183,7 @@ def test_whoever_ends_its_stream_without_a_request_is_gone() -> None:
     assert (idle_transport.closed, watching_transport.closed) == ("after writing",) * 2
 
 
-def test_replies_that_wait_for_their_reader_are_not_lost_with_its_stream() -> None:
+def test_unread_replies_survive_a_half_close() -> None:
     """A client that has sent all may take its time to read."""
     service = Service()
     connection, transport = service.connect()
@@ -199,8 +199,8 @@ def test_replies_that_wait_for_their_reader_are_not_lost_with_its_stream() -> No
 
 
 @pytest.mark.parametrize("ends", ["the stream", "the connection"])
-def test_a_request_goes_with_the_client_that_gave_up(ends: str) -> None:
-    """Its next try would otherwise be done beside this one, as often as it tries."""
+def test_a_request_is_withdrawn_when_its_client_gives_up(ends: str) -> None:
+    """Otherwise every retry would run in addition to it."""
     service = Service()
     connection, transport = service.connect()
     connection.dataReceived(request("SET", "v"))
@@ -215,7 +215,7 @@ def test_a_request_goes_with_the_client_that_gave_up(ends: str) -> None:
     assert service.withdrawn == [request_id]
 
 
-def test_a_request_with_a_name_outlives_its_connection() -> None:
+def test_a_request_with_an_id_outlives_its_connection() -> None:
     """Its client may ask for its outcome through another one."""
     service = Service()
     connection, _ = service.connect()
@@ -230,7 +230,7 @@ DOWN = b"-CLUSTERDOWN not done: too few servers answer to decide anything\r\n"
 
 
 def test_without_a_majority_a_request_is_refused_at_once() -> None:
-    """By the word that Redis' clients know, and without being proposed; a status needs nobody."""
+    """It gets the error that Redis clients know. Commands that need no quorum still work."""
     service = Service()
     service.lose_majority()
     connection, transport = service.connect()
@@ -245,8 +245,8 @@ def test_without_a_majority_a_request_is_refused_at_once() -> None:
     assert transport.take() == b"$5\r\nvalue\r\n"
 
 
-def test_who_waits_when_the_majority_is_lost_is_told_what_is_known() -> None:
-    """A write may be chosen yet, which is no refusal; a read is none, and can be asked again."""
+def test_losing_the_majority_ends_waiting_requests() -> None:
+    """A write gets UNKNOWN, because it may still be chosen; a read is refused."""
     service = Service()
     (writer, writes), (reader, reads), (namer, names) = (service.connect() for _ in range(3))
     writer.dataReceived(request("SET", "a") + request("GET"))
@@ -277,8 +277,8 @@ def test_calls_and_returns_can_be_traced() -> None:
 
 
 @pytest.mark.parametrize("ends", ["the client leaves", "the server stops", "it takes too long"])
-def test_a_call_whose_connection_ends_returns_once_and_unknown(ends: str) -> None:
-    """Nobody will be told the outcome any more: the trace says so at once, and never again."""
+def test_a_call_whose_connection_ends_is_traced_once_as_unknown(ends: str) -> None:
+    """The trace records this at once, and not again when the outcome arrives."""
     service = Service()
     connection, _ = service.connect()
     connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "7", "0", "GET"))
@@ -297,8 +297,8 @@ def test_a_call_whose_connection_ends_returns_once_and_unknown(ends: str) -> Non
     assert unknown == (returned if ends != "the client leaves" else [])
 
 
-def test_status_and_history_come_at_once() -> None:
-    """Questions about the server itself need no protocol; a damaged history is told as an error."""
+def test_status_and_history_are_answered_locally() -> None:
+    """A damaged history gives an error."""
     service = Service()
     connection, transport = service.connect()
 
@@ -310,8 +310,8 @@ def test_status_and_history_come_at_once() -> None:
     assert transport.take() == b"-ERR the history is damaged\r\n"
 
 
-def test_members_are_told_at_once_and_changed_through_the_chain() -> None:
-    """Only CHECK makes the server ask the others; a change is a request as any other."""
+def test_members_are_listed_locally_and_changed_through_the_chain() -> None:
+    """Only CHECK asks the other servers; a change is an ordinary request."""
     service = Service()
     connection, transport = service.connect()
 
@@ -323,8 +323,8 @@ def test_members_are_told_at_once_and_changed_through_the_chain() -> None:
     assert service.commands() == [("MULTIPAXOS", "MEMBERS", "REMOVE", "3", "B")]
 
 
-def test_server_goes_on_alone_only_with_the_chain_that_was_meant() -> None:
-    """The chain's new name is the reply; what is in the way is told as a refusal."""
+def test_recover_requires_the_name_of_the_current_chain() -> None:
+    """The reply is the new chain's name, or a refusal with the reason."""
     service = Service()
     connection, transport = service.connect()
 
@@ -345,8 +345,8 @@ def test_quit_ends_the_connection() -> None:
     assert transport.closed == "after writing"
 
 
-def test_protocol_error_is_told_and_ends_the_connection() -> None:
-    """What is before the error is served, what is after it is not read."""
+def test_a_protocol_error_is_reported_and_closes_the_connection() -> None:
+    """Requests before the error are served; those after it are not read."""
     service = Service()
     connection, transport = service.connect()
 
@@ -364,7 +364,7 @@ def test_protocol_error_is_told_and_ends_the_connection() -> None:
     ],
     ids=["SET of 3 MB", "MSET of 8192 pairs"],
 )
-def test_what_is_too_large_is_refused_and_the_connection_goes_on(
+def test_an_oversized_request_is_refused_without_closing_the_connection(
     arguments: list[str], excess: str
 ) -> None:
     """A client whose value is too large is told so, and can go on with a smaller one."""
@@ -379,7 +379,7 @@ def test_what_is_too_large_is_refused_and_the_connection_goes_on(
     assert service.asked == []
 
 
-def test_one_connection_too_many_is_told_so() -> None:
+def test_a_connection_beyond_the_limit_is_refused_with_an_error() -> None:
     """Beyond the limit a client is turned away; when another leaves there is room again."""
     service = Service(connections_max=1)
     first, _ = service.connect()
@@ -395,7 +395,7 @@ def test_one_connection_too_many_is_told_so() -> None:
 
 
 def test_idle_connection_is_closed() -> None:
-    """Who asks nothing for long is disconnected; who waits for an answer may wait longer."""
+    """A client that is waiting for an answer gets more time."""
     service = Service()
     _, idle = service.connect()
     waiting_connection, waiting = service.connect()
@@ -413,8 +413,8 @@ def test_idle_connection_is_closed() -> None:
     assert waiting.closed == "at once"
 
 
-def test_whoever_was_answered_may_be_idle_again() -> None:
-    """The time for an answer, and the time for the next request, each begin when they begin."""
+def test_the_idle_timeout_restarts_after_an_answer() -> None:
+    """The answer timeout likewise restarts with each request."""
     service = Service()
     connection, transport = service.connect()
 
@@ -445,8 +445,8 @@ def test_client_that_does_not_read_is_not_served() -> None:
     assert transport.is_read()
 
 
-def test_flood_behind_a_request_waits_outside() -> None:
-    """Of a client that keeps sending behind its request, a bounded part is kept in memory."""
+def test_reading_pauses_when_too_much_input_is_buffered() -> None:
+    """A client that keeps sending cannot fill the memory."""
     service = Service()
     connection, transport = service.connect()
     connection.dataReceived(request("GET"))
@@ -478,8 +478,8 @@ def test_any_request_resets_the_idle_clock() -> None:
     assert not service.clock.getDelayedCalls()
 
 
-def test_a_port_that_finishes_answers_what_was_asked() -> None:
-    """Then it closes; whoever has asked nothing is not kept waiting."""
+def test_a_finishing_port_answers_pending_requests() -> None:
+    """Then it closes; idle connections close at once."""
     service = Service()
     (asking, waits), (_, idle) = service.connect(), service.connect()
     asking.dataReceived(request("SET", "x") + request("PING"))
@@ -493,8 +493,8 @@ def test_a_port_that_finishes_answers_what_was_asked() -> None:
     assert waits.closed == "after writing"
 
 
-def test_closing_the_port_closes_all() -> None:
-    """When the server stops, its clients are cut off: who waits does not know its outcome."""
+def test_closing_the_port_closes_all_connections() -> None:
+    """A waiting client does not learn its outcome."""
     service = Service()
     _, first = service.connect()
     _, second = service.connect()
@@ -507,8 +507,8 @@ def test_closing_the_port_closes_all() -> None:
 # -- as Redis --------------------------------------------------------------------------------------
 
 
-def test_a_stranger_is_served_once_the_password_is_there() -> None:
-    """Before that nothing reaches the protocol, also in the same packet."""
+def test_a_client_is_served_only_after_authentication() -> None:
+    """Nothing reaches the protocol before that, even from the same packet."""
     service = Service(password="sesame")
     connection, transport = service.connect()
 
@@ -526,8 +526,8 @@ def test_a_stranger_is_served_once_the_password_is_there() -> None:
     assert service.commands() == [("GET",)]
 
 
-def test_a_stranger_s_large_request_is_not_even_read() -> None:
-    """Whoever is not known yet cannot make the server keep much."""
+def test_a_large_request_before_authentication_is_not_read() -> None:
+    """An unauthenticated client cannot make the server buffer much."""
     service = Service(password="sesame")
     connection, transport = service.connect()
 
@@ -538,7 +538,7 @@ def test_a_stranger_s_large_request_is_not_even_read() -> None:
 
 
 def test_the_password_is_in_no_trace() -> None:
-    """What clients ask is observed, but not how they were let in."""
+    """Requests are traced, but authentication is not."""
     service = Service(password="sesame")
     connection, _ = service.connect()
 
@@ -600,7 +600,7 @@ def test_role_and_info_come_from_the_server() -> None:
         assert f"{line}\r\n" in info
 
 
-def test_typed_lines_are_served() -> None:
+def test_inline_commands_are_served() -> None:
     """A person with a plain terminal is a client, too."""
     service = Service()
     connection, transport = service.connect()
@@ -611,8 +611,8 @@ def test_typed_lines_are_served() -> None:
     assert service.commands() == [("SET", "two words")]
 
 
-def test_stale_reads_come_at_once() -> None:
-    """What this server has, with the link as of which it is so."""
+def test_stale_reads_are_answered_locally() -> None:
+    """The reply has this server's value and its link."""
     service = Service()
     connection, transport = service.connect()
 
@@ -624,8 +624,8 @@ def test_stale_reads_come_at_once() -> None:
 # -- backups ---------------------------------------------------------------------------------------
 
 
-def test_a_backup_holds_one_link_while_others_are_decided() -> None:
-    """It begins once the server has all that was acknowledged; what comes later is not in it."""
+def test_a_backup_is_a_snapshot_at_one_link() -> None:
+    """It includes everything acknowledged before it, and nothing decided later."""
     service = Service()
     hand = Hand(state=stored(snapshot=Snapshot(value=Map({"a": "1"}))), machine=Dictionary())
     service.replica = hand.value
@@ -648,7 +648,7 @@ def test_a_backup_holds_one_link_while_others_are_decided() -> None:
     assert end == b"$0\r\n\r\n"
 
 
-def test_few_backups_are_held_and_none_for_who_has_given_up() -> None:
+def test_open_backups_are_limited_and_abandoned_ones_are_released() -> None:
     """Each holds a state in memory."""
     service = Service()
     service.replica = Hand().value
@@ -714,8 +714,8 @@ def test_list_is_not_encoded_for_a_client_that_is_gone() -> None:
 # -- watchers --------------------------------------------------------------------------------------
 
 
-def test_watchers_are_told_in_their_turn() -> None:
-    """Thousands may watch one key: whoever is behind is told several changes at once."""
+def test_watchers_take_turns_and_get_batched_changes() -> None:
+    """Thousands may watch one key; one that is behind gets several changes at once."""
     service = Service()
     service.change_log = ChangeLog(7)
     watchers = [service.connect() for _ in range(3)]

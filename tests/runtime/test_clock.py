@@ -50,16 +50,16 @@ def test_boot_time_counts_suspension_where_the_system_can() -> None:
 @pytest.mark.parametrize(
     "platform, name", [("linux", "CLOCK_BOOTTIME"), ("darwin", "CLOCK_MONOTONIC_RAW")]
 )
-def test_the_clock_of_leases_goes_on_while_the_machine_sleeps(
+def test_the_lease_clock_counts_suspended_time(
     platform: str, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A master that slept must find its lease over; each system calls such a clock another way."""
+    """A master that slept must find its lease expired. Each system names this clock differently."""
     monkeypatch.setattr(time, name, 123, raising=False)
 
     assert choose_clock(platform) == 123
 
 
-def test_an_action_runs_when_its_time_has_come() -> None:
+def test_an_action_runs_once_when_it_is_due() -> None:
     """Neither before nor twice."""
     two = TwoClocks()
     two.clock.call_later(2.0, two.fire)
@@ -86,7 +86,7 @@ def test_a_reactor_that_wakes_too_early_does_not_shorten_a_lease() -> None:
 
 
 def test_after_a_suspension_the_action_runs_at_once() -> None:
-    """A machine that slept through the deadline is late, and not later still."""
+    """No more delay is added after the machine slept through the deadline."""
     two = TwoClocks()
     two.clock.call_later(2.0, two.fire)
 
@@ -121,8 +121,8 @@ def test_a_cancelled_action_never_runs() -> None:
     assert two.reactor.getDelayedCalls() == []
 
 
-def test_cancelling_what_has_run_does_nothing() -> None:
-    """The driver need not know whether a timer was first."""
+def test_cancelling_a_finished_action_does_nothing() -> None:
+    """The driver need not know whether the timer has fired."""
     two = TwoClocks()
     cancel = two.clock.call_later(1.0, two.fire)
     two.advance(reactor=1, boot=1)
@@ -168,7 +168,7 @@ def test_a_real_reactor_is_made_to_count_boot_time() -> None:
     assert fired == ["fired"]
 
 
-def test_the_clock_must_come_before_what_it_would_upset() -> None:
+def test_the_clock_cannot_be_switched_after_a_call_is_scheduled() -> None:
     """A call scheduled by the wall clock would wait for fifty years of boot time."""
     reactor = SelectReactor()
     call = reactor.callLater(1, print)
@@ -179,8 +179,8 @@ def test_the_clock_must_come_before_what_it_would_upset() -> None:
     call.cancel()
 
 
-def test_the_reactor_of_another_program_is_left_as_it_is() -> None:
-    """A server that is embedded goes by its own clock, and changes nobody else's."""
+def test_the_reactor_of_an_embedding_program_keeps_its_clock() -> None:
+    """An embedded server uses its own clock."""
     reactor = SelectReactor()
     own, call = reactor.seconds, reactor.callLater(1, print)
 

@@ -45,7 +45,7 @@ def test_servers_find_out_which_clock_runs_too_fast() -> None:
 
 
 def test_clocks_are_compared_after_some_minutes_only() -> None:
-    """Before that, what an answer took would count for too much."""
+    """Over a shorter time, network delay would distort the rate."""
     server = Watched()
     server.hear_clock("B", rate=1.2, minutes=7)
     soon = server.health.clocks.differences()
@@ -55,8 +55,8 @@ def test_clocks_are_compared_after_some_minutes_only() -> None:
     assert server.health.clocks.differences() == {"B": pytest.approx(-0.2)}
 
 
-def test_a_clock_that_begins_anew_is_no_slow_clock() -> None:
-    """The machine was started again, and its clock counts from there."""
+def test_a_restarted_clock_does_not_count_as_slow() -> None:
+    """After a reboot, the clock counts from zero again."""
     server = Watched()
     server.hear_clock("B")
     server.hear_clock("B", since=server.reactor.seconds(), minutes=5)
@@ -67,8 +67,8 @@ def test_a_clock_that_begins_anew_is_no_slow_clock() -> None:
     assert server.health.clocks.differences() == {"B": 0.0}
 
 
-def test_the_others_are_asked_now_and_then() -> None:
-    """Not with every look."""
+def test_peers_are_polled_at_intervals() -> None:
+    """Not at every check."""
     now = 0.0
     rates = ClockRates(lambda: now)
     asked = []

@@ -20,8 +20,8 @@ def save(directory: Path, content: bytes, mode: int = 0o600) -> Path:
 
 
 @pytest.mark.parametrize("keys", [(NEW,), (OLD, NEW), (None, NEW), (None, OLD, NEW)])
-def test_what_was_written_is_read(tmp_path: Path, keys: tuple[ClusterKey | None, ...]) -> None:
-    """The newest key stands last."""
+def test_keys_survive_the_round_trip(tmp_path: Path, keys: tuple[ClusterKey | None, ...]) -> None:
+    """The newest key is last."""
     assert read_keys(save(tmp_path, written(keys).encode())) == keys
 
 
@@ -38,8 +38,10 @@ def test_what_was_written_is_read(tmp_path: Path, keys: tuple[ClusterKey | None,
     ids=["windows", "no newline", "mark", "utf-16", "typed", "twice"],
 )
 @pytest.mark.parametrize("mode", [0o400, 0o640])
-def test_a_file_may_be_saved_as_people_do(tmp_path: Path, content: bytes, mode: int) -> None:
-    """With other ends of lines, marks, encodings and comments."""
+def test_a_key_file_is_read_in_any_common_text_format(
+    tmp_path: Path, content: bytes, mode: int
+) -> None:
+    """Line endings, byte order marks, encodings and comments may vary."""
     assert read_keys(save(tmp_path, content, mode)) == (NEW,)
 
 
@@ -55,8 +57,10 @@ def test_a_file_may_be_saved_as_people_do(tmp_path: Path, content: bytes, mode: 
         (b"\xff\xfe\x00", "is damaged or cut off"),
     ],
 )
-def test_each_mistake_gets_a_sentence(tmp_path: Path, content: bytes, sentence: str) -> None:
-    """It names the file, and tells nothing of what is in it."""
+def test_an_invalid_key_file_gets_a_clear_error(
+    tmp_path: Path, content: bytes, sentence: str
+) -> None:
+    """It names the file and reveals none of its content."""
     path = save(tmp_path, content)
 
     with pytest.raises(ConfigError, match=sentence) as caught:

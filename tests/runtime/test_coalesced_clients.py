@@ -35,8 +35,8 @@ def test_commands_of_many_callers_are_one_request_of_one_client() -> None:
     assert service.port.requests == 3
 
 
-def test_what_makes_no_sense_keeps_no_other_from_being_done() -> None:
-    """It has a place in the pipeline, where nothing is done: so the results can be told apart."""
+def test_an_invalid_command_does_not_block_the_others() -> None:
+    """A placeholder takes its position, so the results still line up."""
     service = Service()
     connection, _ = service.connect()
 
@@ -63,8 +63,8 @@ class Credulous(Register):
         return "ERR too long" if len(command) > 2 else None
 
 
-def test_a_machine_that_takes_anything_is_given_nothing_in_place_of_a_command() -> None:
-    """Who asked together is refused, and asks alone."""
+def test_coalescing_is_refused_if_the_machine_would_run_the_placeholder() -> None:
+    """The callers then send their commands separately."""
     service = Service()
     service.port.rules = replace(service.port.rules, machine=Credulous())
     connection, transport = service.connect()
@@ -74,8 +74,8 @@ def test_a_machine_that_takes_anything_is_given_nothing_in_place_of_a_command() 
     assert transport.take() == b"-ERR these commands cannot be done together\r\n"
 
 
-def test_reads_together_are_a_read_and_tell_only_so_much() -> None:
-    """Whoever would make the reply too long has to ask alone."""
+def test_coalesced_reads_are_one_read_with_a_bounded_reply() -> None:
+    """A caller whose value would make the reply too long must ask alone."""
     service = Service()
     connection, transport = service.connect()
     text = "x" * (BATCH_CHARACTERS_MAX // 2)
@@ -88,8 +88,8 @@ def test_reads_together_are_a_read_and_tell_only_so_much() -> None:
     assert json.loads(results) == [text, text, {"error": ALONE.text}]
 
 
-def test_a_failure_of_all_is_told_as_it_is() -> None:
-    """So it is where the chain remembers no more than that they were done."""
+def test_a_failure_of_the_whole_request_is_passed_on() -> None:
+    """The chain may remember only that the commands ran."""
     service = Service()
     connection, transport = service.connect()
 
@@ -112,8 +112,8 @@ def test_a_failure_of_all_is_told_as_it_is() -> None:
         (shared(text="[" + ",".join(["[]"] * 129) + "]"), b"ERR at most 128 commands share a"),
     ],
 )
-def test_a_request_that_makes_no_sense_is_refused_as_a_whole(asked: bytes, reason: bytes) -> None:
-    """Certainly nothing of it is done."""
+def test_a_malformed_request_is_refused_as_a_whole(asked: bytes, reason: bytes) -> None:
+    """None of it runs."""
     service = Service(value_bytes_max=100 if b"xxx" in asked else 10_000)
     connection, transport = service.connect()
 
@@ -124,8 +124,8 @@ def test_a_request_that_makes_no_sense_is_refused_as_a_whole(asked: bytes, reaso
     assert service.asked == []
 
 
-def test_a_text_has_one_way_to_be_written() -> None:
-    """Whatever stands for the same bytes is the same text in the chain."""
+def test_texts_are_normalized_before_they_are_proposed() -> None:
+    """Equal bytes become the same text in the chain."""
     service = Service(value_bytes_max=1000)
     connection, _ = service.connect()
 

@@ -40,14 +40,14 @@ def test_each_client_gets_its_own_result() -> None:
     assert results_of(Chosen(link=5, result="too long"), 2) == ("too long", "too long")
 
 
-def test_reads_and_writes_go_apart() -> None:
-    """A master answers reads alone, if nothing else is among them."""
+def test_reads_and_writes_are_coalesced_separately() -> None:
+    """A master can then answer the reads locally."""
     commands = joined(("GET", "a"), ("SET", "a", "1"), ("GET", "b"))
 
     assert commands == [("SET", "a", "1"), ("READS", "2", "GET", "a", "2", "GET", "b")]
 
 
-def test_coalescer_requests_stay_short() -> None:
+def test_coalesced_requests_stay_short() -> None:
     """A long value goes alone, and the values that are read together fit one message."""
     writes = joined(
         ("SET", "a", "x" * PIPELINE_CHARACTERS_MAX), ("SET", "b", "1"), ("SET", "c", "2")
@@ -58,7 +58,7 @@ def test_coalescer_requests_stay_short() -> None:
     assert list(map(len, reads)) == [1 + 3 * READS_MAX, 2]
 
 
-def test_a_coalescer_request_is_withdrawn_when_all_have_given_up() -> None:
+def test_a_coalesced_request_is_withdrawn_when_all_callers_give_up() -> None:
     """While one of them still waits, it goes on."""
     coalescer = silent()
     withdrawn: list[RequestID] = []
@@ -70,7 +70,7 @@ def test_a_coalescer_request_is_withdrawn_when_all_have_given_up() -> None:
     assert withdrawn == [name]
 
 
-def test_those_that_find_no_room_wait_on() -> None:
+def test_commands_that_do_not_fit_keep_waiting() -> None:
     """The oldest go first."""
     coalescer = silent()
     coalescer.waits.update(TWO)

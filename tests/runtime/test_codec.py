@@ -201,7 +201,7 @@ def test_every_type_of_message_is_tested() -> None:
 
 @pytest.mark.uncounted
 @pytest.mark.parametrize("type_", generators.messages)
-def test_what_is_decoded_equals_what_was_encoded(type_: str) -> None:
+def test_envelopes_survive_the_round_trip(type_: str) -> None:
     """Nothing is lost, rounded or reordered on the way."""
 
     @settings(max_examples=40)
@@ -253,7 +253,7 @@ def check_text(error: MalformedDatagramError) -> None:
 
 
 @given(st.binary(max_size=300))
-def test_random_bytes_raise_the_one_error(datagram: bytes) -> None:
+def test_random_bytes_raise_only_the_malformed_error(datagram: bytes) -> None:
     """Nothing that arrives can stop a server."""
     decode_or_refuse(datagram)
 
@@ -268,7 +268,7 @@ json_values = st.recursive(
 @pytest.mark.uncounted
 @settings(max_examples=50)
 @given(json_values)
-def test_random_json_raises_the_one_error(value: Any) -> None:
+def test_random_json_raises_only_the_malformed_error(value: Any) -> None:
     """Being JSON is not enough."""
     decode_or_refuse(json.dumps(value).encode())
 
@@ -284,7 +284,7 @@ def paths(value: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:
 @pytest.mark.uncounted
 @settings(max_examples=50)
 @given(generators.envelopes(), json_values, st.data())
-def test_a_datagram_with_one_part_replaced_raises_the_one_error(
+def test_a_datagram_with_a_replaced_field_raises_only_the_malformed_error(
     envelope: Envelope, value: Any, data: st.DataObject
 ) -> None:
     """Every field is checked: no other type in its place comes through to the protocol."""
@@ -301,10 +301,10 @@ def test_a_datagram_with_one_part_replaced_raises_the_one_error(
 @pytest.mark.uncounted
 @settings(max_examples=50)
 @given(generators.envelopes(), st.data())
-def test_a_datagram_with_bytes_changed_raises_the_one_error(
+def test_a_datagram_with_changed_bytes_raises_only_the_malformed_error(
     envelope: Envelope, data: st.DataObject
 ) -> None:
-    """A flipped, lost or added byte gives another message or the one error."""
+    """A flipped, lost or added byte gives another message or MalformedDatagramError."""
     datagram = bytearray(codec.encode_envelope(envelope))
     place = data.draw(st.integers(0, len(datagram) - 1))
     length = data.draw(st.integers(0, 3))
@@ -440,7 +440,7 @@ GARBAGE = {
 
 
 @pytest.mark.parametrize("name", GARBAGE)
-def test_garbage_raises_the_one_error(name: str) -> None:
+def test_garbage_raises_the_malformed_error(name: str) -> None:
     """Wrong types, ranges, characters, depth: one documented error, one short text."""
     with pytest.raises(MalformedDatagramError) as caught:
         codec.decode_envelope(GARBAGE[name])
@@ -448,7 +448,7 @@ def test_garbage_raises_the_one_error(name: str) -> None:
     check_text(caught.value)
 
 
-def test_the_good_datagram_of_these_tests_is_good() -> None:
+def test_the_base_datagram_of_these_tests_is_valid() -> None:
     """The cases above fail for the one thing that is wrong with them, and for no other."""
     assert codec.decode_envelope(changed()).message == Accept(proposal_id=TWO_A, value=HELLO)
     assert codec.decode_envelope(with_update()).message == Accept(proposal_id=TWO_A, value=HELLO)
@@ -478,7 +478,7 @@ def test_a_long_link_is_checked_like_a_short_one(change: dict[str, Any]) -> None
 
 @pytest.mark.parametrize("value", ["\ud800", "a\udfffb", "\udc00\ud800"])
 def test_lone_surrogates_cannot_be_sent(value: str) -> None:
-    """UTF-8 cannot write them: the one error, when measured, sent or saved."""
+    """UTF-8 cannot encode them, so measuring, sending and saving raise the same error."""
     update = set_to(value)
     state = DurableState(birth="b", snapshot=Snapshot(value=value))
 
@@ -505,7 +505,7 @@ def test_lone_surrogates_cannot_be_sent(value: str) -> None:
         carry(Accept(proposal_id=TWO_A, value=replace(MASTER, lease_seconds=float("nan")))),
     ],
 )
-def test_what_could_not_be_decoded_is_not_encoded(envelope: Envelope) -> None:
+def test_an_invalid_envelope_is_not_encoded(envelope: Envelope) -> None:
     """A server sends nothing that its peers would have to refuse."""
     with pytest.raises(MalformedDatagramError):
         codec.encode_envelope(envelope)
@@ -525,8 +525,8 @@ def test_what_could_not_be_decoded_is_not_encoded(envelope: Envelope) -> None:
         (b'"uid":"B"', b'"uid":"A"'),
     ],
 )
-def test_state_that_no_server_can_come_to_is_refused(old: bytes, new: bytes) -> None:
-    """It is refused before an assertion could meet it, also where assertions are switched off."""
+def test_an_impossible_state_is_refused(old: bytes, new: bytes) -> None:
+    """Decoding refuses it, so this works even with assertions disabled."""
     state = DurableState(
         birth="4f1c",
         acceptor=AcceptorState(promised_id=THREE_C, accepted_id=TWO_A, accepted_value=HELLO),
@@ -539,8 +539,8 @@ def test_state_that_no_server_can_come_to_is_refused(old: bytes, new: bytes) -> 
         codec.decode_state(text.replace(old, new, 1))
 
 
-def test_an_older_version_tells_of_no_release() -> None:
-    """It gives back what it was asked, in a form that this one's answers do not have."""
+def test_the_answer_of_an_older_version_has_no_release() -> None:
+    """It echoes the question's birth field, which this version's answers never do."""
     question = carry(WhereAreYou(birth="4f1c", release=1))
     answer = carry(
         IAmAt(
@@ -570,7 +570,7 @@ def test_an_older_version_tells_of_no_release() -> None:
         (codec.is_client_id, ["c", "10.0.0.1:99", "z" * 40], ["", "z" * 41, "a/b", "c\n"]),
     ],
 )
-def test_names_are_checked_where_they_come_in(is_valid: Any, good: Any, bad: Any) -> None:
+def test_names_are_validated_by_one_rule(is_valid: Any, good: Any, bad: Any) -> None:
     """The same rule holds in the configuration, at the client's port and on the wire."""
     assert all(is_valid(name) for name in good)
     assert not any(is_valid(name) for name in bad)

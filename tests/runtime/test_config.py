@@ -49,14 +49,14 @@ def test_the_built_in_cluster_has_one_to_nine_servers(servers: int) -> None:
 
 
 def test_the_built_in_settings_pass_the_checks_of_a_file(tmp_path: Path) -> None:
-    """Whoever writes the defaults into a file gets the defaults."""
+    """A file that spells out the defaults gives the defaults."""
     lines = [f"{field.name} = {field.default}" for field in fields(Settings)]
     path = write(tmp_path, "\n".join([MAIN, A, "[settings]", *lines]))
 
     assert load_config(path).settings == Settings()
 
 
-def test_a_file_can_say_everything(tmp_path: Path) -> None:
+def test_a_file_with_every_option_is_loaded(tmp_path: Path) -> None:
     """Names, several machines, IPv6, settings, history."""
     path = write(
         tmp_path,
@@ -94,7 +94,7 @@ def test_a_file_can_say_everything(tmp_path: Path) -> None:
     assert config.history_max == 0
 
 
-def test_an_unknown_server_gets_a_sentence_that_names_the_known_ones() -> None:
+def test_the_error_for_an_unknown_server_lists_the_known_ones() -> None:
     """The user mistyped the name of the server to start."""
     with pytest.raises(ConfigError, match=r"has no server 'X', only A, B, C"):
         built_in_config().membership("X")
@@ -250,7 +250,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("name", MISTAKES)
-def test_each_mistake_gets_a_sentence_that_names_the_key(tmp_path: Path, name: str) -> None:
+def test_each_configuration_error_names_the_key(tmp_path: Path, name: str) -> None:
     """The user sees which file, which key, and what to write instead."""
     text, sentence = MISTAKES[name]
     path = write(tmp_path, text)
@@ -273,7 +273,7 @@ def test_every_time_is_positive_and_finite(tmp_path: Path, name: str, number: st
         load_config(path)
 
 
-def test_an_integer_of_a_thousand_digits_gets_a_sentence(tmp_path: Path) -> None:
+def test_an_integer_of_a_thousand_digits_is_refused(tmp_path: Path) -> None:
     """TOML knows no limit for integers; floats do."""
     path = write(tmp_path, f"{MAIN}{A}[settings]\nlease_seconds = {'9' * 1000}\n")
 
@@ -281,7 +281,7 @@ def test_an_integer_of_a_thousand_digits_gets_a_sentence(tmp_path: Path) -> None
         load_config(path)
 
 
-def test_the_clocks_may_be_perfect(tmp_path: Path) -> None:
+def test_the_clock_rate_error_may_be_zero(tmp_path: Path) -> None:
     """A rate error of zero is a valid assumption in an experiment."""
     path = write(tmp_path, f"{MAIN}{A}[settings]\nclock_rate_error = 0\n")
 
@@ -324,7 +324,7 @@ def test_the_clocks_may_be_perfect(tmp_path: Path) -> None:
     ],
 )
 @pytest.mark.parametrize("key", ["peer", "client", "metrics"])
-def test_each_wrong_address_gets_a_sentence(
+def test_an_invalid_address_gets_a_clear_error(
     tmp_path: Path, key: str, address: str, sentence: str
 ) -> None:
     """Ports, hosts and addresses are checked when the file is read, not when a packet is lost."""
@@ -338,19 +338,19 @@ def test_each_wrong_address_gets_a_sentence(
     assert sentence in str(caught.value)
 
 
-def test_a_file_that_is_not_there_gets_a_sentence(tmp_path: Path) -> None:
-    """The system's own words say why it cannot be read."""
+def test_a_missing_file_gets_a_clear_error(tmp_path: Path) -> None:
+    """It includes the system's reason."""
     with pytest.raises(ConfigError, match=r"cannot read .*none\.toml: No such file"):
         load_config(tmp_path / "none.toml")
 
 
-def test_a_directory_gets_a_sentence(tmp_path: Path) -> None:
+def test_a_directory_gets_a_clear_error(tmp_path: Path) -> None:
     """A common slip: --config with the directory of the file."""
     with pytest.raises(ConfigError, match=r"cannot read .*: Is a directory"):
         load_config(str(tmp_path))
 
 
-def test_a_file_that_is_no_text_gets_a_sentence(tmp_path: Path) -> None:
+def test_a_file_that_is_not_utf8_gets_a_clear_error(tmp_path: Path) -> None:
     """TOML is UTF-8."""
     with pytest.raises(ConfigError, match="is not UTF-8"):
         load_config(write(tmp_path, b"cluster = '\xff'"))
@@ -375,10 +375,8 @@ def write_password(directory: Path, content: bytes, *, mode: int = 0o600) -> Pat
     ],
 )
 @pytest.mark.parametrize("mode", [0o400, 0o600, 0o640])
-def test_the_password_stands_in_a_file_of_its_own(
-    tmp_path: Path, content: bytes, mode: int
-) -> None:
-    """Beside the configuration; the white space around it is no part of it, and nobody sees it."""
+def test_the_password_is_read_from_its_own_file(tmp_path: Path, content: bytes, mode: int) -> None:
+    """Surrounding whitespace is stripped, and the password is never shown."""
     config = load_config(write_password(tmp_path, content, mode=mode))
 
     assert config.client_password == "sesame"
@@ -387,8 +385,8 @@ def test_the_password_stands_in_a_file_of_its_own(
 
 
 @pytest.mark.parametrize("content", ["ouvre-toi, sésame", "x" * 512, "a\rb"])
-def test_a_password_is_taken_as_it_is(tmp_path: Path, content: str) -> None:
-    """Inner spaces are part of it, and so is all that UTF-8 can write but the end of a line."""
+def test_a_password_may_contain_any_character_but_a_newline(tmp_path: Path, content: str) -> None:
+    """Inner spaces are part of it."""
     config = load_config(write_password(tmp_path, content.encode()))
 
     assert config.client_password == content
@@ -405,10 +403,10 @@ def test_a_password_is_taken_as_it_is(tmp_path: Path, content: str) -> None:
         (b"secret\xff", "password is not UTF-8"),
     ],
 )
-def test_each_mistake_in_the_password_gets_a_sentence(
+def test_an_invalid_password_file_gets_a_clear_error(
     tmp_path: Path, content: bytes, sentence: str
 ) -> None:
-    """The sentence names the key and the file, and tells nothing of what is in it."""
+    """It names the key and the file, and reveals none of the content."""
     path = write_password(tmp_path, content)
 
     with pytest.raises(ConfigError, match=sentence) as caught:
@@ -428,8 +426,8 @@ def test_a_password_that_everybody_can_read_is_refused(tmp_path: Path, mode: int
 
 
 @pytest.mark.parametrize("name", ['"nowhere"', '"."', '""', "7", '"a\\u0000b"'])
-def test_the_password_s_file_must_be_one(tmp_path: Path, name: str) -> None:
-    """A missing file is a mistake, and not a cluster without a password."""
+def test_the_password_file_must_exist(tmp_path: Path, name: str) -> None:
+    """A missing file is an error, not a cluster without a password."""
     path = write(tmp_path, f"{MAIN}client_password_file = {name}\n{A}")
 
     with pytest.raises(ConfigError, match="client_password_file"):

@@ -15,8 +15,8 @@ def said(config: Config, charter: Charter | None) -> list[str]:
     return list(differences(config, charter))
 
 
-def test_nothing_is_said_where_nothing_differs() -> None:
-    """Nor where the chain says nothing."""
+def test_a_matching_configuration_gives_no_warning() -> None:
+    """Neither does a chain without a charter."""
     config = built_in_config(3, settings=Settings(sessions_max=CHARTER.rules.sessions_max))
 
     assert said(config, CHARTER) == said(config, None) == []
@@ -40,8 +40,8 @@ def test_a_member_that_the_chain_knows_the_address_of_need_not_be_listed() -> No
     assert len(said(config, replace(CHARTER, members=(*CHARTER.members, added)))) == 1
 
 
-def test_another_number_of_clients_is_noticed() -> None:
-    """Servers that remembered other clients would differ for good."""
+def test_a_different_sessions_max_is_noticed() -> None:
+    """Servers that remembered different clients would diverge permanently."""
     (sentence,) = said(built_in_config(3), CHARTER)
 
     assert sentence.startswith("settings.sessions_max is 1024; the chain remembers 9 clients")

@@ -57,7 +57,7 @@ class Wire(FileDescriptor):
         return self.doWrite()  # type: ignore[no-untyped-call]
 
 
-def test_what_the_network_takes_is_sent_at_once() -> None:
+def test_data_is_sent_at_once_if_the_socket_takes_it() -> None:
     """The reactor has nothing to wait for."""
     wire = Wire()
 
@@ -69,8 +69,8 @@ def test_what_the_network_takes_is_sent_at_once() -> None:
 
 
 @pytest.mark.parametrize("taken", [0, 1, 5])
-def test_what_the_network_does_not_take_waits_for_it(taken: int) -> None:
-    """The rest, and nothing but the rest, is left to the reactor."""
+def test_data_that_the_socket_does_not_take_is_left_to_the_reactor(taken: int) -> None:
+    """Only the unsent part is buffered."""
     wire = Wire(taken)
 
     send(wire, b"123456")  # type: ignore[arg-type]
@@ -83,8 +83,8 @@ def test_what_the_network_does_not_take_waits_for_it(taken: int) -> None:
 
 
 @pytest.mark.parametrize("before", ["not sent yet", "sent in part"])
-def test_nothing_overtakes_what_waits(before: str) -> None:
-    """While anything waits, all that comes stands behind it; then it goes directly again."""
+def test_new_data_never_overtakes_buffered_data(before: str) -> None:
+    """Direct sending resumes once the buffer is empty."""
     wire = Wire(2, 2, 1)
 
     send(wire, b"first ")  # type: ignore[arg-type]
@@ -135,8 +135,8 @@ def test_a_connection_is_closed_behind_its_last_reply() -> None:
     assert ended is not None
 
 
-def test_a_producer_is_told_when_much_waits() -> None:
-    """What is sent at once makes nobody wait; what is left does."""
+def test_a_producer_is_paused_when_much_is_buffered() -> None:
+    """Data that is sent at once does not count."""
 
     class Producer:
         paused = 0

@@ -214,7 +214,7 @@ def everything(stage: Stage) -> None:
 # -------------------------------------------------------------------------------------------- order
 
 
-def test_effects_happen_in_the_one_right_order() -> None:
+def test_effects_happen_in_a_fixed_order() -> None:
     """Save, then send, then timers, then answers."""
     stage = Stage()
     stage.on_next_event(lambda: everything(stage))
@@ -257,8 +257,8 @@ def test_when_saving_fails_nothing_leaves_and_the_server_stops() -> None:
     assert stage.driver.halted
 
 
-def test_what_need_not_wait_for_the_save_leaves_before_it() -> None:
-    """Messages, then answers; whatever must wait comes in its place after the save."""
+def test_early_messages_and_answers_leave_before_the_save() -> None:
+    """All other effects follow the save."""
     stage = Stage()
     stage.value.may_be_early = True
 
@@ -283,8 +283,8 @@ def test_what_need_not_wait_for_the_save_leaves_before_it() -> None:
     ]
 
 
-def test_when_the_save_fails_after_that_the_server_stops_all_the_same() -> None:
-    """What left early is true of a server that goes back to its disk; nothing else leaves."""
+def test_a_failed_save_halts_the_server_after_early_effects() -> None:
+    """The early effects remain true without the save; nothing else leaves."""
     stage = Stage()
     stage.value.may_be_early = True
     stage.disk_is_full = True
@@ -297,8 +297,8 @@ def test_when_the_save_fails_after_that_the_server_stops_all_the_same() -> None:
     assert stage.driver.halted
 
 
-def test_whoever_stops_the_server_when_it_is_answered_early_stops_it_before_the_save() -> None:
-    """The storage may be closed by then. It is as a crash at that instant would be."""
+def test_stopping_during_an_early_answer_skips_the_save() -> None:
+    """The storage may be closed by then. This equals a crash at that instant."""
     stage = Stage()
     stage.value.may_be_early = True
     stage.driver.on_answer = lambda _: stage.driver.stop()
@@ -309,8 +309,8 @@ def test_whoever_stops_the_server_when_it_is_answered_early_stops_it_before_the_
     assert stage.log == ["sent to B", "send to B", "answered client/1"]
 
 
-def test_no_event_comes_within_another_that_waits_for_its_save() -> None:
-    """It would be saved first, and then overwritten by what was before it."""
+def test_no_event_may_begin_while_another_awaits_its_save() -> None:
+    """It would be saved first, then overwritten by the older state."""
     stage = Stage()
     stage.value.may_be_early = True
     stage.driver.on_answer = lambda _: stage.driver.submit(ASKED, ("GET",))
@@ -339,7 +339,7 @@ def test_every_event_reaches_the_protocol() -> None:
 # ------------------------------------------------------------------------------------------ halting
 
 
-def test_a_halt_comes_after_what_the_event_still_had_to_tell() -> None:
+def test_a_halt_comes_after_the_other_effects_of_its_event() -> None:
     """The refusal that explains it leaves first."""
     stage = Stage()
 
@@ -355,7 +355,7 @@ def test_a_halt_comes_after_what_the_event_still_had_to_tell() -> None:
 
 
 @pytest.mark.parametrize("by_itself", [True, False])
-def test_a_server_that_stopped_takes_and_causes_no_event(by_itself: bool) -> None:
+def test_a_stopped_server_ignores_all_events(by_itself: bool) -> None:
     """No timer fires, no message is taken, no client is heard."""
     stage = Stage()
     stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 10.0))
@@ -460,7 +460,7 @@ def test_a_timer_that_ran_out_during_a_slow_save_fires_at_once() -> None:
 
 
 def test_a_read_is_released_while_its_lease_runs() -> None:
-    """The clock is looked at after the value was read: it is in the outbox already."""
+    """The clock is checked after the value was read."""
     stage = Stage()
     stage.on_next_event(lambda: stage.value.set_timer(LEASE, 2.0))
     stage.driver.start()
@@ -472,8 +472,8 @@ def test_a_read_is_released_while_its_lease_runs() -> None:
     assert stage.log[-1] == "tell client/1"
 
 
-def test_a_read_whose_lease_is_over_unnoticed_ends_the_lease_and_is_retried() -> None:
-    """The process slept past the lease's end: its timer fires first, once, then the read anew."""
+def test_a_read_past_the_end_of_its_lease_expires_the_lease_and_is_retried() -> None:
+    """The process slept too long: the lease timer fires once, then the read is retried."""
     stage = Stage()
     stage.on_next_event(lambda: stage.value.set_timer(LEASE, 2.0))
     stage.driver.start()
@@ -493,7 +493,7 @@ def test_a_read_whose_lease_is_over_unnoticed_ends_the_lease_and_is_retried() ->
 
 
 def test_a_read_whose_lease_ended_before_is_retried() -> None:
-    """Its hourglass runs no more: nothing to end."""
+    """Its lease timer has already stopped."""
     stage = Stage()
     stage.on_next_event(lambda: stage.value.read_locally(READ))
 
@@ -502,7 +502,7 @@ def test_a_read_whose_lease_ended_before_is_retried() -> None:
     assert stage.value.seen == ["request client/1", "retry"]
 
 
-def test_another_hourglass_vouches_for_no_read() -> None:
+def test_another_lease_timer_does_not_validate_a_read() -> None:
     """Only the one that ran when the value was read counts."""
     stage = Stage()
     stage.on_next_event(lambda: stage.value.set_timer(OTHER_LEASE, 2.0))
@@ -515,7 +515,7 @@ def test_another_hourglass_vouches_for_no_read() -> None:
     assert stage.driver.seconds_left(OTHER_LEASE) == pytest.approx(2.0)
 
 
-def test_a_slow_save_between_value_and_clock_counts() -> None:
+def test_a_read_is_retried_if_the_lease_ends_during_the_save() -> None:
     """The lease ends while the disk is busy: the read is not answered."""
     stage = Stage()
     stage.on_next_event(lambda: stage.value.set_timer(LEASE, 2.0))
@@ -533,8 +533,8 @@ def test_a_slow_save_between_value_and_clock_counts() -> None:
     assert stage.value.seen[-2:] == ["timeout left hourglass", "retry"]
 
 
-def test_a_fault_of_the_program_silences_the_server() -> None:
-    """An event that breaks off half done reaches nobody, and no event comes after it."""
+def test_an_exception_in_an_event_halts_the_server() -> None:
+    """None of the event's effects happen, and no further event runs."""
     stage = Stage()
     stage.on_next_event(lambda: stage.value.set_timer(Timer.SYNC, 1.0))
     stage.driver.start()

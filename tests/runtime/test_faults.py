@@ -58,8 +58,8 @@ class Network:
         self.arrived.append(envelope)
 
 
-def test_without_a_fault_everything_passes_at_once() -> None:
-    """A layer that nobody told anything changes nothing."""
+def test_without_faults_all_messages_pass_at_once() -> None:
+    """A new fault layer changes nothing."""
     network, sent = Network(), [envelope(number) for number in range(2, 9)]
 
     for each in sent:
@@ -82,8 +82,8 @@ def test_a_blocked_pair_is_cut_off_one_way() -> None:
     assert network.arrived == [envelope(2, "C")]
 
 
-def test_some_are_lost_by_chance() -> None:
-    """About as many as asked for; which, the generator decides that was handed in."""
+def test_messages_are_lost_at_the_given_rate() -> None:
+    """The injected random generator decides which."""
     network = Network()
     network.layer.faults = NetworkFaults(loss=0.3)
 
@@ -95,7 +95,7 @@ def test_some_are_lost_by_chance() -> None:
     assert {reason for _, reason in network.lost} == {LOST}
 
 
-def test_all_are_late_where_that_is_wished() -> None:
+def test_messages_are_delayed_by_the_given_time() -> None:
     """They arrive when the clock says so."""
     network = Network()
     network.layer.faults = NetworkFaults(delay_seconds=0.25)
@@ -109,8 +109,8 @@ def test_all_are_late_where_that_is_wished() -> None:
     assert network.arrived == [envelope(2)]
 
 
-def test_what_is_told_as_json_is_read_as_it_was() -> None:
-    """And an empty object means that all is well."""
+def test_faults_survive_the_json_round_trip() -> None:
+    """An empty object means no faults."""
     faults = NetworkFaults(blocked=frozenset({("A", "C")}), loss=0.5, delay_seconds=2.0)
 
     assert parse_faults(json.dumps(faults.plain()), SERVERS) == faults
@@ -136,7 +136,7 @@ def test_what_is_told_as_json_is_read_as_it_was() -> None:
         ('{"delay_seconds": 1e9}', "delay_seconds must be a number from 0 to 60"),
     ],
 )
-def test_another_line_gets_a_sentence(line: str, sentence: str) -> None:
+def test_an_invalid_line_gets_a_clear_error(line: str, sentence: str) -> None:
     """It says what is wrong, and changes nothing."""
     with pytest.raises(FaultLineError) as error:
         parse_faults(line, SERVERS)
@@ -145,8 +145,8 @@ def test_another_line_gets_a_sentence(line: str, sentence: str) -> None:
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"]), max_size=200))
-def test_no_line_raises_anything_else(line: str) -> None:
-    """A server must not end for what it is told."""
+def test_parsing_raises_only_the_fault_line_error(line: str) -> None:
+    """No input may stop the server."""
     with suppress(FaultLineError):
         parse_faults(line, SERVERS)
 
@@ -173,8 +173,8 @@ class Input:
         self.ends += 1
 
 
-def test_each_line_of_the_input_is_one_wish() -> None:
-    """In whatever pieces they come; a bad one is told of, and the next one counts."""
+def test_each_input_line_replaces_the_faults() -> None:
+    """Lines may arrive in pieces; an invalid one is reported and skipped."""
     given_in = Input()
 
     for piece in (b'{"loss"', b": 0.5}\nnonsense\n{}", b"\n"):
@@ -184,8 +184,8 @@ def test_each_line_of_the_input_is_one_wish() -> None:
     assert given_in.said == ["the faults were not changed: each line must be a JSON object"]
 
 
-def test_a_line_without_an_end_is_not_kept() -> None:
-    """Nobody fills the memory that way."""
+def test_an_overlong_line_is_dropped() -> None:
+    """It cannot fill the memory."""
     given_in = Input()
 
     given_in.receive(b"x" * (LINE_BYTES_MAX + 1))
@@ -195,8 +195,8 @@ def test_a_line_without_an_end_is_not_kept() -> None:
     ]
 
 
-def test_the_end_of_the_input_is_the_end_of_whoever_started_the_server() -> None:
-    """The server hears of it once."""
+def test_the_end_of_input_is_reported_once() -> None:
+    """It means that the parent process has exited."""
     given_in = Input()
 
     given_in.lines.connectionLost(None)  # type: ignore[arg-type]

@@ -41,7 +41,7 @@ class System:
         (64, 64, 1, 64),
     ],
 )
-def test_room_is_made_as_far_as_the_system_allows(
+def test_the_file_limit_is_raised_as_far_as_allowed(
     soft: int, hard: int, connections: int, after: int
 ) -> None:
     """A thousand clients where that is possible, else as many as there can be."""
@@ -51,8 +51,8 @@ def test_room_is_made_as_far_as_the_system_allows(
     assert system.limits == (after, hard)
 
 
-def test_a_system_that_refuses_is_obeyed() -> None:
-    """Some have a limit beyond the hard one, and do not say where it is."""
+def test_a_refused_increase_lowers_the_connection_limit() -> None:
+    """Some systems have an undisclosed limit below the hard one."""
     system = System(1024, RLIM_INFINITY)
 
     assert make_room_for(5000, system=system) == 1024 - RESERVED_FILES

@@ -15,8 +15,10 @@ from multipaxos.runtime.peers.frames import (
 
 
 @given(st.lists(st.binary(max_size=20), max_size=5), st.data())
-def test_messages_come_out_as_they_went_in(messages: list[bytes], data: st.DataObject) -> None:
-    """A stream has no seams: any piece may arrive by itself."""
+def test_messages_survive_any_split_of_the_stream(
+    messages: list[bytes], data: st.DataObject
+) -> None:
+    """A stream has no message boundaries."""
     stream = b"".join(header(message) + message for message in messages)
     reader = FrameReader()
     read = []
@@ -31,14 +33,14 @@ def test_messages_come_out_as_they_went_in(messages: list[bytes], data: st.DataO
     assert read == messages
 
 
-def test_the_length_stands_before_it_in_four_bytes() -> None:
-    """Big-endian, as networks have it."""
+def test_the_header_is_the_length_in_four_bytes() -> None:
+    """It is big-endian."""
     assert header(b"x" * 258) == b"\x00\x00\x01\x02"
 
 
 @pytest.mark.parametrize("length", [FRAME_BYTES_MAX + 1, 2**32 - 1])
 def test_a_frame_that_is_too_long_is_refused_when_it_is_announced(length: int) -> None:
-    """Not when it is there: nobody makes a server gather what it will not take."""
+    """The server never buffers a frame that it would refuse."""
     reader = FrameReader()
 
     reader.feed(struct.pack("!I", length)[:3])
@@ -52,7 +54,7 @@ def test_a_frame_that_is_too_long_is_refused_when_it_is_announced(length: int) -
 
 
 def test_the_longest_message_is_read() -> None:
-    """64 MiB, at a speed that lets the server live."""
+    """It has 64 MiB, and reading it must not stall the server."""
     message = bytes(FRAME_BYTES_MAX)
     reader = FrameReader()
 

@@ -62,7 +62,7 @@ def test_old_garbage_is_collected_before_it_outgrows_the_state(process: Process)
     assert ALL not in process.run()
 
 
-def test_a_small_state_is_left_to_python(process: Process) -> None:
+def test_a_small_state_uses_the_default_collector(process: Process) -> None:
     """That includes its full collections, until the state grows again."""
     process.keys = 0
     assert process.run() == []

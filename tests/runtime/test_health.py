@@ -34,12 +34,12 @@ def server(
     )
 
 
-def test_a_server_that_knows_the_chain_votes_and_misses_nobody_is_ready() -> None:
+def test_a_voting_member_in_touch_with_all_peers_is_ready() -> None:
     """It can decide with the others."""
     assert why_not_ready(server(), (), {}) is None
 
 
-def test_a_server_without_memory_names_those_whose_word_is_missing() -> None:
+def test_a_server_without_memory_names_the_peers_that_have_not_replied() -> None:
     """It votes on nothing yet."""
     why = why_not_ready(server(None), ("C",), {})
 
@@ -61,7 +61,7 @@ def test_a_founder_waits_for_link_0() -> None:
     assert why == "it does not know the chain yet, and is waiting for link 0"
 
 
-def test_a_server_that_sits_links_out_names_the_first_on_which_it_votes() -> None:
+def test_a_server_that_may_not_vote_yet_names_its_first_voting_link() -> None:
     """Until then a majority must do without it."""
     sitting_out = DurableState(birth="b", founding=FOUNDING, instance=5, votes_from=7)
 
@@ -75,7 +75,7 @@ def test_a_server_that_sits_links_out_names_the_first_on_which_it_votes() -> Non
 @pytest.mark.parametrize(
     "servers, silent, missing", [("ABC", "BC", 1), ("ABCD", "CD", 1), ("ABCDE", "BCDE", 2)]
 )
-def test_a_server_that_hears_of_too_few_says_of_whom(
+def test_a_server_without_a_quorum_names_the_silent_peers(
     servers: str, silent: str, missing: int
 ) -> None:
     """It may be the one that is cut off."""
@@ -97,7 +97,7 @@ def test_a_server_with_flexible_quorums_waits_for_one_of_each_phase() -> None:
 
 
 def test_a_server_that_was_away_waits_until_it_has_caught_up() -> None:
-    """Whoever restarts one server after the other may not stop the next one before."""
+    """A rolling restart must not stop the next server before that."""
     behind = why_not_ready(server(), (), {"B": ("chain-1", 5), "C": ("chain-1", 900)})
 
     assert behind == "it is at link 5, and the others were at 900 already"
@@ -105,5 +105,5 @@ def test_a_server_that_was_away_waits_until_it_has_caught_up() -> None:
 
 
 def test_a_server_need_not_reach_a_link_of_another_chain() -> None:
-    """Whoever speaks of that has a state that is of no use here."""
+    """That peer's position is irrelevant here."""
     assert why_not_ready(server(), (), {"C": ("chain-0", 900)}) is None

@@ -31,7 +31,7 @@ def told(server: Watched, link: int, *, chain: str | None = None) -> Envelope:
 
 
 def test_a_server_that_does_not_reach_a_link_is_behind() -> None:
-    """For as long as the others have had it, however many links came since."""
+    """The lag counts from when the others first had that link."""
     server = founded(Watched())
     server.health.lag.look()
     server.reactor.advance(100)
@@ -61,8 +61,8 @@ def test_a_server_that_is_always_a_little_late_is_not_behind() -> None:
         assert server.health.lag.behind_seconds <= 3
 
 
-def test_links_of_another_chain_say_nothing() -> None:
-    """Neither those of a stranger, nor those of the chain that this one succeeds."""
+def test_links_of_another_chain_do_not_count_as_lag() -> None:
+    """Not even those of the chain that this one succeeds."""
     server = founded(Watched())
     server.health.lag.heard(told(server, 900, chain="another"))
     server.health.lag.look()
@@ -72,7 +72,7 @@ def test_links_of_another_chain_say_nothing() -> None:
     assert server.health.lag.behind_seconds == 0
 
 
-def test_what_is_counted_is_told_for_some_minutes() -> None:
+def test_counts_are_reported_for_one_window() -> None:
     """Then it is forgotten."""
     server = Watched()
     counts = Counter(slow=5)
@@ -87,8 +87,8 @@ def test_what_is_counted_is_told_for_some_minutes() -> None:
     assert told == [3, 4, 1, 0]
 
 
-def test_the_room_for_a_state_counts_all_its_files(tmp_path: Path) -> None:
-    """The newest of it is in one of the others."""
+def test_the_size_of_a_state_includes_all_its_files(tmp_path: Path) -> None:
+    """The newest data is in the write-ahead log."""
     (tmp_path / "A.sqlite3").write_bytes(bytes(1000))
     (tmp_path / "A.sqlite3-wal").write_bytes(bytes(500))
     (tmp_path / "B.sqlite3").write_bytes(bytes(5000))
@@ -102,7 +102,7 @@ def test_the_room_for_a_state_counts_all_its_files(tmp_path: Path) -> None:
 
 
 def test_a_cluster_tolerates_as_many_failures_as_leave_a_majority() -> None:
-    """Whoever was not heard of for a while does not count."""
+    """Peers that have been silent for a while do not count."""
     replica = server_that_knows(servers="ABCDE")
 
     def tolerated(**silence: float | None) -> int:

@@ -68,8 +68,8 @@ def log() -> Iterator[list[LogEvent]]:
 # -------------------------------------------------------------------------------------------- pages
 
 
-def test_the_index_says_who_this_is_and_what_there_is() -> None:
-    """Whoever opens the port in a browser finds the rest."""
+def test_the_index_names_the_server_and_lists_the_pages() -> None:
+    """A visitor with a browser can find the rest from there."""
     reply = Stage().ask("/")
 
     assert reply.status == 200
@@ -78,7 +78,7 @@ def test_the_index_says_who_this_is_and_what_there_is() -> None:
 
 
 def test_the_metrics_come_with_their_own_content_type() -> None:
-    """Which of the formats it is depends on what the asker accepts; several headers are one."""
+    """The Accept header selects the format; repeated headers are combined."""
     stage = Stage()
 
     reply = stage.ask("/metrics", headers="Accept: text/plain\r\nAccept: x/\xff;q=0.1\r\n")
@@ -131,8 +131,8 @@ def test_head_gives_the_headers_alone(path: str) -> None:
     "path",
     ["/favicon.ico", "/metrics/", "/metrics/x", "//metrics", "/../etc/passwd", "/%00"],
 )
-def test_anything_else_is_not_found(path: str) -> None:
-    """A sentence names what there is, and repeats nothing of what was asked for."""
+def test_an_unknown_path_is_not_found(path: str) -> None:
+    """The reply lists the pages, and does not echo the request."""
     reply = Stage().ask(path)
 
     assert reply.status == 404
@@ -150,8 +150,8 @@ def test_only_get_and_head_are_served(method: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/metrics", "/other"])
-def test_every_reply_says_how_little_a_browser_may_make_of_it(path: str) -> None:
-    """No sniffing, no frames, no scripts, no caching; and no word of what serves it."""
+def test_every_reply_has_the_security_headers(path: str) -> None:
+    """No sniffing, frames, scripts or caching, and no server version."""
     headers = Stage().ask(path).headers
 
     assert headers["X-Content-Type-Options"] == "nosniff"
@@ -160,7 +160,7 @@ def test_every_reply_says_how_little_a_browser_may_make_of_it(path: str) -> None
     assert headers["Server"] == "multipaxos"
 
 
-def test_a_fault_behind_a_page_is_told_and_stops_nothing() -> None:
+def test_an_exception_in_a_page_gives_status_500() -> None:
     """A server must not end because its metrics cannot be shown."""
     stage = Stage()
     stage.subject.is_broken = True
@@ -207,7 +207,7 @@ def test_a_request_with_a_body_is_refused_unread(method: bytes, announced: bytes
     assert transport.disconnecting
 
 
-def test_an_empty_body_is_none() -> None:
+def test_an_empty_body_is_accepted() -> None:
     """Some programs announce a length of zero."""
     assert Stage().ask("/healthz", headers="Content-Length: 0\r\n").status == 200
 
@@ -225,7 +225,7 @@ def test_an_idle_connection_ends() -> None:
     assert transport.disconnecting
 
 
-def test_there_are_only_so_many_connections() -> None:
+def test_connections_are_limited() -> None:
     """One more is closed at once; there is room again when another has gone."""
     stage = Stage(connections_max=2)
     connection, _ = stage.connect()
@@ -252,8 +252,8 @@ def test_closing_the_port_closes_its_connections() -> None:
     assert stage.clock.getDelayedCalls() == []
 
 
-def test_nobody_writes_down_who_asked(log: list[LogEvent]) -> None:
-    """A question every few seconds would hide everything else."""
+def test_requests_are_not_logged(log: list[LogEvent]) -> None:
+    """A scrape every few seconds would drown out everything else."""
     stage = Stage()
     stage.port.doStart()  # type: ignore[no-untyped-call]
     before = len(log)
@@ -306,8 +306,8 @@ PIECES = st.sampled_from(
 
 
 @given(chunks=st.lists(st.lists(PIECES | st.binary(max_size=20), max_size=12), max_size=4))
-def test_no_bytes_at_all_raise(chunks: list[list[bytes]]) -> None:
-    """Neither at random nor made of the parts of requests."""
+def test_arbitrary_bytes_raise_nothing(chunks: list[list[bytes]]) -> None:
+    """They may be random, or made of request fragments."""
     connection, transport = Stage().connect()
 
     for chunk in chunks:

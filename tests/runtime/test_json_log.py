@@ -27,7 +27,7 @@ def lines_to(stream: io.StringIO) -> JsonLines:
     return JsonLines(stream, server="A", level="error")
 
 
-def test_events_are_told_in_the_same_words_as_to_people() -> None:
+def test_json_events_have_the_same_text_as_the_console() -> None:
     """Each line of the console is there, with the fields of the trace."""
     cluster = SimulatedCluster("ABC", founded=True)
     cluster.start()
@@ -49,8 +49,8 @@ def test_events_are_told_in_the_same_words_as_to_people() -> None:
     assert resolved["link"]["updates"][0]["command"] == ["SET", HOSTILE.replace("\ud800", "")]
 
 
-def test_no_field_of_the_trace_hides_what_every_line_has() -> None:
-    """Whoever filters by level or server finds all of them."""
+def test_trace_fields_never_overwrite_the_common_fields() -> None:
+    """Filtering by level or server finds every line."""
     for kind, fields in KINDS.items():
         names = {name.strip("?"): None for name in fields}
         told = json.loads(line_of_json("A", "info", kind, "words", names))
@@ -61,8 +61,8 @@ def test_no_field_of_the_trace_hides_what_every_line_has() -> None:
         )
 
 
-def test_whatever_is_said_stays_one_object() -> None:
-    """Control characters, quotes, and what is no character at all."""
+def test_any_text_stays_one_json_object() -> None:
+    """Even with control characters, quotes and lone surrogates."""
     stream = io.StringIO()
     log = JsonConsole(lines_to(stream))
 
@@ -75,8 +75,8 @@ def test_whatever_is_said_stays_one_object() -> None:
     assert message["level"] == "error"
 
 
-def test_what_a_library_prints_is_an_object_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A message in several pieces is one; so is a traceback; nothing is held back at a flush."""
+def test_printed_output_becomes_json_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A message in pieces or a traceback is one object, and a flush holds nothing back."""
     out, err = io.StringIO(), io.StringIO()
     monkeypatch.setattr(sys, "stdout", out)
     monkeypatch.setattr(sys, "stderr", err)
@@ -91,8 +91,8 @@ def test_what_a_library_prints_is_an_object_too(monkeypatch: pytest.MonkeyPatch)
     assert [each["text"] for each in told(err)] == ["ValueError: two\nlines"]
 
 
-def test_a_note_of_lost_lines_is_an_object() -> None:
-    """Nobody reads in time: the newest lines are whole, and the others are counted."""
+def test_the_note_about_dropped_lines_is_json() -> None:
+    """With a slow reader, the newest lines stay whole and the others are counted."""
     reader, writer = os.pipe()
     outlet = Outlet(
         writer,

@@ -48,8 +48,8 @@ class Watched:
         return self.seals.keys
 
 
-def test_a_changed_file_is_taken_up(tmp_path: Path) -> None:
-    """Within a second; and nothing is said while nothing changes."""
+def test_a_changed_key_file_is_reloaded(tmp_path: Path) -> None:
+    """Within a second. An unchanged file logs nothing."""
     server = Watched(tmp_path, NAMED, (OLD,))
     assert server.look() == (OLD,)
     assert server.told == []
@@ -62,7 +62,7 @@ def test_a_changed_file_is_taken_up(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("content", ["", "unsealed", written((NEW,))[:-30]])
 def test_a_file_that_cannot_be_used_changes_nothing(tmp_path: Path, content: str) -> None:
-    """That is told once, and not for a file that is only just being copied."""
+    """It is reported once, and not while the file is still being copied."""
     server = Watched(tmp_path, NAMED, (OLD,))
 
     server.save(content)
@@ -80,7 +80,7 @@ def test_a_file_that_cannot_be_used_changes_nothing(tmp_path: Path, content: str
 
 
 def test_a_running_server_gets_its_first_key(tmp_path: Path) -> None:
-    """Its configuration names the file by now, or before the file is there."""
+    """The configuration may name the file before it exists."""
     server = Watched(tmp_path, CLUSTER)
     assert server.look(2) == NO_KEY
 
@@ -95,8 +95,8 @@ def test_a_running_server_gets_its_first_key(tmp_path: Path) -> None:
     ]
 
 
-def test_what_else_changes_in_the_configuration_is_left_for_the_next_start(tmp_path: Path) -> None:
-    """A key that is named no more counts on; a mistake in the file is told."""
+def test_other_configuration_changes_wait_for_a_restart(tmp_path: Path) -> None:
+    """A key stays in use when its setting is removed; an invalid file is reported."""
     server = Watched(tmp_path, NAMED, (NEW,))
     server.config.write_text(CLUSTER)
     assert server.look(3) == (NEW,)
@@ -108,13 +108,13 @@ def test_what_else_changes_in_the_configuration_is_left_for_the_next_start(tmp_p
     assert "is not TOML" in server.told[0]
 
 
-def test_a_server_does_not_start_without_the_keys_that_it_is_to_have(tmp_path: Path) -> None:
-    """It would speak without a seal, or not be heard."""
+def test_a_server_does_not_start_without_its_key_file(tmp_path: Path) -> None:
+    """It would send unencrypted messages, or be ignored."""
     with pytest.raises(ConfigError, match="cluster_key_file: cannot read"):
         Watched(tmp_path, NAMED)
 
 
-def test_a_stopped_server_looks_no_more(tmp_path: Path) -> None:
+def test_a_stopped_watch_leaves_no_timer(tmp_path: Path) -> None:
     """Nothing is left on the reactor."""
     server = Watched(tmp_path, NAMED, (OLD,))
 

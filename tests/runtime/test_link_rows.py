@@ -66,7 +66,7 @@ def test_a_value_that_is_accepted_again_is_not_written_again(tmp_path: Path) -> 
     assert reloaded(tmp_path) == again.state
 
 
-def test_a_value_that_was_accepted_gives_way_to_the_one_that_is_decided(tmp_path: Path) -> None:
+def test_a_decided_value_replaces_an_accepted_one(tmp_path: Path) -> None:
     """A minority may have accepted another."""
     with closing(storage(tmp_path)) as disk:
         disk.save(accepting(Save(state=first()), ONE))
@@ -77,7 +77,7 @@ def test_a_value_that_was_accepted_gives_way_to_the_one_that_is_decided(tmp_path
     assert reloaded(tmp_path) == after(first(), TWO).state
 
 
-def test_a_value_that_was_accepted_gives_way_to_another_acceptance(tmp_path: Path) -> None:
+def test_a_later_acceptance_replaces_an_earlier_one(tmp_path: Path) -> None:
     """Under a higher number."""
     save = accepting(Save(state=first()), TWO, number=3)
     with closing(storage(tmp_path)) as disk:
@@ -88,8 +88,8 @@ def test_a_value_that_was_accepted_gives_way_to_another_acceptance(tmp_path: Pat
     assert len(rows(tmp_path, "SELECT number FROM links")) == 1
 
 
-def test_a_value_that_was_accepted_is_no_history(tmp_path: Path) -> None:
-    """Nobody knows that it is chosen; after a restart no more than before."""
+def test_an_accepted_value_is_not_in_the_history(tmp_path: Path) -> None:
+    """It is not known to be chosen, before or after a restart."""
     save = accepting(after(first(), ONE), TWO)
     with closing(storage(tmp_path)) as disk:
         disk.save(save)
@@ -100,8 +100,8 @@ def test_a_value_that_was_accepted_is_no_history(tmp_path: Path) -> None:
         assert disk.history(9) == [DecidedLink(number=0, link=ONE)]
 
 
-def test_a_value_that_was_accepted_and_skipped_leaves_nothing(tmp_path: Path) -> None:
-    """A catch-up says what the links amount to, not that this value was among them."""
+def test_a_catch_up_discards_an_accepted_value(tmp_path: Path) -> None:
+    """A snapshot does not say whether that value was chosen."""
     save = Save(state=replace(first(), instance=7))
     with closing(storage(tmp_path)) as disk:
         disk.save(accepting(Save(state=first()), ONE))
@@ -129,8 +129,8 @@ def test_a_save_may_be_several_links_ahead(tmp_path: Path) -> None:
     assert reloaded(tmp_path) == save.state
 
 
-def test_a_value_that_was_accepted_earlier_does_not_pass_for_the_last(tmp_path: Path) -> None:
-    """A disk that lost one write of two has a row that is right by itself."""
+def test_a_stale_accepted_value_is_reported_as_damage(tmp_path: Path) -> None:
+    """A disk that lost one of two writes has a row that is valid by itself."""
     with closing(storage(tmp_path)) as disk:
         disk.save(accepting(Save(state=first()), ONE, number=2))
     rows(tmp_path, "CREATE TABLE earlier AS SELECT * FROM links")
@@ -144,7 +144,7 @@ def test_a_value_that_was_accepted_earlier_does_not_pass_for_the_last(tmp_path: 
         reloaded(tmp_path)
 
 
-def test_a_life_that_is_older_than_the_votes_does_not_pass(tmp_path: Path) -> None:
+def test_a_stale_life_row_is_reported_as_damage(tmp_path: Path) -> None:
     """It says from which link on this server may vote."""
     with closing(storage(tmp_path)) as disk:
         disk.save(Save(state=first()))
@@ -160,7 +160,7 @@ def test_a_life_that_is_older_than_the_votes_does_not_pass(tmp_path: Path) -> No
 
 
 def test_an_acceptance_above_the_promise_is_damage(tmp_path: Path) -> None:
-    """Also with the right checksum: no acceptor can come to remember that."""
+    """Even with a valid checksum: no acceptor can reach that state."""
     with closing(storage(tmp_path)) as disk:
         disk.save(accepting(Save(state=first()), ONE, number=2))
     (life,) = rows(tmp_path, "SELECT checksum FROM life")
@@ -175,9 +175,7 @@ def test_an_acceptance_above_the_promise_is_damage(tmp_path: Path) -> None:
         reloaded(tmp_path)
 
 
-def test_old_links_are_swept_away_some_at_a_time(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_old_links_are_deleted_in_batches(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The file grows with the history that is kept, not with time."""
     monkeypatch.setattr("multipaxos.runtime.storage.link_rows.CHECKPOINT_BYTES_MIN", 1000)
     state = first()
@@ -192,10 +190,8 @@ def test_old_links_are_swept_away_some_at_a_time(
     assert len(numbers) < 5 + 16 + 20
 
 
-def test_renewals_of_a_lease_take_no_room_for_long(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Once no state needs them; the values between them stay, across restarts, too."""
+def test_lease_renewals_are_deleted_early(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They go once no state needs them; the values between them stay, across restarts."""
     monkeypatch.setattr("multipaxos.runtime.storage.link_rows.CHECKPOINT_BYTES_MIN", 1000)
     state, history = first(), list[DecidedLink]()
     for life in range(4):
@@ -236,8 +232,8 @@ def test_a_history_of_large_links_is_short(tmp_path: Path, monkeypatch: pytest.M
     assert reloaded(tmp_path) == state
 
 
-def test_the_log_of_the_database_is_bounded(tmp_path: Path) -> None:
-    """SQLite moves it into the database by and by, and cuts what one large save made of it."""
+def test_the_write_ahead_log_is_bounded(tmp_path: Path) -> None:
+    """SQLite checkpoints it regularly, and truncates it after a large save."""
     log = tmp_path / "A.sqlite3-wal"
     state = first()
     with closing(storage(tmp_path)) as disk:
@@ -259,7 +255,7 @@ def test_the_log_of_the_database_is_bounded(tmp_path: Path) -> None:
         assert log.stat().st_size <= 16 * 1024 * 1024
 
 
-def test_a_command_that_means_nothing_names_no_key(tmp_path: Path) -> None:
+def test_an_invalid_command_in_a_link_is_saved_without_error(tmp_path: Path) -> None:
     """Another version may have proposed it: it changes nothing, and stops nothing."""
     links = [command("FLUSH", sequence=1), command("DEL", sequence=2), put("k", "v", sequence=3)]
     save = after(first(), *links)

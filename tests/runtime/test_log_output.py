@@ -23,7 +23,7 @@ def pipe() -> Iterator[tuple[int, int]]:
 def test_the_oldest_lines_are_dropped_and_counted_while_nobody_reads(
     pipe: tuple[int, int],
 ) -> None:
-    """Who returns finds the newest lines, and where others were, how many and why."""
+    """A reader that returns gets the newest lines, and a note about those dropped."""
     reader, writer = pipe
     outlet = Outlet(writer, waiting_bytes_max=4096)
     for number in range(LINES):
@@ -47,8 +47,8 @@ def test_the_oldest_lines_are_dropped_and_counted_while_nobody_reads(
         assert after - before - 1 == int(told[1].replace(",", ""))
 
 
-def test_nothing_waits_for_ever_for_a_reader_who_has_gone() -> None:
-    """The error is told once, and a process that ends gives up what is still unsaid."""
+def test_a_closed_pipe_does_not_block_the_writer() -> None:
+    """The error is reported once, and unwritten lines are dropped at exit."""
     reader, writer = os.pipe()
     os.close(reader)
     errors: list[OSError] = []

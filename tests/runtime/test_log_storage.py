@@ -117,7 +117,7 @@ def test_a_log_cut_at_any_byte_gives_its_whole_saves_or_is_refused(zeros: int) -
             loaded(holding(text, lock=log.lock))
 
 
-def test_a_last_save_that_lacks_any_part_was_never_made() -> None:
+def test_an_incomplete_last_save_is_ignored() -> None:
     """Sectors reach the disk in any order: the start, the middle or a single byte may be lost."""
     log = Written()
     start, end = log.ends[-2:]
@@ -205,7 +205,7 @@ def interrupt(files: SimulatedFileSystem, step: int, error: BaseException) -> No
 
 @pytest.mark.parametrize("error", [PowerCut(), OSError(errno.EIO, "I/O")], ids=["cut", "fails"])
 @pytest.mark.parametrize("restarts_first", [False, True], ids=["power cut", "restart, power cut"])
-def test_an_end_at_any_step_leaves_the_old_state_or_the_new_one(
+def test_a_crash_at_any_step_leaves_the_old_state_or_the_new_one(
     error: BaseException, restarts_first: bool
 ) -> None:
     """Through two checkpoints. What a restarted process has seen survives a later power cut."""
@@ -264,7 +264,7 @@ def test_a_start_without_room_says_how_much_it_needs() -> None:
 
 
 def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The system may take fewer bytes than it is given."""
+    """The system may write fewer bytes than requested."""
     monkeypatch.setattr(
         os, "pwritev", lambda file, parts, at: os.pwrite(file, b"".join(parts)[:50], at)
     )
@@ -282,7 +282,7 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 @settings(max_examples=50)
 @given(run=st.lists(steps, max_size=25))
-def test_whatever_happens_what_is_loaded_is_what_was_saved(
+def test_any_sequence_of_events_loads_as_it_was_saved(
     run: list[tuple[str, bool, list[Link], Link | None]],
 ) -> None:
     """After every save, whichever step the next checkpoint has reached."""
@@ -370,7 +370,7 @@ def test_a_change_of_the_rules_leaves_no_links_to_replay() -> None:
     assert kinds_in(files.read(PATH)).count(b"save") == 1
 
 
-def test_another_setting_changes_nothing_that_was_saved() -> None:
+def test_changing_sessions_max_does_not_alter_the_saved_state() -> None:
     """Links are replayed with the number of sessions that applied them."""
     files, state = SimulatedFileSystem(), first()
     with opened(files) as storage:
@@ -381,7 +381,7 @@ def test_another_setting_changes_nothing_that_was_saved() -> None:
 
 
 def test_the_links_of_another_machine_are_not_replayed() -> None:
-    """The sentence names the machine, not what its links would break."""
+    """The error names the machine, not a failure in its links."""
     with pytest.raises(StorageError, match="holds the state of a dictionary, not of a register"):
         loaded(holding(Written().text), machine=Register())
 
@@ -424,10 +424,10 @@ def fill(where: SimulatedFileSystem | Path, kind: type[FileStorage]) -> DurableS
 
 
 @pytest.mark.parametrize("kind", [SqliteStorage, JsonStorage])
-def test_another_kind_is_converted_with_its_history(
+def test_another_format_is_converted_with_its_history(
     tmp_path: Path, kind: type[FileStorage]
 ) -> None:
-    """Its file stays, under another name. Without an option, a server takes the kind it has."""
+    """The old file is renamed. Without an option, a server uses the format that it finds."""
     assert kind_in(tmp_path, "A") == "log"
     state = fill(tmp_path, kind)
     with opened(tmp_path, kind) as old:

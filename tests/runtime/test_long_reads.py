@@ -70,7 +70,7 @@ class Reader:
         self.clock.pump([seconds, 0, 0, 0])
 
 
-def test_nothing_is_read_before_the_moment_is_confirmed() -> None:
+def test_a_read_waits_until_its_link_is_confirmed() -> None:
     """Another server may know newer links."""
     reader = Reader()
     reader.ask("KEYS", "*")
@@ -85,7 +85,7 @@ def test_nothing_is_read_before_the_moment_is_confirmed() -> None:
 
 
 def test_a_server_that_is_behind_reads_when_it_has_learned_that_link() -> None:
-    """What somebody else was told already must be found."""
+    """It must find whatever another client has already been told."""
     reader = Reader()
     reader.ask("KEYS", "*")
     reader.confirm(Chosen(link=2, result=3))
@@ -109,8 +109,8 @@ def test_a_read_that_is_not_confirmed_is_not_done() -> None:
     assert reader.told == [Refused(reason="busy")]
 
 
-def test_nobody_reads_for_a_client_that_is_gone() -> None:
-    """Whatever it waits for, the read ends; the name may be used again."""
+def test_closing_cancels_a_read_at_any_stage() -> None:
+    """Its request id can then be used again."""
     for confirmed in (None, 0, 1):
         reader = Reader()
         reader.ask("KEYS", "*")
@@ -128,7 +128,7 @@ def test_nobody_reads_for_a_client_that_is_gone() -> None:
 
 
 def test_a_scan_finds_what_links_add_in_between() -> None:
-    """The order of the keys is kept up; it is let go when nobody scans."""
+    """The key order is kept current, and released when no scan needs it."""
     reader = Reader()
 
     def scan() -> object:
@@ -156,8 +156,8 @@ def test_a_scan_finds_what_links_add_in_between() -> None:
     assert reader.log.on_link is None
 
 
-def test_an_order_that_is_outgrown_is_made_anew() -> None:
-    """It has all that was ever there since it was made."""
+def test_an_outgrown_key_order_is_rebuilt() -> None:
+    """It holds every key that has existed since it was built."""
     reader = Reader()
     reader.ask("SCAN", "0")
     reader.confirm(Chosen(link=0, result=1))

@@ -34,7 +34,7 @@ class Watched:
         return found
 
 
-def test_silence_is_no_wonder_where_nobody_asks() -> None:
+def test_an_idle_server_does_not_report_a_missing_majority() -> None:
     """An idle cluster may be silent for many seconds."""
     idle = Watched(Hand())
 
@@ -42,8 +42,8 @@ def test_silence_is_no_wonder_where_nobody_asks() -> None:
     assert not idle.majority.is_missing
 
 
-def test_who_asks_in_vain_misses_a_majority() -> None:
-    """It is found once, and remains so as long as nobody answers."""
+def test_unanswered_requests_report_a_missing_majority() -> None:
+    """It is reported once, and stays missing until a peer answers."""
     alone = Watched(Hand())
     alone.hand.write("x")
 
@@ -52,8 +52,8 @@ def test_who_asks_in_vain_misses_a_majority() -> None:
 
 
 @pytest.mark.parametrize("answers", ["another server", "a decided link"])
-def test_an_answer_ends_it_at_once(answers: str) -> None:
-    """One of two others is enough, or news that others have decided something."""
+def test_one_answer_restores_the_majority(answers: str) -> None:
+    """One of two peers is enough, and so is news of a decision."""
     alone = Watched(Hand())
     alone.hand.write("x")
     alone.look()
@@ -68,8 +68,8 @@ def test_an_answer_ends_it_at_once(answers: str) -> None:
     assert alone.look() == [False] * (VAIN_LOOKS_MAX - 1) + [True], "it asks on"
 
 
-def test_a_server_that_was_paused_has_not_asked() -> None:
-    """After a long sleep the others are asked first."""
+def test_a_pause_does_not_count_as_unanswered_time() -> None:
+    """After a long sleep, the server first asks its peers again."""
     paused = Watched(Hand())
     paused.hand.write("x")
     paused.now += 1000.0
@@ -78,7 +78,7 @@ def test_a_server_that_was_paused_has_not_asked() -> None:
     assert not paused.majority.is_missing
 
 
-def test_a_server_alone_in_its_cluster_is_a_majority() -> None:
+def test_a_single_server_is_its_own_majority() -> None:
     """It needs nobody."""
     alone = Watched(Hand(servers=("A",), state=stored()))
     alone.last_heard.clear()
@@ -153,7 +153,7 @@ def is_ready(cluster: SimulatedCluster, uid: str) -> bool:
 @pytest.mark.parametrize("master", [False, True])
 @pytest.mark.parametrize("servers", ["ABC", "ABCDE"])
 def test_a_server_that_is_cut_off_says_so_within_seconds(servers: str, master: bool) -> None:
-    """Though no client asks it for anything; and it is ready again as soon as it is answered."""
+    """Even without requests. It is ready again as soon as a peer answers."""
     cluster = watched_cluster(servers, master=master)
     cluster.run_for(20.0)
     assert all(is_ready(cluster, uid) for uid in servers)
@@ -182,7 +182,7 @@ def test_an_idle_cluster_is_ready_all_the_time() -> None:
 
 
 def test_a_server_that_starts_alone_is_not_ready() -> None:
-    """It was not answered yet, so it cannot know."""
+    """No peer has answered yet."""
     cluster = watched_cluster()
     cluster.run_for(5.0)
     cluster.crash("B")
@@ -197,8 +197,8 @@ def test_a_server_that_starts_alone_is_not_ready() -> None:
     assert cluster.run_until(partial(is_ready, cluster, "A"), limit_seconds=2.0)
 
 
-def test_a_cluster_with_a_master_is_asked_nothing_more() -> None:
-    """Its renewals are signs of life enough."""
+def test_a_cluster_with_a_master_sends_no_probes() -> None:
+    """Lease renewals already show that the peers are alive."""
     cluster = watched_cluster("ABCDE", master=True)
     cluster.run_for(10.0)
 

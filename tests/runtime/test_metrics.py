@@ -55,7 +55,7 @@ def accepted_by(cluster: SimulatedCluster, uid: str) -> bool:
     return any((e.server, e.kind) == (uid, "accepted") for e in cluster.trace.events)
 
 
-def test_what_is_counted_is_what_the_trace_tells() -> None:
+def test_the_counters_agree_with_the_trace() -> None:
     """Every message, refusal and event of runs with all faults; each kind of them occurs."""
     metrics = Metrics(seconds=lambda: 0.0, machine=Register())
     told: Counter[str] = Counter()
@@ -87,8 +87,8 @@ def test_what_is_counted_is_what_the_trace_tells() -> None:
     )
 
 
-def test_what_never_happened_is_shown_as_zero() -> None:
-    """A rate needs a beginning; and whoever writes an alarm sees what there is to alarm of."""
+def test_unused_counters_are_shown_as_zero() -> None:
+    """A rate needs a first sample, and authors of alerts can see which series exist."""
     shown = Watched().samples()
 
     for name in (
@@ -144,7 +144,7 @@ def test_reads_are_measured_apart_from_writes() -> None:
     assert shown["request_seconds_sum{write}"] == pytest.approx(0.5)
 
 
-def test_a_request_that_is_repeated_while_it_is_in_hand_is_measured_each_time() -> None:
+def test_a_request_repeated_while_pending_is_measured_each_time() -> None:
     """A client that has lost its connection asks the same on another one."""
     server = Watched()
     asked = RequestID("ann", 1), ("GET",)
@@ -186,8 +186,8 @@ def test_each_request_of_a_pipeline_is_counted_and_their_time_is_measured_once()
     assert not any("PIPELINE" in name for name in shown if "requests" in name)
 
 
-def test_no_command_that_does_not_exist_becomes_a_label() -> None:
-    """Every label stays in the memory, here and where the metrics are kept."""
+def test_unknown_commands_share_one_label() -> None:
+    """Every label takes memory, here and in the monitoring system."""
     server = Watched()
     for number in range(3):
         server.monitor.metrics.called(RequestID("ann", number), (f"X{number}",))
@@ -218,7 +218,7 @@ def test_the_time_of_a_save_is_measured() -> None:
 # ------------------------------------------------------------------------------------------ reading
 
 
-def test_a_server_shows_where_it_is() -> None:
+def test_the_metrics_show_readiness_and_the_current_link() -> None:
     """The one server of its cluster has founded the chain, and is ready."""
     server = Watched()
     before = server.samples()
@@ -233,7 +233,7 @@ def test_a_server_shows_where_it_is() -> None:
     assert shown["connections_open"] == shown["queue_length"] == shown["is_master"] == 0
 
 
-def test_a_server_without_the_others_shows_what_waits_and_whom_it_misses() -> None:
+def test_the_metrics_show_the_queue_and_silent_peers() -> None:
     """Nobody answers, and the socket is closed."""
     server = Watched(3)
     server.silence = {"B": 2.5, "C": None}
@@ -267,7 +267,7 @@ def test_a_master_shows_how_long_its_lease_runs() -> None:
     assert (late["is_master"], late["lease_left_seconds{held}"]) == (0, 0)
 
 
-def test_connections_of_clients_are_counted_while_they_are_open() -> None:
+def test_open_client_connections_are_counted() -> None:
     """The port itself knows them."""
     server = Watched()
     connection: Any = object()
@@ -300,7 +300,7 @@ def test_a_server_is_healthy_until_its_driver_halts() -> None:
 
 
 def test_a_server_that_was_stopped_says_so() -> None:
-    """No fault has a name then."""
+    """There is no failure to report."""
     server = Watched()
     server.driver.start()
 
@@ -312,8 +312,8 @@ def test_a_server_that_was_stopped_says_so() -> None:
 # ---------------------------------------------------------------------------------------- rendering
 
 
-def test_whoever_asks_for_open_metrics_gets_them() -> None:
-    """As Prometheus itself does."""
+def test_openmetrics_is_served_on_request() -> None:
+    """Prometheus asks for it."""
     server = Watched()
     server.driver.start()
 
@@ -326,23 +326,23 @@ def test_whoever_asks_for_open_metrics_gets_them() -> None:
 
 
 @pytest.mark.parametrize("accept", ["", "*/*", "text/html", "text/plain; version=new", "\xff;;=,;"])
-def test_everybody_else_gets_plain_text(accept: str) -> None:
-    """Also who asks for what is none."""
+def test_plain_text_is_the_default_format(accept: str) -> None:
+    """It is also served for an invalid Accept header."""
     text, content_type = Watched().monitor.render(accept)
 
     assert content_type.startswith("text/plain; version=")
     assert text.startswith(b"# HELP multipaxos_")
 
 
-def test_a_version_that_is_none_is_no_fault() -> None:
-    """Which of the formats it brings is up to the library."""
+def test_an_invalid_openmetrics_version_is_tolerated() -> None:
+    """The library chooses the format."""
     text, _ = Watched().monitor.render("application/openmetrics-text; version=new")
 
     assert text.startswith(b"# HELP multipaxos_")
 
 
 def test_every_server_of_a_process_has_its_own_metrics() -> None:
-    """And none are in the registry that all of a process share: that is the program's own."""
+    """The process-wide registry is left to the embedding program."""
     one, other = Watched(), Watched()
     one.driver.start()
 
@@ -355,7 +355,7 @@ def test_every_server_of_a_process_has_its_own_metrics() -> None:
 
 
 def test_the_monitor_listens_at_its_address_until_it_is_closed() -> None:
-    """There is no other port."""
+    """It opens no other port."""
     server = Watched()
     assert list(server.listening) == [HTTP]
 
@@ -364,7 +364,7 @@ def test_the_monitor_listens_at_its_address_until_it_is_closed() -> None:
     assert server.listening == {}
 
 
-def test_trace_and_metrics_both_see_everything() -> None:
+def test_trace_and_metrics_both_observe_every_event() -> None:
     """The trace first."""
     server = Watched()
     trace = TraceObserver("A", lambda: 0.0, [TraceList()])
@@ -375,8 +375,8 @@ def test_trace_and_metrics_both_see_everything() -> None:
     assert watching.happened not in (trace.happened, server.monitor.metrics.happened)
 
 
-def test_without_an_address_nothing_stands_between_the_server_and_its_ports() -> None:
-    """What is not measured costs nothing."""
+def test_without_a_metrics_address_no_observer_is_added() -> None:
+    """Disabled metrics cost nothing."""
     off = Unmonitored()
 
     assert off.watching(Silence()) is None

@@ -26,8 +26,8 @@ class Listener(Writer):
         self.log.append(f"{self.name} set {timer} {seconds}")
 
 
-def test_every_observer_sees_everything_in_their_order() -> None:
-    """The trace comes before what may fail on it."""
+def test_observers_are_called_in_order() -> None:
+    """The trace comes first, in case a later observer fails."""
     log: list[str] = []
     told: Any = Observers(Writer("first", log), Listener("second", log))
 
@@ -37,7 +37,7 @@ def test_every_observer_sees_everything_in_their_order() -> None:
     assert log == ["first fired sync", "second fired sync", "second set sync 1"]
 
 
-def test_what_nobody_listens_to_is_not_missed() -> None:
+def test_an_event_without_an_observer_is_ignored() -> None:
     """An observer has the methods that it needs."""
     log: list[str] = []
     told: Any = Observers(Writer("only", log))
@@ -50,7 +50,7 @@ def test_what_nobody_listens_to_is_not_missed() -> None:
 
 
 def test_one_listener_is_called_directly() -> None:
-    """What only one listens to costs no more than without the others."""
+    """A single listener costs no extra call."""
     listener = Listener("one", [])
     told: Any = Observers(Writer("other", []), listener)
 

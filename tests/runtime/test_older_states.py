@@ -62,7 +62,7 @@ def load(directory: Path, uid: str) -> DurableState:
     return state
 
 
-def test_their_values_and_votes_are_there(directory: Path) -> None:
+def test_old_states_keep_their_values_and_votes(directory: Path) -> None:
     """Nothing is known of members; one server had lost its memory."""
     states = {uid: load(directory, uid) for uid in "ABC"}
 
@@ -81,7 +81,7 @@ def test_their_values_and_votes_are_there(directory: Path) -> None:
     }
 
 
-def test_they_are_converted_to_a_log_whole(directory: Path) -> None:
+def test_old_states_are_converted_to_a_log_without_loss(directory: Path) -> None:
     """With votes and history."""
     for uid in "ABC":
         with closing(storage_of(directory, uid)) as old:
@@ -109,7 +109,7 @@ def test_the_first_logs_open(tmp_path: Path) -> None:
             assert log.history(100)[-1].number == state.instance - 1
 
 
-def test_such_a_cluster_goes_on_and_learns_its_members(directory: Path) -> None:
+def test_an_old_cluster_continues_and_learns_its_members(directory: Path) -> None:
     """Its clients notice nothing."""
     states = {uid: load(directory, uid) for uid in "ABC"}
     is_keyed = (directory / "A.sqlite3").exists()

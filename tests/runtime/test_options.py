@@ -20,13 +20,13 @@ def test_a_strategy_is_left_out() -> None:
     assert "replay" not in strategies("replay")
 
 
-def test_a_real_server_keeps_what_keeps_it_up_with_the_others() -> None:
-    """The option is taken, as ever; but the others count on this server's vote."""
+def test_a_real_server_keeps_sync_even_if_it_is_left_out() -> None:
+    """The option is accepted, but the others depend on this server's vote."""
     assert strategies("sync", "replay") == strategies("replay")
 
 
-def test_another_address_to_listen_at_leaves_the_ports_as_they_are() -> None:
-    """It is for every port that the configuration tells; the command line's own one stays."""
+def test_listen_changes_the_host_but_not_the_ports() -> None:
+    """It applies to the configured ports, not to one given on the command line."""
     metrics = Address(host="127.0.0.1", port=9101)
     options = ServerOptions(
         config=built_in_config(), uid="B", directory=Path(), listen="::", metrics=metrics
@@ -50,7 +50,7 @@ def listening(listen: str, host: str) -> ServerOptions:
 
 @pytest.mark.parametrize("listen", ["0.0.0.0", "::"])  # noqa: S104 - nothing listens
 @pytest.mark.parametrize("host, address", [("127.0.0.1", "0.0.0.0:7101"), ("::1", "[::]:7101")])
-def test_all_addresses_are_those_that_the_peers_can_reach(
+def test_the_wildcard_address_matches_the_ip_version_of_the_peers(
     listen: str, host: str, address: str
 ) -> None:
     """A socket of one version of IP cannot send to the other."""
@@ -58,7 +58,7 @@ def test_all_addresses_are_those_that_the_peers_can_reach(
 
 
 @pytest.mark.parametrize("listen, host", [("::1", "127.0.0.1"), ("127.0.0.1", "::1")])
-def test_one_address_of_the_wrong_version_is_refused(listen: str, host: str) -> None:
+def test_a_listen_address_of_the_wrong_ip_version_is_refused(listen: str, host: str) -> None:
     """The server would say that it is ready, and never hear from anybody."""
     with pytest.raises(NotStartedError, match="but the servers use IPv"):
         _ = listening(listen, host).peer_address

@@ -26,7 +26,7 @@ def waiting(service: Service) -> list[Command]:
     return list(pipelines.commands_of(command))
 
 
-def test_requests_that_came_together_go_through_the_chain_as_one() -> None:
+def test_requests_that_arrive_together_form_one_pipeline() -> None:
     """Their replies come in their order, each as if its request had come alone."""
     service = Service()
     connection, transport = service.connect()
@@ -59,7 +59,7 @@ def test_a_request_that_came_alone_stays_alone() -> None:
     assert transport.take() == b"+OK\r\n$1\r\nb\r\n"
 
 
-def test_reads_only_are_a_read() -> None:
+def test_a_pipeline_of_reads_counts_as_a_read() -> None:
     """A master may then answer them alone; with one write among them it may not."""
     service = Service()
     connection, _ = service.connect()
@@ -87,8 +87,8 @@ def test_reads_only_are_a_read() -> None:
         (request("HELLO", "3", "SETNAME", "me"), None),
     ],
 )
-def test_what_needs_no_link_parts_a_pipeline(between: bytes, reply: bytes | None) -> None:
-    """It is answered between the two parts: after the replies before it, before those behind."""
+def test_a_local_command_splits_a_pipeline(between: bytes, reply: bytes | None) -> None:
+    """Its reply comes between those of the two parts."""
     service = Service()
     connection, transport = service.connect()
 
@@ -105,8 +105,8 @@ def test_what_needs_no_link_parts_a_pipeline(between: bytes, reply: bytes | None
     assert transport.take() == b"+OK\r\n$1\r\nb\r\n"
 
 
-def test_what_stands_behind_hello_is_answered_in_its_protocol() -> None:
-    """What was gathered before it is not: each request has the session of its place."""
+def test_requests_after_hello_are_answered_in_the_new_protocol() -> None:
+    """Earlier requests keep the protocol in which they were sent."""
     service = Service()
     connection, transport = service.connect()
 
@@ -119,7 +119,7 @@ def test_what_stands_behind_hello_is_answered_in_its_protocol() -> None:
 
 
 def test_a_transaction_goes_through_the_chain_alone() -> None:
-    """What stands beside it is no part of it."""
+    """The requests around it are not part of it."""
     service = Service()
     connection, transport = service.connect()
 
@@ -145,10 +145,10 @@ def test_a_transaction_goes_through_the_chain_alone() -> None:
         ("MULTIPAXOS", "HELLO", "main", "A"),
     ],
 )
-def test_what_is_no_command_of_the_state_machine_has_no_place_in_a_transaction(
+def test_connection_commands_are_refused_in_a_transaction(
     words: tuple[str, ...],
 ) -> None:
-    """It changes the connection, or is done by itself; EXEC then does nothing."""
+    """EXEC then runs nothing."""
     service = Service()
     connection, transport = service.connect()
 
@@ -169,8 +169,8 @@ def test_what_is_no_command_of_the_state_machine_has_no_place_in_a_transaction(
         (Chosen(link=5, result=Failure("ERR unknown command")), b"-ERR unknown command\r\n"),
     ],
 )
-def test_who_watches_is_told_what_is_known(outcome: Outcome, reply: bytes) -> None:
-    """Whatever becomes of WATCH, of a read behind it, or of EXEC; after that nothing is done."""
+def test_exec_runs_nothing_after_a_failed_watch(outcome: Outcome, reply: bytes) -> None:
+    """The failure may hit WATCH, a later read, or EXEC itself."""
     service = Service()
     connection, transport = service.connect()
     watch, transaction = request("WATCH", "k"), request("MULTI") + request("SET", "k", "v")
@@ -213,8 +213,8 @@ def test_watch_reads_values_only_until_the_chain_is_upgraded(version: int, look:
     assert ("seen" in service.commands()[0]) == (version == 2)
 
 
-def test_a_stranger_s_pipeline_begins_behind_the_password() -> None:
-    """What stands before it is refused one by one."""
+def test_a_pipeline_begins_only_after_authentication() -> None:
+    """Earlier requests are refused one by one."""
     service = Service(password="sesame")
     connection, transport = service.connect()
 
@@ -232,8 +232,8 @@ def test_a_stranger_s_pipeline_begins_behind_the_password() -> None:
         (b"*1\r\n!", b"-ERR Protocol error: expected '$', got '!'\r\n"),
     ],
 )
-def test_quit_and_garbage_wait_for_what_is_before_them(last: bytes, reply: bytes) -> None:
-    """The pipeline is answered, then the end; nothing behind it is served."""
+def test_quit_and_garbage_wait_for_earlier_requests(last: bytes, reply: bytes) -> None:
+    """The pipeline is answered first; nothing after them is served."""
     service = Service()
     connection, transport = service.connect()
 
@@ -262,7 +262,7 @@ def test_requests_with_an_id_are_served_one_by_one() -> None:
     assert transport.take() == 2 * b"+OK\r\n" + 2 * b'*2\r\n:6\r\n$3\r\n"a"\r\n'
 
 
-def test_a_pipeline_has_at_most_so_many_commands() -> None:
+def test_a_pipeline_has_a_command_limit() -> None:
     """The rest goes into the next ones; none is lost, and none comes out of turn."""
     service = Service()
     connection, transport = service.connect()
@@ -279,8 +279,8 @@ def test_a_pipeline_has_at_most_so_many_commands() -> None:
     assert transport.take() == b"+OK\r\n" * len(sent)
 
 
-def test_a_pipeline_has_at_most_so_many_characters_beyond_its_first_command() -> None:
-    """As soon as it has that many, it goes."""
+def test_a_pipeline_has_a_size_limit() -> None:
+    """It is proposed as soon as it reaches the limit."""
     service = Service(value_bytes_max=10 * PIPELINE_CHARACTERS_MAX)
     connection, _ = service.connect()
     half, whole = (request("SET", "x" * (PIPELINE_CHARACTERS_MAX // n)) for n in (2, 1))
@@ -302,7 +302,9 @@ def test_a_pipeline_has_at_most_so_many_characters_beyond_its_first_command() ->
         (Chosen(link=5, result=Failure("ERR too large")), b"-ERR too large\r\n"),
     ],
 )
-def test_what_becomes_of_the_whole_is_told_to_each(outcome: Outcome, reply: bytes) -> None:
+def test_a_failure_of_the_pipeline_is_reported_for_each_request(
+    outcome: Outcome, reply: bytes
+) -> None:
     """A client counts on one reply to each request."""
     service = Service()
     connection, transport = service.connect()
@@ -313,7 +315,7 @@ def test_what_becomes_of_the_whole_is_told_to_each(outcome: Outcome, reply: byte
     assert transport.take() == 3 * reply + b"+PONG\r\n"
 
 
-def test_one_command_that_fails_is_told_so_and_the_others_are_done() -> None:
+def test_a_failing_command_does_not_affect_the_others() -> None:
     """As if each had come alone."""
     service = Service()
     connection, transport = service.connect()
@@ -324,8 +326,8 @@ def test_one_command_that_fails_is_told_so_and_the_others_are_done() -> None:
     assert transport.take() == b"+OK\r\n-ERR no\r\n+OK\r\n"
 
 
-def test_a_client_that_leaves_in_the_midst_of_a_pipeline_is_forgotten() -> None:
-    """What was in the protocol goes on, as one unknown; what was read ahead is not done."""
+def test_a_disconnect_drops_the_requests_not_yet_proposed() -> None:
+    """The proposed pipeline continues, and is traced as unknown."""
     service = Service()
     connection, transport = service.connect()
     connection.dataReceived(SET_A + GET + NAMED + SET_B)
@@ -356,8 +358,8 @@ def test_each_request_of_a_pipeline_counts() -> None:
 
 
 @pytest.mark.parametrize("name", ["PIPELINE", "READS", "pipeline"])
-def test_no_client_sends_a_pipeline_by_its_name(name: str) -> None:
-    """It is how servers speak among themselves: a client gets the answer to an unknown command."""
+def test_clients_cannot_send_internal_pipeline_commands(name: str) -> None:
+    """They get the error for an unknown command."""
     service = Service()
     connection, transport = service.connect()
 

@@ -50,8 +50,8 @@ def test_an_answer_to_an_earlier_start_is_refused() -> None:
 
 
 @pytest.mark.parametrize("birth", ["07be", "07be.1a2b3c4d"], ids=["older version", "this version"])
-def test_an_answer_has_the_mark_of_the_question(birth: str) -> None:
-    """The protocol knows nothing of it; who asks without a mark is answered without one."""
+def test_an_answer_echoes_the_mark_of_the_question(birth: str) -> None:
+    """The protocol never sees the mark. A question without one gets an answer without one."""
     server = Server()
 
     server.arrive(to_a(WhereAreYou(birth=birth, release=1)))

@@ -30,8 +30,8 @@ def debian(address: Address) -> tuple[int, SocketAddress]:
     return socket.AF_INET, (numeric.get(address.host, address.host), address.port)
 
 
-def test_a_machine_whose_own_name_is_loopback_is_told() -> None:
-    """Every Debian: the server would be ready, and no cluster would form, without a word."""
+def test_a_host_name_that_resolves_to_loopback_gives_a_warning() -> None:
+    """Debian does so by default, and the cluster would silently fail to form."""
     said = why_unreachable(cluster_on("one", "two"), "A", look_up=debian)
 
     assert said is not None
@@ -39,7 +39,7 @@ def test_a_machine_whose_own_name_is_loopback_is_told() -> None:
     assert "/etc/hosts" in said
 
 
-def test_a_loopback_address_among_others_is_told() -> None:
+def test_a_loopback_address_among_remote_ones_gives_a_warning() -> None:
     """Somebody edited the example for B, and not for A."""
     said = why_unreachable(cluster_on("127.0.0.1", "10.0.0.2"), "A", look_up=debian)
 
@@ -58,6 +58,6 @@ def test_a_loopback_address_among_others_is_told() -> None:
         ("one",),
     ],
 )
-def test_nothing_is_said_where_all_is_well(hosts: tuple[str, ...]) -> None:
+def test_reachable_addresses_give_no_warning(hosts: tuple[str, ...]) -> None:
     """All on one machine, or each where the others find it."""
     assert why_unreachable(cluster_on(*hosts), "A", look_up=debian) is None

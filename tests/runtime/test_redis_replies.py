@@ -59,7 +59,7 @@ def _request(line: str) -> bytes:
     )
 
 
-def test_replies_are_those_of_redis() -> None:
+def test_replies_match_those_of_redis() -> None:
     """One after the other, on one state."""
     service = LivingService()
     clients = {is_second: service.connect() for is_second in (False, True)}

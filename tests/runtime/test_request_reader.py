@@ -94,8 +94,8 @@ def test_requests_are_read_however_they_are_cut(
 @given(garbage=GARBAGE, cuts=CUTS)
 @example(garbage=b"*1\r\n$2\r\nabXX*1\r\n$4\r\nPING\r\n", cuts=[18])
 @example(garbage=b"*2\r\n$1\r\nabcPING\r\n+x\r\n", cuts=[3])
-def test_garbage_means_the_same_however_it_is_cut(garbage: bytes, cuts: list[int]) -> None:
-    """Any bytes are requests, the beginning of one, or an error: never anything else."""
+def test_garbage_is_parsed_the_same_however_it_is_split(garbage: bytes, cuts: list[int]) -> None:
+    """Any bytes give requests, a partial request, or an error."""
     whole = read_all(RequestReader(), garbage)
     cut = read_all(RequestReader(), *pieces(garbage, cuts))
 
@@ -127,7 +127,7 @@ def test_garbage_means_the_same_however_it_is_cut(garbage: bytes, cuts: list[int
         (b"\x16\x03\x01", "this server takes no TLS"),
     ],
 )
-def test_what_is_no_request_is_refused_as_redis_does(stream: bytes, error: str) -> None:
+def test_malformed_requests_get_the_errors_of_redis(stream: bytes, error: str) -> None:
     """A wrong header is refused as soon as it is there, before anything is reserved for it."""
     assert read_all(RequestReader(), stream) == [f"Protocol error: {error}"]
 
@@ -146,7 +146,7 @@ def test_what_is_no_request_is_refused_as_redis_does(stream: bytes, error: str) 
     ids=["huge", "deep", "deep and wide", "nested", "behind a wrong end", "a set", "a value"],
 )
 @pytest.mark.parametrize("size", [1, 7, 4096, 10**6])
-def test_what_is_announced_costs_nothing(stream: bytes, size: int) -> None:
+def test_an_announced_length_allocates_no_memory(stream: bytes, size: int) -> None:
     """Memory is needed for what arrived, not for what was announced."""
     received = pieces(stream, [size] * min(len(stream) // size, 3000))
     reader = RequestReader()
@@ -186,8 +186,8 @@ def test_the_largest_requests_are_read() -> None:
     ids=["a value", "arguments", "two values", "many values", "all"],
 )
 @pytest.mark.parametrize("size", [1, 7, 64, 10**5])
-def test_what_is_too_large_is_passed_over(large: bytes, excess: str, size: int) -> None:
-    """Its client is told what is too large; nothing of it is kept, and the next request is read."""
+def test_an_oversized_request_is_skipped(large: bytes, excess: str, size: int) -> None:
+    """The client gets an error, nothing is buffered, and the next request is read."""
     reader = RequestReader(Limits(arguments_max=8, argument_bytes_max=100, request_bytes_max=200))
     stream = request("PING") + large + request("GET", "k") + large[:-1]
     found = []
@@ -202,7 +202,7 @@ def test_what_is_too_large_is_passed_over(large: bytes, excess: str, size: int) 
     ]
 
 
-def test_empty_requests_are_passed_over() -> None:
+def test_empty_requests_are_skipped() -> None:
     """An empty request asks for nothing and gets no reply."""
     reader = RequestReader()
     stream = b"*0\r\n*-1\r\n\r\n  \r\n*-5\r\n" + request("PING") + b"*0\r\n"
@@ -219,13 +219,13 @@ def test_empty_requests_are_passed_over() -> None:
         (request("x" * 16_385), "unauthenticated bulk length"),
     ],
 )
-def test_strangers_have_less_room(stream: bytes, error: str) -> None:
-    """Whoever has not given the password can make the server keep little, and in Redis' words."""
+def test_unauthenticated_clients_have_lower_limits(stream: bytes, error: str) -> None:
+    """The errors are the same as Redis's."""
     assert read_all(RequestReader(LIMITS_OF_STRANGERS), stream) == [f"Protocol error: {error}"]
 
 
 def test_limits_hold_from_the_next_request_on() -> None:
-    """What stands behind the password in the same packet has the room of those who are known."""
+    """A request after AUTH in the same packet gets the higher limits."""
     reader = RequestReader(LIMITS_OF_STRANGERS)
     reader.feed(request("AUTH", "secret") + request(*["x"] * 100))
 
@@ -255,15 +255,15 @@ def test_lines_are_cut_into_words_as_redis_does(line: bytes, words: list[bytes] 
 
 
 @given(st.binary(max_size=40))
-def test_any_line_is_words_or_refused(line: bytes) -> None:
-    """No line makes the server stumble, or work long."""
+def test_any_line_is_split_or_refused(line: bytes) -> None:
+    """No line raises an exception or takes long."""
     words = split_quoted(line)
 
     assert words is None or all(isinstance(word, bytes) for word in words)
 
 
 def test_limits_follow_the_largest_value() -> None:
-    """Where values may be larger than usual, so may requests; never is one refused that was not."""
+    """Larger values allow larger requests; the limits never fall below the defaults."""
     small, large = limits_for(100), limits_for(5 * 2**20)
 
     assert small == LIMITS

@@ -46,7 +46,7 @@ def test_a_sealed_message_is_handed_on_and_nobody_else_can_read_it() -> None:
     assert len(message) == len(encode_envelope(to_a())) + SEAL_BYTES
 
 
-def test_equal_messages_do_not_look_alike() -> None:
+def test_equal_messages_have_different_ciphertexts() -> None:
     """Each seal has a nonce of its own."""
     assert sealed_by_b(NEW) != sealed_by_b(NEW)
 
@@ -66,10 +66,10 @@ def test_equal_messages_do_not_look_alike() -> None:
         (sealed_by_b(NEW, cluster="test"), Refusal.BROKEN_SEAL, "for another server or cluster"),
     ],
 )
-def test_what_has_no_good_seal_is_refused_before_it_is_read(
+def test_a_message_with_an_invalid_seal_is_refused_before_decoding(
     message: bytes, refusal: Refusal, sentence: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Foreign, cut, lengthened, or meant for others: it is counted and told, and that is all."""
+    """It is only counted and logged."""
     monkeypatch.setattr("multipaxos.runtime.codec.envelopes.decode_envelope", None)
 
     server = arrive(message, NEW)
@@ -91,15 +91,15 @@ def test_a_change_of_any_bit_breaks_the_seal(data: Any) -> None:
         Seals("main", "A", (NEW,)).open(bytes(message))
 
 
-def test_a_server_without_a_key_says_what_it_lacks() -> None:
+def test_a_server_without_a_key_reports_an_unknown_key() -> None:
     """It was started without the cluster's key file."""
     server = arrive(sealed_by_b(NEW), *NO_KEY)
 
     assert server.messenger.refused == {Refusal.UNKNOWN_KEY: 1}
 
 
-def test_a_key_is_no_licence_to_speak_for_others() -> None:
-    """What the seal does not bind is checked as ever: here the sender's address."""
+def test_a_valid_seal_does_not_skip_the_sender_check() -> None:
+    """The sender's address is still checked."""
     text = encode_envelope(replace(to_a(), sender="C"))
 
     server = arrive(Seals("main", "B", (NEW,)).seal(text, "A")[0], NEW)
@@ -112,8 +112,8 @@ def open_at_b(message: bytes, keys: Keys = (NEW,)) -> bytes:
     return Seals("main", "B", keys).open(message)[0]
 
 
-def test_a_sealed_datagram_fits_like_any_other() -> None:
-    """The longest text that does is shorter by the seal; the next longer one goes over TCP."""
+def test_the_datagram_size_limit_includes_the_seal() -> None:
+    """A longer message goes over TCP."""
     server = Server(keys=(NEW,))
     spare = DATAGRAM_BYTES_MAX - SEAL_BYTES - len(encode_envelope(catch_up(0)))
 
@@ -155,7 +155,7 @@ def test_a_sealed_frame_arrives() -> None:
     assert server.messenger.refused == {Refusal.UNSEALED: 1}
 
 
-def test_a_library_without_the_cipher_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_library_without_the_cipher_gets_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some distributions build it with an older OpenSSL."""
 
     def lack(_: bytes) -> None:
@@ -201,10 +201,10 @@ class Sealing:
 @pytest.mark.parametrize("steps", [FIRST_KEY, NEXT_KEY], ids=["first key", "next key"])
 @pytest.mark.parametrize("order", ["AB", "BA"])
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
-def test_keys_change_on_one_server_after_the_other(
+def test_rolling_key_rotation_loses_no_message(
     steps: tuple[Keys, ...], order: str, *, restarts: bool
 ) -> None:
-    """Whoever gets a file first seals with what the other one has: no message is lost."""
+    """The first server with the new file also uses the key that the others have."""
     pair = Sealing(steps[0])
     for keys in steps[1:]:
         for uid in order:
@@ -224,8 +224,8 @@ def test_keys_change_on_one_server_after_the_other(
     assert [Seals("main", "B", steps[-1][-1:]).open(each)[0] for each in sealed] == [b"{}"]
 
 
-def test_a_change_can_be_taken_back() -> None:
-    """A server that gets its old file again is spoken to with the old key after two seconds."""
+def test_a_key_rotation_can_be_rolled_back() -> None:
+    """Peers return to the old key within two seconds."""
     pair = Sealing((OLD, NEW))
     pair.pass_a_second()
     pair.pass_a_second()
@@ -249,7 +249,7 @@ def test_long_messages_are_not_copied_to_try_a_key() -> None:
     assert len(seals.seal(b"{}", "B")) == 1
 
 
-def test_copies_travel_over_either_transport() -> None:
+def test_copies_for_both_keys_travel_over_either_transport() -> None:
     """With both keys, until the receiver has used the newer one."""
     for tcp_only in (False, True):
         server = Server(tcp_only=tcp_only, keys=(OLD, NEW))

@@ -26,7 +26,7 @@ def options(host: str = "10.0.0.1", *, listen: str | None = None, **more: object
     return ServerOptions(config=config, uid="A", directory=Path(), listen=listen)
 
 
-def test_an_open_server_says_what_strangers_can_do() -> None:
+def test_an_unsecured_server_warns() -> None:
     """In one line, which names the remedies."""
     assert why_exposed(options()) == (
         "anybody in its network can pose as another server and read and change everything: set "
@@ -44,15 +44,15 @@ def test_an_open_server_says_what_strangers_can_do() -> None:
         ({"cluster_key_file": Path("key")}, "client_password_file"),
     ],
 )
-def test_only_what_is_missing_is_named(more: dict[str, object], remedy: str) -> None:
-    """A password in the clear is worth a word, too."""
+def test_the_warning_names_only_the_missing_settings(more: dict[str, object], remedy: str) -> None:
+    """That includes TLS for a password that would travel in clear text."""
     said = why_exposed(options(**more))  # type: ignore[arg-type]
 
     assert said is not None
     assert said.endswith(f": set {remedy} in the configuration")
 
 
-def test_a_secured_server_says_nothing() -> None:
+def test_a_secured_server_does_not_warn() -> None:
     """Nor does one that nobody else can reach, unless it is told to listen elsewhere."""
     key = Path("key")
 

@@ -53,8 +53,8 @@ def told(*words: str, source: Source, session: ConnectionState = CLIENT) -> Any:
         (Source(B, is_followed=False), A),
     ],
 )
-def test_the_master_is_where_writes_go(source: Source, address: Address) -> None:
-    """While there is none, this server takes them."""
+def test_the_master_is_the_server_that_takes_writes(source: Source, address: Address) -> None:
+    """While there is no master, this server names itself."""
     found = told("get-master-addr-by-name", "main", source=source)
 
     assert found == [address.host, str(address.port)]
@@ -66,7 +66,7 @@ def test_another_name_has_no_master() -> None:
     assert str(told("MASTER", "mymaster", source=Source())).startswith("ERR No such master")
 
 
-def test_all_servers_are_told() -> None:
+def test_all_servers_are_listed() -> None:
     """As masters, replicas and sentinels, in both versions of the protocol."""
     newer = replace(CLIENT, encoding=Encoding(3))
     (master,) = told("MASTERS", source=Source(B), session=newer)

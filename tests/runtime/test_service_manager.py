@@ -61,7 +61,7 @@ def managed(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Managed]
 
 
 def test_a_server_is_ready_when_it_can_decide_with_the_others(managed: Managed) -> None:
-    """Whoever restarts one server after the other waits for that; it is told once."""
+    """A rolling restart waits for this notification, which is sent once."""
     managed.manager.follow(managed.server, managed.loop)
     before = managed.told()
     managed.why_not = None
@@ -76,8 +76,8 @@ def test_a_server_is_ready_when_it_can_decide_with_the_others(managed: Managed) 
     assert managed.told() == ["STATUS=Serving. The master is B."]
 
 
-def test_what_is_wrong_is_told_within_a_minute(managed: Managed) -> None:
-    """Whoever asks the manager how the server is reads it there."""
+def test_alarms_appear_in_the_status_within_a_minute(managed: Managed) -> None:
+    """The service manager shows them to the operator."""
     managed.why_not = None
     managed.manager.follow(managed.server, managed.loop)
     managed.told()
@@ -88,8 +88,8 @@ def test_what_is_wrong_is_told_within_a_minute(managed: Managed) -> None:
     assert managed.told() == ["STATUS=Serving. It is behind. It saves slowly."]
 
 
-def test_a_server_whose_loop_hangs_gives_no_sign_of_life(managed: Managed) -> None:
-    """So that it is restarted."""
+def test_a_hung_loop_stops_the_watchdog_notifications(managed: Managed) -> None:
+    """The service manager then restarts the server."""
     managed.why_not = None
     managed.manager.follow(managed.server, managed.loop)
     managed.told()
@@ -100,8 +100,8 @@ def test_a_server_whose_loop_hangs_gives_no_sign_of_life(managed: Managed) -> No
     assert managed.told() == []
 
 
-def test_a_server_that_waits_for_its_disk_lives(managed: Managed) -> None:
-    """A new process would wait for the same disk; and whoever asks is told what it waits for."""
+def test_a_slow_disk_does_not_stop_the_watchdog_notifications(managed: Managed) -> None:
+    """A new process would wait for the same disk. The status names the cause."""
     managed.why_not = None
     managed.manager.follow(managed.server, managed.loop)
     managed.manager.beat()
@@ -118,7 +118,7 @@ def test_a_server_that_waits_for_its_disk_lives(managed: Managed) -> None:
     assert managed.told() == ["STATUS=Serving."]
 
 
-def test_a_server_that_starts_has_all_the_time_that_it_needs(managed: Managed) -> None:
+def test_a_starting_server_extends_its_start_timeout(managed: Managed) -> None:
     """A large state takes long to read, and a majority may come hours later."""
     managed.manager.beat()
     reading = managed.told()
@@ -130,7 +130,7 @@ def test_a_server_that_starts_has_all_the_time_that_it_needs(managed: Managed) -
 
 
 def test_a_status_is_one_line(managed: Managed) -> None:
-    """What follows a line break would be an order to the manager."""
+    """The service manager would read a second line as a command."""
     managed.manager.say("Stopped: the file a\nREADY=1 is damaged")
 
     assert managed.told() == [r"STATUS=Stopped: the file a\nREADY=1 is damaged"]
@@ -148,16 +148,16 @@ def test_a_status_is_one_line(managed: Managed) -> None:
         ({"WATCHDOG_USEC": "soon"}, 10.0),
     ],
 )
-def test_signs_of_life_come_several_times_before_one_is_missed(
+def test_watchdog_notifications_come_several_times_per_timeout(
     environment: dict[str, str], seconds: float
 ) -> None:
-    """The time is for this process only if the manager says so, or does not say for whom."""
+    """The timeout applies only if the manager names this process, or none."""
     manager = ServiceManager(environment, PID, lambda _: None)
 
     assert manager.beat_seconds == seconds
 
 
-def test_a_manager_that_is_not_there_is_complained_of_once(tmp_path: Path) -> None:
+def test_a_missing_service_manager_is_reported_once(tmp_path: Path) -> None:
     """The server goes on without."""
     complaints: list[str] = []
     address = str(tmp_path / "nobody")
@@ -170,8 +170,8 @@ def test_a_manager_that_is_not_there_is_complained_of_once(tmp_path: Path) -> No
     assert complaint.endswith(f"NOTIFY_SOCKET is {address}, No such file or directory")
 
 
-def test_a_server_that_nobody_manages_tells_nobody() -> None:
-    """As one that was started in a terminal."""
+def test_without_a_service_manager_nothing_is_sent() -> None:
+    """For example, when started from a terminal."""
     manager = ServiceManager({}, PID, pytest.fail)
 
     manager.begin()

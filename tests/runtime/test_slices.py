@@ -40,8 +40,8 @@ def work(name: str, steps: int, turns: Turns, log: list[str]) -> Generator[None,
     return f"{name} is done"
 
 
-def test_works_take_turns() -> None:
-    """One turn of the reactor has one slice; what is done is told."""
+def test_tasks_take_turns() -> None:
+    """Each reactor turn runs one slice, and finished tasks report their result."""
     turns = Turns()
     slices = Slices(turns)
     log: list[str] = []
@@ -73,7 +73,7 @@ def test_short_steps_share_a_slice() -> None:
     assert done == [100]
 
 
-def test_few_works_are_in_hand_at_a_time() -> None:
+def test_few_tasks_run_at_a_time() -> None:
     """The others wait for their first step: they hold no memory."""
     turns = Turns()
     slices = Slices(turns)
@@ -97,7 +97,7 @@ def test_few_works_are_in_hand_at_a_time() -> None:
     ]
 
 
-def test_work_is_ended_when_none_is_left() -> None:
+def test_cancelling_the_last_task_leaves_nothing_scheduled() -> None:
     """The turn that was planned finds nothing to do."""
     turns = Turns()
     log: list[str] = []

@@ -73,7 +73,7 @@ def test_a_missing_only_copy_is_refused_until_all_files_are_gone(disk: Disk) -> 
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("target", ["unmounted/state", None])
-def test_a_link_that_leads_nowhere_is_not_a_missing_state(
+def test_a_dangling_symlink_is_not_a_missing_state(
     disk: Disk, kind: type[FileStorage], target: str | None
 ) -> None:
     """Its volume may be unmounted, or the link may be a loop. No format starts beside it."""
@@ -104,7 +104,7 @@ def test_a_pipe_in_place_of_the_state_is_refused(disk: Disk) -> None:
         disk.reload()
 
 
-def test_a_linked_state_stays_where_the_link_leads(disk: Disk, tmp_path: Path) -> None:
+def test_a_symlinked_state_stays_at_its_target(disk: Disk, tmp_path: Path) -> None:
     """Replacing the link would move the state to another disk, and leave an old copy behind."""
     (tmp_path / "volume").mkdir(mode=0o700)
     target = disk.path.rename(tmp_path / "volume" / disk.path.name)
@@ -130,7 +130,7 @@ def test_the_state_of_an_earlier_life_is_reported(disk: Disk, tmp_path: Path) ->
 
 
 def test_a_dropped_tail_is_reported_once(tmp_path: Path) -> None:
-    """The zeros that a log reserves are no tail."""
+    """The zeros that a log preallocates do not count."""
     told: list[str] = []
     disk = Disk(LogStorage, tmp_path)
     running(disk)
@@ -258,7 +258,7 @@ def test_copies_and_a_change_of_directory_do_no_harm(
 def test_a_log_blocks_older_versions_until_it_is_gone(
     tmp_path: Path, kind: type[FileStorage]
 ) -> None:
-    """They refuse a journal without its database, and cannot unlink a directory to save JSON."""
+    """They refuse a journal without its database, and cannot replace a directory with JSON."""
     disk = Disk(JsonStorage, tmp_path)
     disk.fill()
     disk.kind = LogStorage
@@ -279,7 +279,7 @@ def test_a_log_blocks_older_versions_until_it_is_gone(
 def test_a_file_system_without_full_sync_gets_an_ordinary_one(
     monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """On macOS, network shares lack F_FULLFSYNC. A sync that fails is never tried again."""
+    """On macOS, network shares lack F_FULLFSYNC. A failed sync is never retried."""
     synced: list[int] = []
 
     def fail(*_: int) -> None:

@@ -140,7 +140,7 @@ def renewals(*numbers: int) -> Save:
 # ------------------------------------------------------------------------------- saving and loading
 
 
-def test_nothing_saved_is_none(disk: Disk) -> None:
+def test_an_empty_storage_loads_none(disk: Disk) -> None:
     """A missing state is not an empty one: the protocol must know the difference."""
     storage = disk.open()
 
@@ -149,7 +149,7 @@ def test_nothing_saved_is_none(disk: Disk) -> None:
     assert disk.reload() is None
 
 
-def test_what_was_saved_last_is_loaded(disk: Disk) -> None:
+def test_the_last_saved_state_is_loaded(disk: Disk) -> None:
     """By this process and by the next one."""
     storage = disk.open()
     assert storage.load() is None
@@ -162,7 +162,7 @@ def test_what_was_saved_last_is_loaded(disk: Disk) -> None:
 
 @settings(max_examples=40)
 @given(state=generators.states, later=generators.states)
-def test_every_state_survives(
+def test_every_state_survives_the_round_trip(
     disk: Disk, tmp_path_factory: pytest.TempPathFactory, state: DurableState, later: DurableState
 ) -> None:
     """Whatever the protocol saves is read back exactly, the order of the sessions included."""
@@ -178,7 +178,7 @@ def test_every_state_survives(
         disk.close()
 
 
-def test_votes_change_without_the_snapshot_and_with_it(disk: Disk) -> None:
+def test_saves_with_and_without_a_new_snapshot_both_load(disk: Disk) -> None:
     """Most saves change the votes only; the snapshot beside them must stay the right one."""
     storage = disk.open()
     storage.save(Save(state=STATE))
@@ -201,7 +201,7 @@ def test_a_restarted_server_goes_on_saving(disk: Disk) -> None:
         disk.close()
 
 
-def test_what_cannot_be_written_is_not_saved(disk: Disk) -> None:
+def test_a_state_that_cannot_be_encoded_fails_the_save(disk: Disk) -> None:
     """A state that could not be read again is an error now, not at the next start."""
     disk.fill()
     storage = disk.open()
@@ -290,7 +290,7 @@ def test_renewals_of_a_lease_push_nothing_out_of_the_history(disk: Disk) -> None
     assert [link.number for link in storage.history(10)] == [0, 200, 201, 202, 203]
 
 
-def test_no_history_can_be_kept(disk: Disk) -> None:
+def test_the_history_can_be_disabled(disk: Disk) -> None:
     """links_max = 0 keeps none."""
     storage = disk.open(history_max=0)
     storage.save(decided(0, 1))
@@ -302,7 +302,7 @@ def test_no_history_can_be_kept(disk: Disk) -> None:
 # ------------------------------------------------------------------------------- directory and lock
 
 
-def test_the_directory_is_its_owners_alone(disk: Disk) -> None:
+def test_the_directory_is_private_to_its_owner(disk: Disk) -> None:
     """New directories have mode 0700, files 0600: values may be confidential."""
     disk.directory = disk.directory / "deeper"
 
@@ -315,14 +315,14 @@ def test_the_directory_is_its_owners_alone(disk: Disk) -> None:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600, path
 
 
-def test_nothing_is_made_before_the_first_use(disk: Disk) -> None:
+def test_no_file_is_created_before_the_first_use(disk: Disk) -> None:
     """A command that only looks at the configuration leaves nothing behind."""
     disk.open()
 
     assert not disk.directory.exists()
 
 
-def test_a_volume_that_the_platform_gives_to_a_group_is_taken(disk: Disk) -> None:
+def test_a_setgid_volume_of_our_own_group_is_accepted(disk: Disk) -> None:
     """Kubernetes' fsGroup: mode 2770, a group of ours, and any owner; so again at each start."""
     disk.directory.mkdir()
     if os.geteuid() == 0:
@@ -334,7 +334,9 @@ def test_a_volume_that_the_platform_gives_to_a_group_is_taken(disk: Disk) -> Non
     assert disk.reload() == STATE
 
 
-def test_a_group_of_others_is_not_let_in(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_setgid_volume_of_another_group_is_refused(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The setgid bit says that the group is meant, not that it is ours."""
     disk.directory.mkdir()
     disk.directory.chmod(0o2770)
@@ -370,7 +372,7 @@ def test_a_directory_of_another_user_is_refused(
         disk.open().load()
 
 
-def test_a_directory_that_others_may_read_is_taken(disk: Disk) -> None:
+def test_a_directory_that_others_may_read_is_accepted(disk: Disk) -> None:
     """The owner may have wanted that; the files in it are still private."""
     disk.directory.mkdir()
     disk.directory.chmod(0o755)
@@ -380,7 +382,7 @@ def test_a_directory_that_others_may_read_is_taken(disk: Disk) -> None:
     assert disk.reload() == STATE
 
 
-def test_a_file_in_the_place_of_the_directory_gets_a_sentence(disk: Disk) -> None:
+def test_a_file_in_place_of_the_directory_gets_a_clear_error(disk: Disk) -> None:
     """The user named the wrong path."""
     disk.directory.write_text("")
     disk.directory.chmod(0o600)
@@ -389,8 +391,10 @@ def test_a_file_in_the_place_of_the_directory_gets_a_sentence(disk: Disk) -> Non
         disk.open().load()
 
 
-def test_no_advice_leads_away_from_the_state(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another directory is empty: whoever goes there has lost what was acknowledged."""
+def test_no_error_advises_switching_to_another_directory(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It would be empty, and acknowledged writes would be lost."""
     disk.fill()
     lock = disk.directory / "A.lock"
     refusals: dict[str, StorageError] = {}
@@ -460,7 +464,7 @@ def test_two_servers_share_a_directory(disk: Disk) -> None:
 
 
 def test_a_refused_state_is_not_kept_locked(disk: Disk) -> None:
-    """The user mends it and starts again."""
+    """The user can repair it and start again."""
     disk.fill()
     text = disk.path.read_bytes()
     disk.path.write_bytes(b"garbage")
@@ -473,10 +477,10 @@ def test_a_refused_state_is_not_kept_locked(disk: Disk) -> None:
     assert disk.open().load() == STATE
 
 
-def test_a_file_system_without_locks_gets_a_sentence(
+def test_a_file_system_without_locks_is_refused(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a lock nothing keeps a second process away: the state is not used."""
+    """Nothing would stop a second process from using the state."""
 
     def fail(*_: object) -> None:
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
@@ -487,8 +491,8 @@ def test_a_file_system_without_locks_gets_a_sentence(
         disk.open().load()
 
 
-def test_an_unreadable_lock_file_holds_nobody_up(disk: Disk) -> None:
-    """What it says is a courtesy; that it is locked is what counts."""
+def test_a_garbled_lock_file_still_works_as_a_lock(disk: Disk) -> None:
+    """Its content is only informative."""
     disk.directory.mkdir(mode=0o700)
     (disk.directory / "A.lock").write_bytes(b"\xff" * 1000)
 
@@ -500,7 +504,7 @@ def test_an_unreadable_lock_file_holds_nobody_up(disk: Disk) -> None:
         disk.open().load()
 
 
-def test_the_default_place_is_the_platforms(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_default_directory_follows_the_platform(monkeypatch: pytest.MonkeyPatch) -> None:
     """Below the user's state directory, by cluster; never the directory for temporary files."""
     monkeypatch.setenv("XDG_STATE_HOME", "/home/ada/.state")
     if sys.platform == "linux":
@@ -537,7 +541,7 @@ DAMAGE: dict[str, Callable[[Path], object]] = {
 def test_a_damaged_state_is_refused_and_never_taken_for_a_missing_one(
     disk: Disk, name: str
 ) -> None:
-    """The sentence says that the promises are lost, and what to do; nothing is overwritten."""
+    """The error says that the promises are lost, and what to do. Nothing is overwritten."""
     disk.fill()
     DAMAGE[name](disk.path)
     damaged = disk.path.read_bytes()
@@ -550,8 +554,8 @@ def test_a_damaged_state_is_refused_and_never_taken_for_a_missing_one(
     assert disk.path.read_bytes() == damaged
 
 
-def test_a_damaged_state_that_is_moved_away_is_a_missing_one(disk: Disk) -> None:
-    """What the sentence advises works: the server starts without memory."""
+def test_moving_a_damaged_state_away_allows_a_fresh_start(disk: Disk) -> None:
+    """As the error advises: the server starts without memory."""
     disk.fill()
     disk.path.write_bytes(b"garbage")
     with pytest.raises(StorageError):
@@ -565,7 +569,7 @@ def test_a_damaged_state_that_is_moved_away_is_a_missing_one(disk: Disk) -> None
 
 
 def test_a_state_that_cannot_be_read_is_not_called_damaged(disk: Disk) -> None:
-    """The cause may be mended: here, a directory stands where the file should be."""
+    """The cause may be fixable: here, a directory is in place of the file."""
     disk.fill()
     disk.path.unlink()
     disk.path.mkdir()
@@ -584,7 +588,7 @@ def test_a_state_that_cannot_be_read_is_not_called_damaged(disk: Disk) -> None:
         ({"machine": Dictionary()}, "holds the state of a register, not of a dictionary"),
     ],
 )
-def test_the_state_of_another_is_refused(
+def test_the_state_of_another_cluster_or_machine_is_refused(
     disk: Disk, changes: dict[str, Any], sentence: str
 ) -> None:
     """A chain keeps its cluster and its kind of state machine."""
@@ -597,8 +601,10 @@ def test_the_state_of_another_is_refused(
 
 
 @pytest.mark.parametrize("changes", [{"cluster": "test"}, {"machine": Dictionary()}])
-def test_a_birth_alone_binds_nobody(disk: Disk, changes: dict[str, Any]) -> None:
-    """Who names the wrong kind of state at a first start corrects it at the next."""
+def test_a_state_with_only_a_birth_accepts_other_settings(
+    disk: Disk, changes: dict[str, Any]
+) -> None:
+    """A wrong option at the first start can be corrected at the next."""
     disk.open().save(Save(state=DurableState(birth="4f1c")))
     machine = changes.get("machine", Register())
 
@@ -611,7 +617,7 @@ def test_a_birth_alone_binds_nobody(disk: Disk, changes: dict[str, Any]) -> None
 
 
 def test_the_state_of_another_server_is_refused(disk: Disk) -> None:
-    """Two servers that go by one memory are one server with two votes."""
+    """Two servers with one state would be one server with two votes."""
     disk.fill()
     shutil.copy(disk.path, disk.path.with_stem("B"))
 
@@ -619,8 +625,8 @@ def test_the_state_of_another_server_is_refused(disk: Disk) -> None:
         disk.open(uid="B").load()
 
 
-def test_another_format_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What another version wrote is not guessed at; nor is what no version wrote."""
+def test_an_unknown_format_version_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whether it is newer, older or invalid."""
     for version, sentence in (
         (6, "has format 6, from a newer version"),
         (2, "has format 2, from an older version"),
@@ -637,8 +643,8 @@ def test_another_format_is_refused(disk: Disk, monkeypatch: pytest.MonkeyPatch) 
         disk.path.unlink()
 
 
-def test_a_state_of_the_other_kind_is_refused(disk: Disk) -> None:
-    """Beside the state that is there, a new one would forget what was promised."""
+def test_a_state_in_another_storage_format_is_refused(disk: Disk) -> None:
+    """A new state beside the existing one would forget its promises."""
     other = JsonStorage if disk.kind is SqliteStorage else SqliteStorage
     disk.fill()
 
@@ -649,7 +655,7 @@ def test_a_state_of_the_other_kind_is_refused(disk: Disk) -> None:
 
 
 def test_an_old_copy_is_refused(disk: Disk) -> None:
-    """Whoever restores a backup makes a server forget its newest promises; a crash does not."""
+    """Restoring a copy would make the server forget its newest promises."""
     disk.fill()
     copy = disk.path.read_bytes()
     storage = disk.open()
@@ -662,16 +668,16 @@ def test_an_old_copy_is_refused(disk: Disk) -> None:
         disk.open().load()
 
 
-def test_a_copy_is_not_old_where_its_lock_file_is_unknown(disk: Disk) -> None:
-    """The count of saves is beside the state: where it is lost, so is the comparison."""
+def test_without_the_lock_file_an_old_copy_is_not_detected(disk: Disk) -> None:
+    """The lock file holds the save count for the comparison."""
     disk.fill()
     (disk.directory / "A.lock").unlink()
 
     assert disk.reload() == STATE
 
 
-def test_a_new_life_does_not_count_the_old_ones_saves(disk: Disk) -> None:
-    """A server without memory starts anew; the count of the file before does not refuse it."""
+def test_a_fresh_state_ignores_the_save_count_of_the_old_one(disk: Disk) -> None:
+    """A server without memory starts counting again."""
     storage = disk.open()
     for _ in range(5):
         storage.save(Save(state=STATE))
@@ -698,8 +704,8 @@ def no_room() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("is_first", [True, False])
-def test_a_save_that_fails_is_the_last(disk: Disk, is_first: bool) -> None:
-    """What is on disk is uncertain then: all later saves are refused; the old state stays."""
+def test_no_save_is_accepted_after_a_failed_one(disk: Disk, is_first: bool) -> None:
+    """The disk's content is uncertain; the old state stays."""
     if not is_first:
         disk.fill()
     storage = disk.open()
@@ -729,7 +735,7 @@ def test_the_strongest_sync_of_the_system_is_used(
 
 
 @pytest.mark.parametrize("failing", ["fsync", "replace"])
-def test_every_step_of_the_first_save_may_fail(
+def test_a_failure_at_any_step_of_the_first_save_leaves_no_state(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
     """A disk that does not sync has not saved."""
@@ -749,10 +755,10 @@ def test_every_step_of_the_first_save_may_fail(
     assert disk.reload() is None
 
 
-def test_a_note_that_cannot_be_written_is_no_failure(
+def test_a_failed_write_to_the_lock_file_does_not_fail_the_save(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The state is safe; the note beside it only notices less."""
+    """The state is safe; only the detection of old copies suffers."""
 
     def fail(*_: object) -> int:
         raise OSError(errno.EIO, os.strerror(errno.EIO))
@@ -840,7 +846,7 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
     assert len(found) > 20
 
 
-def test_what_is_found_is_synced_before_it_is_trusted(
+def test_a_loaded_state_is_synced_before_it_is_used(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A killed save may have left it in the system's cache only: a power cut could take it back."""
@@ -920,10 +926,8 @@ def run_sql(disk: Disk, *statements: str) -> None:
         "UPDATE links SET checksum = (SELECT checksum FROM links WHERE number = 4)",
     ],
 )
-def test_a_database_that_is_not_what_was_saved_is_damaged(
-    sqlite_disk: Disk, statement: str
-) -> None:
-    """SQLite finds it in order; we do not."""
+def test_an_altered_database_is_reported_as_damaged(sqlite_disk: Disk, statement: str) -> None:
+    """SQLite's own checks pass; ours do not."""
     sqlite_disk.fill()
     run_sql(sqlite_disk, statement)
 
@@ -958,8 +962,8 @@ def test_the_database_of_another_program_is_left_alone(sqlite_disk: Disk) -> Non
     assert sqlite_disk.path.read_bytes() == before
 
 
-def test_a_link_of_the_history_that_is_damaged_gets_a_sentence(sqlite_disk: Disk) -> None:
-    """The votes are fine; the history says that it is not."""
+def test_a_damaged_history_link_gets_a_clear_error(sqlite_disk: Disk) -> None:
+    """The state still loads; only reading the history fails."""
     sqlite_disk.fill()
     run_sql(sqlite_disk, "UPDATE links SET text = replace(text, 'hello', 'jello') WHERE number = 4")
     storage = sqlite_disk.open()
@@ -988,7 +992,7 @@ def crash(disk: Disk, saves: int) -> None:
     subprocess.run(arguments, cwd=root, check=True, timeout=60)
 
 
-def test_the_state_after_a_crash_is_in_the_log_too(sqlite_disk: Disk) -> None:
+def test_commits_in_the_write_ahead_log_survive_a_crash(sqlite_disk: Disk) -> None:
     """What was committed is read from the file ending in -wal."""
     crash(sqlite_disk, 3)
     assert sqlite_disk.path.with_name("A.sqlite3-wal").stat().st_size > 0
@@ -1013,7 +1017,7 @@ def test_a_log_that_was_removed_or_cut_is_noticed(sqlite_disk: Disk, size: int |
 def test_a_commit_whose_sync_failed_is_written_anew_before_it_is_trusted(
     sqlite_disk: Disk,
 ) -> None:
-    """It can be read after a restart: whoever acts upon it must find it after a power cut, too."""
+    """It is readable after a restart, so it must also survive a later power cut."""
     crash(sqlite_disk, 3)
     log = sqlite_disk.path.with_name("A.sqlite3-wal")
     files = FilesWithCache({log: log.read_bytes()[:-4096]})
@@ -1029,10 +1033,10 @@ def test_a_commit_whose_sync_failed_is_written_anew_before_it_is_trusted(
     copy.close()
 
 
-def test_a_first_save_whose_name_is_not_durable_leaves_no_name(
+def test_a_first_save_whose_directory_sync_fails_leaves_no_file(
     sqlite_disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A power cut could take it back, after a later process had found it."""
+    """A power cut could remove the file after a later process had loaded it."""
     storage = sqlite_disk.open()
     storage.load()
 
@@ -1069,7 +1073,7 @@ def test_looking_into_the_database_does_no_harm(sqlite_disk: Disk) -> None:
     assert sqlite_disk.reload() == replace(STATE, instance=2)
 
 
-def test_remains_of_an_interrupted_first_save_are_swept_away(sqlite_disk: Disk) -> None:
+def test_remains_of_an_interrupted_first_save_are_deleted(sqlite_disk: Disk) -> None:
     """Nothing was promised from them."""
     sqlite_disk.directory.mkdir(mode=0o700)
     for end in ("", "-journal", "-wal"):
@@ -1108,8 +1112,8 @@ def json_disk(tmp_path: Path) -> Iterator[Disk]:
     disk.close()
 
 
-def test_the_file_can_be_read_by_a_person(json_disk: Disk) -> None:
-    """Whose it is, how often it was saved, the votes, the snapshot, the history."""
+def test_the_json_file_is_human_readable(json_disk: Disk) -> None:
+    """It shows the identity, the save count, the votes, the snapshot and the history."""
     json_disk.fill()
 
     content = json.loads(json_disk.path.read_text())["content"]

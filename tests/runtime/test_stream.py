@@ -82,7 +82,7 @@ def test_the_size_decides_how_a_message_travels() -> None:
     assert server.attempt.succeed().drain() == framed(encode_envelope(catch_up(spare + 1)))
 
 
-def test_it_connects_to_the_peer_address_from_its_own() -> None:
+def test_connections_are_made_from_the_configured_address() -> None:
     """A machine may have several addresses: the peers know a server by the configured one."""
     server = Server()
 
@@ -92,7 +92,7 @@ def test_it_connects_to_the_peer_address_from_its_own() -> None:
     assert server.attempt.own == ("127.0.0.1", 0)
 
 
-def test_a_connection_is_kept() -> None:
+def test_a_connection_is_reused() -> None:
     """The next message goes at once."""
     server = Server()
     server.messenger.send(from_a(accept(MEBIBYTE, 1)))
@@ -116,8 +116,8 @@ def test_each_peer_has_a_connection_of_its_own() -> None:
     assert [attempt.where[1] for attempt in server.reactor.attempts] == [7102, 7103]
 
 
-def test_a_connection_over_which_nothing_is_sent_is_closed() -> None:
-    """It would only be in the way; the next message makes a new one, and nothing is told."""
+def test_an_idle_connection_is_closed() -> None:
+    """Nothing is logged, and the next message opens a new one."""
     server = Server()
     server.messenger.send(catch_up(MEBIBYTE))
     connection = server.attempt.succeed()
@@ -132,8 +132,8 @@ def test_a_connection_over_which_nothing_is_sent_is_closed() -> None:
     assert server.refused == []
 
 
-def test_a_failed_attempt_loses_what_waits_for_it_and_a_later_message_is_tried() -> None:
-    """As with datagrams: the protocol repeats what matters, later and with what is true then."""
+def test_a_failed_connection_drops_its_queue_but_not_later_messages() -> None:
+    """As with datagrams, the protocol retransmits what it still needs."""
     server = Server()
     server.messenger.send(from_a(accept(MEBIBYTE, 1)))
     server.messenger.send(from_a(accept(MEBIBYTE, 2)))
@@ -149,7 +149,7 @@ def test_a_failed_attempt_loses_what_waits_for_it_and_a_later_message_is_tried()
     assert sent == [encode_envelope(from_a(accept(MEBIBYTE, 3)))]
 
 
-def test_what_waits_behind_a_broken_connection_goes_over_a_new_one() -> None:
+def test_queued_messages_move_to_a_new_connection_after_a_break() -> None:
     """Only the message that was under way is lost: part of it had left."""
     server = Server()
     server.messenger.send(from_a(accept(MEBIBYTE, 1)))
@@ -165,7 +165,7 @@ def test_what_waits_behind_a_broken_connection_goes_over_a_new_one() -> None:
     assert reason.startswith("a message to B is lost: Connection to the other side was lost")
 
 
-def test_a_connection_that_broke_while_nothing_was_sent_is_no_trouble() -> None:
+def test_losing_an_idle_connection_is_not_reported() -> None:
     """A peer may have been started anew."""
     server = Server()
     server.messenger.send(catch_up(MEBIBYTE))
@@ -179,8 +179,8 @@ def test_a_connection_that_broke_while_nothing_was_sent_is_no_trouble() -> None:
 
 
 @pytest.mark.parametrize("is_open", [True, False], ids=["a connection", "an attempt"])
-def test_what_led_to_a_peers_old_address_is_given_up(*, is_open: bool) -> None:
-    """Where a container was, nobody is left to refuse anything."""
+def test_a_connection_to_a_peers_old_address_is_dropped(*, is_open: bool) -> None:
+    """A removed container leaves nothing behind to refuse the connection."""
     names = {"b.test": ("10.0.0.2", 7102)}
     config = built_in_config()
     b = replace(config.servers["B"], peer=Address(host="b.test", port=7102))
@@ -201,7 +201,7 @@ def test_what_led_to_a_peers_old_address_is_given_up(*, is_open: bool) -> None:
     assert read(server.attempt.succeed().drain()) == [encode_envelope(catch_up(MEBIBYTE, 2))]
 
 
-def test_messages_wait_in_their_order() -> None:
+def test_queued_messages_keep_their_order() -> None:
     """An Accept and the proposer's own Accepted leave in one outbox; both arrive."""
     server = Server()
     envelopes = [from_a(accept(MEBIBYTE, sequence)) for sequence in range(5)]
@@ -228,8 +228,8 @@ def test_a_newer_catch_up_replaces_one_that_waits() -> None:
     assert server.refused == []
 
 
-def test_a_peer_that_does_not_read_takes_no_more_and_more_memory() -> None:
-    """What waits is bounded, the oldest goes; the transport holds one small piece."""
+def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
+    """The oldest messages are dropped, and the transport holds one small piece."""
     server = Server()
     server.messenger.send(from_a(accept(MEBIBYTE, 0)))
     connection = server.attempt.succeed()
@@ -250,8 +250,8 @@ def test_a_peer_that_does_not_read_takes_no_more_and_more_memory() -> None:
     assert server.refused[0][0].startswith("B is too slow: a message of 10")
 
 
-def test_a_connection_on_which_nothing_moves_is_given_up() -> None:
-    """A peer that hangs, or whose network is cut, is tried anew; while a slow one goes on."""
+def test_a_stalled_connection_is_dropped() -> None:
+    """A slow connection is kept; a hung one is opened again."""
     server = Server()
     server.messenger.send(from_a(accept(MEBIBYTE, 1)))
     connection = server.attempt.succeed()
@@ -271,12 +271,8 @@ def test_a_connection_on_which_nothing_moves_is_given_up() -> None:
     assert read(server.attempt.succeed().drain()) == [encode_envelope(from_a(accept(MEBIBYTE, 2)))]
 
 
-def test_the_system_is_asked_to_give_up_as_early_and_to_send_at_once() -> None:
-    """
-    What is in the system's buffer is not seen to stall; Linux can be told how long is long.
-
-    And it would hold a short message back until the last one is acknowledged.
-    """
+def test_connections_set_nodelay_and_a_user_timeout() -> None:
+    """Only the system sees a stall in its own buffer, and Nagle's algorithm adds delay."""
     option = getattr(socket, "TCP_USER_TIMEOUT", None)
     if option is None:
         pytest.skip("this system cannot be told")
@@ -292,7 +288,7 @@ def test_the_system_is_asked_to_give_up_as_early_and_to_send_at_once() -> None:
 
 
 def test_a_message_longer_than_any_frame_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A state that has grown beyond the limit: said, and not sent."""
+    """It is reported and not sent. A state can grow this large."""
     monkeypatch.setattr("multipaxos.runtime.peers.messenger.MESSAGE_BYTES_MAX", MEBIBYTE)
     server = Server()
 
@@ -328,7 +324,7 @@ def test_after_closing_nothing_is_sent() -> None:
 # ------------------------------------------------------------------------------------------ arrival
 
 
-def test_a_frame_is_a_message() -> None:
+def test_each_frame_is_delivered_as_a_message() -> None:
     """Several may come over one connection, cut anywhere."""
     server = Server()
     envelopes = [to_a(accept(MEBIBYTE, sequence, "B")) for sequence in range(3)]
@@ -349,10 +345,8 @@ def test_a_frame_is_a_message() -> None:
         (to_a(accept(1)), Refusal.WRONG_SPEAKER),
     ],
 )
-def test_what_does_not_belong_is_refused_as_in_a_datagram(
-    envelope: Envelope, refusal: Refusal
-) -> None:
-    """The same checks; the connection goes on, for the next message may be good."""
+def test_frames_pass_the_same_checks_as_datagrams(envelope: Envelope, refusal: Refusal) -> None:
+    """The connection stays open, because the next message may be valid."""
     server = Server()
     connection = connected(server)
 
@@ -375,7 +369,7 @@ def three_hosts() -> Server:
 
 
 def test_a_message_must_come_from_its_senders_host() -> None:
-    """The port of a connection says nothing, the host does."""
+    """The source port of a connection is arbitrary, but the host is not."""
     server = three_hosts()
     for host in ("127.0.0.2", "127.0.0.3"):
         connection = server.port.connect(host)
@@ -388,8 +382,8 @@ def test_a_message_must_come_from_its_senders_host() -> None:
     ]
 
 
-def test_little_is_gathered_for_a_stranger() -> None:
-    """It may be a new member that has a question, but no long message."""
+def test_an_unknown_host_may_send_only_short_frames() -> None:
+    """It may be a new member, whose questions are short."""
     server = three_hosts()
     connection = server.port.connect("127.0.0.9")
     assert connection is not None
@@ -400,7 +394,7 @@ def test_little_is_gathered_for_a_stranger() -> None:
     assert set(server.messenger.refused) == {Refusal.WRONG_ADDRESS}
 
 
-def test_few_strangers_are_let_in() -> None:
+def test_connections_from_unknown_hosts_are_limited() -> None:
     """They leave room for the peers."""
     server = three_hosts()
     for _ in range(STRANGERS_MAX):
@@ -444,7 +438,7 @@ def test_a_frame_that_is_too_long_ends_the_connection() -> None:
     )
 
 
-def test_only_so_many_connections_are_taken() -> None:
+def test_incoming_connections_are_limited() -> None:
     """Each may hold a part of a message; when one ends, there is room again."""
     server = Server()
     connections = [connected(server) for _ in range(stream_port.CONNECTIONS_MAX)]
@@ -458,7 +452,7 @@ def test_only_so_many_connections_are_taken() -> None:
 
 
 def test_a_silent_connection_is_closed() -> None:
-    """Its peer may be gone without a word; while bytes come it is left alone."""
+    """Its peer may have vanished. A connection that still delivers bytes stays open."""
     server = Server()
     connection = connected(server)
     for _ in range(3):
@@ -475,7 +469,7 @@ def test_a_silent_connection_is_closed() -> None:
     assert server.refused == []
 
 
-def test_what_waits_together_is_handed_on_together() -> None:
+def test_frames_that_arrive_together_are_delivered_as_a_batch() -> None:
     """A server that was busy saves once for all of it. The rest of a message may still come."""
     server = Server()
     at_once: list[int] = []
@@ -494,8 +488,8 @@ def test_it_listens_at_the_peer_address() -> None:
     assert Server().port.where == ("127.0.0.1", 7101)
 
 
-def test_a_port_that_others_have_gets_a_sentence() -> None:
-    """It says which of the two transports; the other is given back."""
+def test_a_tcp_port_in_use_gets_a_clear_error() -> None:
+    """It names the transport, and the UDP port is released."""
     reactor = FakeReactor()
     cause = OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
     reactor.tcp_error = CannotListenError("127.0.0.1", 7101, cause)  # type: ignore[no-untyped-call]

@@ -72,7 +72,7 @@ def test_in_resp3_a_subscriber_may_send_anything() -> None:
 
 
 def test_a_subscriber_hears_of_a_new_master_once() -> None:
-    """On Sentinel's channels, in its words. node-redis listens to these patterns."""
+    """It uses Sentinel's channels and format. node-redis subscribes to these patterns."""
     client = Subscriber("SUBSCRIBE +switch-master", "PSUBSCRIBE switch-master [-+]sdown +slave")
 
     assert client.hear_of_new_master() == [

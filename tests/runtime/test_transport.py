@@ -55,7 +55,7 @@ def test_a_short_message_is_a_datagram_unless_all_goes_over_tcp(*, tcp_only: boo
     assert server.refused == []
 
 
-def test_datagrams_are_taken_all_the_same() -> None:
+def test_a_tcp_only_server_still_accepts_datagrams() -> None:
     """Servers can be changed over one by one: some of them still send datagrams."""
     server = Server(tcp_only=True)
     envelope = replace(short(1), sender="B", receiver="A", message=accept(1, 1, "B"))
@@ -92,8 +92,8 @@ def test_short_messages_leave_together_and_in_their_order() -> None:
     assert read(piece) == [encode_envelope(short(sequence)) for sequence in range(100)]
 
 
-def test_a_peer_that_does_not_read_is_kept_few_short_messages() -> None:
-    """As many bytes as a buffer of datagrams; the oldest go."""
+def test_the_queue_of_short_messages_is_bounded() -> None:
+    """It holds as many bytes as a datagram buffer; the oldest are dropped."""
     server = Server(tcp_only=True)
     connection = connect(server, short(0))
     size = 2**15
@@ -125,7 +125,7 @@ def test_all_messages_that_are_under_way_are_lost_with_their_connection() -> Non
 # ------------------------------------------------------------------------------------------ backoff
 
 
-def test_windows_double_up_to_a_bound_and_begin_anew_after_a_success() -> None:
+def test_the_backoff_doubles_up_to_a_limit_and_resets_after_a_success() -> None:
     """Each wait is drawn from the upper half of its window."""
     backoff = Backoff(Random(7))
     windows = [RETRY_SECONDS_MIN * 2**n for n in range(5)] + [RETRY_SECONDS_MAX] * 3
@@ -138,8 +138,8 @@ def test_windows_double_up_to_a_bound_and_begin_anew_after_a_success() -> None:
     assert backoff.fail() <= RETRY_SECONDS_MIN
 
 
-def test_servers_do_not_try_in_step() -> None:
-    """Chance keeps those that lost the same peer apart."""
+def test_retries_are_jittered() -> None:
+    """Servers that lost the same peer retry at different times."""
     assert len({Backoff(Random(seed)).fail() for seed in range(8)}) == 8
 
 
@@ -181,7 +181,7 @@ def attempts_within(server: Server, seconds: float) -> int:
     return count
 
 
-def test_a_peer_that_stays_down_is_tried_ever_more_rarely() -> None:
+def test_retries_to_a_peer_that_stays_down_become_rarer() -> None:
     """A thousand messages a second are no thousand attempts."""
     server = Server(tcp_only=True)
 
@@ -192,7 +192,7 @@ def test_a_peer_that_stays_down_is_tried_ever_more_rarely() -> None:
 
 
 def test_a_success_resets_the_window() -> None:
-    """A peer that was back for a while and goes again is looked for as eagerly as at first."""
+    """After a peer has been back for a while, retries start fast again."""
     server = Server(tcp_only=True)
     attempts_within(server, 10)
     server.reactor.advance(RETRY_SECONDS_MAX)
@@ -207,8 +207,8 @@ def test_a_success_resets_the_window() -> None:
     connect(server, short(1002))
 
 
-def test_a_connection_that_is_closed_at_once_is_no_success() -> None:
-    """A peer that takes no more connections would be asked for one by each message."""
+def test_a_connection_that_closes_at_once_does_not_reset_the_backoff() -> None:
+    """Otherwise each message would open a connection to a peer that is full."""
     server = Server(tcp_only=True)
     for sequence in range(100):
         before = len(server.reactor.attempts)
@@ -220,7 +220,7 @@ def test_a_connection_that_is_closed_at_once_is_no_success() -> None:
     assert 4 <= len(server.reactor.attempts) <= 8
 
 
-def test_the_lines_to_other_peers_go_on() -> None:
+def test_backoff_for_one_peer_does_not_affect_the_others() -> None:
     """Only the peer that is down is left alone."""
     server = Server(tcp_only=True)
     server.messenger.send(short(1))
@@ -231,7 +231,7 @@ def test_the_lines_to_other_peers_go_on() -> None:
     assert len(read(connection.drain())) == 1
 
 
-def test_a_clock_that_is_set_back_holds_nobody_up() -> None:
+def test_setting_the_clock_back_does_not_extend_the_backoff() -> None:
     """A program that a server is embedded in may go by the wall clock."""
     server = Server(tcp_only=True)
     server.messenger.send(short(1))

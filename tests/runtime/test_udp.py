@@ -48,7 +48,7 @@ TWO_A, TWO_B = ProposalID(2, "A"), ProposalID(2, "B")
         Nack(acceptor="B", proposal_id=TWO_A, promised_id=TWO_B),
     ],
 )
-def test_a_peers_own_message_is_handed_on(message: Any) -> None:
+def test_a_valid_message_is_delivered(message: Any) -> None:
     """A request is its proposer's, a reply its acceptor's."""
     server = Server()
 
@@ -109,7 +109,7 @@ def test_a_peers_own_message_is_handed_on(message: Any) -> None:
         ),
     ],
 )
-def test_what_does_not_belong_is_refused_counted_and_told(
+def test_a_misaddressed_message_is_refused_counted_and_logged(
     envelope: Envelope, address: tuple[str, int], refusal: Refusal, sentence: str
 ) -> None:
     """Cluster, receiver, sender, address and speaker must fit."""
@@ -141,8 +141,8 @@ def test_garbage_is_counted_and_never_raises(datagram: bytes) -> None:
     assert server.received == [to_a()]
 
 
-def test_what_waits_together_is_handed_on_together() -> None:
-    """A server that was busy saves once for all of it; after so much, it is others' turn."""
+def test_datagrams_that_arrive_together_are_delivered_as_a_batch() -> None:
+    """A busy server saves once for all of them. The size of a batch is bounded."""
     server = Server()
     datagram = (encode_envelope(to_a()), B_ADDRESS)
     server.reactor.handle.waiting.extend([datagram] * AT_ONCE_MAX)
@@ -155,8 +155,8 @@ def test_what_waits_together_is_handed_on_together() -> None:
     assert at_once == [AT_ONCE_MAX, 1]
 
 
-def test_what_is_too_long_for_a_datagram_is_none() -> None:
-    """IPv6 could carry some more; no server sends it, so that any network will do."""
+def test_an_oversized_datagram_is_refused() -> None:
+    """IPv6 could carry more, but no server sends it."""
     server = Server()
 
     server.messenger.udp.datagramReceived(b" " * (DATAGRAM_BYTES_MAX + 1), B_ADDRESS)
@@ -167,7 +167,7 @@ def test_what_is_too_long_for_a_datagram_is_none() -> None:
     assert server.messenger.refused == {Refusal.MALFORMED: 1}
 
 
-def test_an_ipv6_address_is_told_in_brackets() -> None:
+def test_an_ipv6_address_is_logged_in_brackets() -> None:
     """As a configuration writes it."""
     server = Server()
 
@@ -200,7 +200,7 @@ def test_a_message_is_one_datagram_to_the_configured_address() -> None:
 def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(
     error: Exception, sentence: str
 ) -> None:
-    """The network's trouble is never the protocol's: it retransmits."""
+    """A network error never reaches the protocol, which retransmits."""
     server = Server()
     server.reactor.error = error
     server.messenger.send(from_a())
@@ -216,7 +216,7 @@ def test_a_send_that_fails_is_counted_and_the_next_one_is_tried(
     assert len(server.reactor.written) == 1
 
 
-def test_what_cannot_be_written_is_counted() -> None:
+def test_a_message_that_cannot_be_encoded_is_counted() -> None:
     """A name, for example, that no peer would read."""
     server = Server()
 
@@ -227,7 +227,7 @@ def test_what_cannot_be_written_is_counted() -> None:
     assert server.reactor.written == []
 
 
-def test_a_message_to_nobody_is_counted() -> None:
+def test_a_message_to_an_unknown_server_is_counted() -> None:
     """There is no such server."""
     server = Server()
 
@@ -263,7 +263,7 @@ def test_it_listens_at_the_configured_address_only_and_reads_whole_datagrams() -
     ]
 
 
-def test_it_listens_where_it_is_told_though_nobody_knows_its_name() -> None:
+def test_a_listen_address_works_before_the_own_name_resolves() -> None:
     """A new container listens before the name service knows it."""
     reactor = FakeReactor()
     config = built_in_config()
@@ -277,7 +277,7 @@ def test_it_listens_where_it_is_told_though_nobody_knows_its_name() -> None:
     assert reactor.ports[0].where == ("0.0.0.0", 7101)  # noqa: S104
 
 
-def test_a_system_that_grants_no_buffer_is_no_reason_to_stop() -> None:
+def test_a_refused_buffer_size_is_ignored() -> None:
     """The buffer only makes bursts less likely to be lost."""
     reactor = FakeReactor()
     reactor.handle.error = OSError(errno.ENOBUFS, "no")
@@ -287,7 +287,7 @@ def test_a_system_that_grants_no_buffer_is_no_reason_to_stop() -> None:
     assert reactor.is_open
 
 
-def test_an_address_in_use_gets_a_sentence() -> None:
+def test_an_address_in_use_gets_a_clear_error() -> None:
     """The user sees which server, which address, and the system's reason."""
     reactor = FakeReactor()
     cause = OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
@@ -301,7 +301,7 @@ def test_an_address_in_use_gets_a_sentence() -> None:
     )
 
 
-def test_an_own_name_that_is_unknown_gets_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unresolvable_own_name_gets_a_clear_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """A server cannot listen at a name that its machine does not know."""
 
     def know_nothing(*_: object) -> None:
@@ -320,7 +320,7 @@ def test_an_own_name_that_is_unknown_gets_a_sentence(monkeypatch: pytest.MonkeyP
     )
 
 
-def test_an_ipv6_address_is_listened_on_as_one() -> None:
+def test_a_server_can_listen_on_ipv6() -> None:
     """The peers are then looked up in IPv6, too."""
     reactor = FakeReactor()
     config = built_in_config()
@@ -426,7 +426,7 @@ def test_a_name_that_cannot_be_looked_up_any_more_keeps_its_address() -> None:
 
 
 def test_a_server_that_has_moved_is_found_within_a_second() -> None:
-    """A container that is started anew has another address: its first words make us look."""
+    """A restarted container has a new address; its first message triggers a lookup."""
     names = Names()
     names.known["b.example.com"] = (("10.0.0.2", 7102),)
     server = Server(named_config(), look_up=names)
@@ -462,7 +462,7 @@ def test_a_server_that_moves_after_another_was_added_is_found() -> None:
     assert [address for _, address in server.reactor.written] == [("10.0.0.9", 7102)]
 
 
-def test_of_the_addresses_of_a_name_the_one_in_use_stays() -> None:
+def test_the_address_in_use_survives_a_reordered_lookup() -> None:
     """Some name services tell them in another order each time."""
     names = Names()
     names.known["b.example.com"] = one, other = (("10.0.0.2", 7102), ("10.0.0.3", 7102))
@@ -487,7 +487,7 @@ def test_a_slow_name_service_is_asked_once_at_a_time() -> None:
     assert len(server.reactor.threads) == 1
 
 
-def test_closing_ends_the_looking_up() -> None:
+def test_closing_stops_the_lookups() -> None:
     """Nothing is left in the reactor; an answer that is still to come does no harm."""
     server = Server(named_config(), look_up=Names())
 
@@ -505,8 +505,8 @@ def test_numeric_addresses_are_never_looked_up() -> None:
     assert server.reactor.getDelayedCalls() == []
 
 
-def test_the_system_is_asked_for_datagram_addresses() -> None:
-    """A numeric address is its own answer."""
+def test_lookup_returns_a_numeric_address_of_the_right_family() -> None:
+    """An address of the wrong family is an error."""
     assert look_up(Address(host="127.0.0.1", port=7101), socket.AF_INET) == (("127.0.0.1", 7101),)
     with pytest.raises(socket.gaierror):
         look_up(Address(host="127.0.0.1", port=7101), socket.AF_INET6)

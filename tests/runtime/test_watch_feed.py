@@ -69,7 +69,7 @@ def change(log: ChangeLog, link: int, *changes: tuple[str | None, object]) -> No
     log.take(Changes(link=link, changes=changes))
 
 
-def test_what_came_before_and_what_comes_is_told_in_order() -> None:
+def test_past_and_new_changes_are_sent_in_order() -> None:
     """From the position on, each change once."""
     log = ChangeLog(1)
     change(log, 1, (None, "a"))
@@ -80,8 +80,8 @@ def test_what_came_before_and_what_comes_is_told_in_order() -> None:
     assert watcher.told == [["change", 2, 0, None, "b"], ["change", 3, 0, None, "c"]]
 
 
-def test_one_key_is_told_without_the_others() -> None:
-    """Of a link that changes many keys, its place tells which of them it was."""
+def test_a_watch_on_a_key_gets_only_that_key() -> None:
+    """The position says which of the link's changes it was."""
     log = ChangeLog(1)
     watcher = Watcher(log, Position(0, END_OF_LINK), "k", version=3)
     change(log, 1, ("j", "1"), ("k", "2"), ("k", None))
@@ -89,10 +89,10 @@ def test_one_key_is_told_without_the_others() -> None:
     assert watcher.told == [["change", 1, 1, "k", "2"], ["change", 1, 2, "k", None]]
 
 
-def test_who_watches_one_key_misses_nothing_however_much_others_change(
+def test_a_watch_on_a_key_survives_many_changes_of_other_keys(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Its feed sleeps meanwhile; only while the watcher does not read can changes be lost to it."""
+    """It can lose changes only while the watcher does not read."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
     log = ChangeLog(1)
     watcher = Watcher(log, Position(0, END_OF_LINK), "k")
@@ -121,8 +121,8 @@ def test_who_watches_one_key_misses_nothing_however_much_others_change(
     assert watcher.told[3:] == [["gap", 26]]
 
 
-def test_keys_with_a_prefix_are_told_without_the_others() -> None:
-    """And a change of everything, which may have changed them."""
+def test_a_watch_on_a_prefix_gets_only_matching_keys() -> None:
+    """It also gets a change of all keys."""
     log = ChangeLog(1)
     watcher = Watcher(log, Position(0, END_OF_LINK), prefix="config/")
     change(log, 1, ("config/a", "1"), ("conf", "2"), ("config/", "3"))
@@ -146,8 +146,8 @@ def test_a_server_that_is_behind_does_not_repeat_what_the_watcher_knows() -> Non
     assert watcher.told == [["change", 3, 0, None, "c"]]
 
 
-def test_a_beat_says_that_the_server_is_there() -> None:
-    """Each second, with the link in progress; until the watch ends."""
+def test_a_heartbeat_is_sent_every_second() -> None:
+    """It carries the link in progress, until the watch ends."""
     watcher = Watcher(ChangeLog(1), Position(0, END_OF_LINK))
 
     watcher.clock.advance(BEAT_SECONDS)
@@ -178,8 +178,8 @@ def test_a_beat_never_overtakes_a_change(*, beat_first: bool) -> None:
     assert watcher.told == [["change", 6, 0, None, "a"], ["beat", 7]]
 
 
-def test_who_does_not_read_is_told_nothing_and_misses_nothing() -> None:
-    """What waits stays with the server, each change once; not in an output that grows."""
+def test_a_paused_watcher_gets_all_changes_when_it_resumes() -> None:
+    """They wait in the server's change log, not in a growing output buffer."""
     log = ChangeLog(1)
     watcher = Watcher(log, Position(0, END_OF_LINK))
     watcher.on_write = watcher.feed.pause
@@ -193,8 +193,8 @@ def test_who_does_not_read_is_told_nothing_and_misses_nothing() -> None:
     assert [told[-1] for told in watcher.told] == ["1", "2", "3"]
 
 
-def test_who_reads_too_slowly_is_told_of_the_gap(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The memory is bounded: then the watch ends with the link up to which changes are missing."""
+def test_a_slow_watcher_is_told_of_the_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log is bounded, so the watch ends with the last link that is missing."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 2)
     log = ChangeLog(1)
     watcher = Watcher(log, Position(0, END_OF_LINK))
@@ -218,7 +218,7 @@ def test_a_catch_up_ends_every_watch() -> None:
 
 
 def test_a_watch_cannot_begin_in_a_gap() -> None:
-    """Whoever asks is told at once, and asks another server."""
+    """The client gets an error at once, and can ask another server."""
     with pytest.raises(ChangesMissingError):
         Watcher(ChangeLog(5), Position(3, END_OF_LINK))
 
