@@ -20,7 +20,7 @@ from multipaxos.client.addresses import Addresses, read_addresses
         "redis://default:one,two@a:1/0,b:2,[::1]:3",
     ],
 )
-def test_addresses_are_a_text_or_texts(addresses: str | list[str]) -> None:
+def test_addresses_may_be_a_string_or_a_list(addresses: str | list[str]) -> None:
     """All forms name the same servers, in their order."""
     assert read_addresses(addresses).endpoints() == (("a", 1), ("b", 2), ("::1", 3))
 
@@ -48,8 +48,8 @@ def test_a_url_may_hold_the_password(login: str, password: str | None) -> None:
     "addresses",
     ["", [], "a", "a:0", "a:70000", "a:1,,b:2", [7], None, 7, b"a:1", "0.0.0.0:1", ["a:1,b:2"]],
 )
-def test_bad_addresses_are_named(addresses: str | list[str]) -> None:
-    """A mistyped address is found when it is given, with a sentence."""
+def test_an_invalid_address_is_refused(addresses: str | list[str]) -> None:
+    """The error comes as soon as the address is given."""
     with pytest.raises(BadArgumentError, match="addresses"):
         read_addresses(addresses).endpoints()
 

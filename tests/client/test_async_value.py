@@ -92,7 +92,7 @@ def test_dictionary_has_the_methods_with_keys() -> None:
 
 
 def test_methods_are_those_of_the_blocking_value() -> None:
-    """Whoever knows one knows the other: names and parameters are the same."""
+    """Their names and parameters are the same."""
     for name, method in inspect.getmembers(Value, inspect.isfunction):
         if not name.startswith("_"):
             twin = getattr(AsyncValue, name)
@@ -101,8 +101,8 @@ def test_methods_are_those_of_the_blocking_value() -> None:
             )
 
 
-def test_lost_connection_is_not_seen() -> None:
-    """A request whose server dies with it is done once, through another."""
+def test_a_lost_connection_is_retried_transparently() -> None:
+    """If its server dies, a request is applied once, through another server."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> None:
         cluster.servers[A].plans.append(LOSE)
@@ -115,7 +115,7 @@ def test_lost_connection_is_not_seen() -> None:
 
 
 def test_tasks_share_a_value() -> None:
-    """Each request in flight has a name of its own, so none is taken for another's repetition."""
+    """Each request in flight has its own id, so none is mistaken for a retry."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> str | None:
         await asyncio.gather(*(value.increment("n") for _ in range(100)))
@@ -124,7 +124,7 @@ def test_tasks_share_a_value() -> None:
     assert run(main, Dictionary()) == "100"
 
 
-def test_hung_server_is_left_in_time() -> None:
+def test_a_hung_server_is_abandoned_in_time() -> None:
     """A server that says nothing takes its share of the time, and no more."""
 
     async def main(cluster: SocketCluster, _: AsyncValue) -> object:
@@ -135,8 +135,8 @@ def test_hung_server_is_left_in_time() -> None:
     assert run(main)
 
 
-def test_cancelled_request_leaves_a_connection_that_is_not_used_again() -> None:
-    """The reply that comes late is nobody's: the next request has a connection of its own."""
+def test_a_cancelled_request_discards_its_connection() -> None:
+    """Its late reply must not be taken for the answer to the next request."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> object:
         cluster.servers[A].plans.append(HANG)
@@ -152,8 +152,8 @@ def test_cancelled_request_leaves_a_connection_that_is_not_used_again() -> None:
     assert run(main) == "2"
 
 
-def test_connect_tells_at_once_what_is_wrong() -> None:
-    """A wrong address, time or password is found where it is written, or awaited."""
+def test_connect_fails_early_on_a_bad_argument_or_password() -> None:
+    """The error comes at the call, or when it is awaited."""
 
     async def main(cluster: SocketCluster, _: AsyncValue) -> None:
         with pytest.raises(BadArgumentError):
@@ -172,7 +172,7 @@ def test_connect_tells_at_once_what_is_wrong() -> None:
 
 
 def test_value_can_be_awaited() -> None:
-    """Instead of a block, await gives the value; whoever does that closes it."""
+    """Awaiting replaces the async with block; the caller must then close the value."""
 
     async def main(cluster: SocketCluster, _: AsyncValue) -> bool:
         value = await _connecting(cluster)
@@ -183,7 +183,7 @@ def test_value_can_be_awaited() -> None:
 
 
 def test_watch_begins_when_it_is_entered() -> None:
-    """What is set inside the block is told, what was set before is not."""
+    """It reports changes made inside the block, not earlier ones."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> Change:
         await value.set("before")
@@ -194,8 +194,8 @@ def test_watch_begins_when_it_is_entered() -> None:
     assert run(main) == Change(link=3, index=0, key=None, value="x")
 
 
-def test_watch_goes_on_at_another_server() -> None:
-    """When the server that told of the changes dies, another one does."""
+def test_a_watch_continues_at_another_server() -> None:
+    """It moves when its server dies."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> list[str | None]:
         async with value.watch() as changes:
@@ -233,7 +233,7 @@ def test_close_from_another_task_ends_a_watch(what: str) -> None:
 
 
 def test_cancelled_step_of_a_watch_loses_no_change() -> None:
-    """Whoever stops waiting for a change can wait again."""
+    """The caller can stop waiting and wait again."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> str | None:
         async with value.watch() as changes:
@@ -249,7 +249,7 @@ def test_cancelled_step_of_a_watch_loses_no_change() -> None:
     assert run(main) == "x"
 
 
-def test_closed_value_asks_nobody() -> None:
+def test_a_closed_value_raises() -> None:
     """After close every call is an error."""
 
     async def main(_: SocketCluster, value: AsyncValue) -> None:
@@ -260,7 +260,7 @@ def test_closed_value_asks_nobody() -> None:
     run(main)
 
 
-def test_request_under_way_is_unknown_when_its_value_is_closed() -> None:
+def test_closing_makes_a_pending_request_unknown() -> None:
     """A request that was sent may be chosen, closed or not."""
 
     async def main(cluster: SocketCluster, value: AsyncValue) -> object:

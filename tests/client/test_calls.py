@@ -63,12 +63,12 @@ from multipaxos.machines.state_machine import Failure, Result
     ],
 )
 def test_method_sends_its_command(call: Call[object], command: str) -> None:
-    """Each method is a command of Redis, or one that follows its ways."""
+    """Each method maps to a Redis command, or to one in the same style."""
     assert call.command == tuple(command.split())
 
 
-def test_forms_that_could_be_taken_for_another_are_mistakes() -> None:
-    """What cannot be meant is a TypeError at once, before anything is sent."""
+def test_ambiguous_arguments_raise_a_type_error() -> None:
+    """The error comes before anything is sent."""
     for mistake in (
         lambda: calls.set_value(nx=False, xx=False),
         lambda: calls.set_value("v", nx=True, xx=False),
@@ -101,7 +101,7 @@ def test_forms_that_could_be_taken_for_another_are_mistakes() -> None:
 def test_outcome_without_a_result_is_an_error(
     outcome: Outcome, error: type[ClientError], text: str
 ) -> None:
-    """Each kind has its own error, all under one root; what has another type is no answer."""
+    """Each kind has its own error class, all under one base class."""
     with pytest.raises(error, match=text) as raised:
         calls.get().answer(outcome)
 
@@ -117,14 +117,14 @@ def test_outcome_without_a_result_is_an_error(
         (calls.scan("0", "*"), ("0",)),
     ],
 )
-def test_result_of_another_type_is_no_answer(call: Call[object], result: Result) -> None:
+def test_a_result_of_the_wrong_type_is_a_protocol_error(call: Call[object], result: Result) -> None:
     """A server that answers a count with a text is no server of this version."""
     with pytest.raises(ProtocolError):
         call.answer(Chosen(link=1, result=result))
 
 
-def test_reasons_of_the_chain_are_known_to_be_final() -> None:
-    """What the chain itself says of a request, no other server will think better of."""
+def test_an_unknown_outcome_from_the_chain_is_final() -> None:
+    """No other server would answer differently."""
     session = Session(sequence=2, link=5, result=True)
     snapshot = Snapshot(sessions={"c": session}, forgotten_before=9)
 
@@ -136,7 +136,7 @@ def test_reasons_of_the_chain_are_known_to_be_final() -> None:
         assert RequestState().judge(A, reply) == outcome
 
 
-def test_fate_without_any_attempt_is_not_reachable() -> None:
+def test_a_request_without_any_attempt_is_not_reachable() -> None:
     """If there was no time to try anything, nothing was sent."""
     with pytest.raises(NotReachableError, match="no time"):
         RequestState().outcome()
@@ -149,20 +149,20 @@ def _error(text: str) -> object:
 
 
 @pytest.mark.parametrize("seconds", [0, -1, float("nan"), float("inf"), "5", None, True])
-def test_bad_timeout_is_named(seconds: float) -> None:
-    """Only a positive number of seconds is a time to wait."""
+def test_an_invalid_timeout_is_refused(seconds: float) -> None:
+    """It must be a positive number of seconds."""
     with pytest.raises(ValueError, match="timeout_seconds must be a positive number"):
         check_timeout(seconds)
 
 
 @pytest.mark.parametrize("name", ["", "a b", "ü", "x" * 24])
-def test_bad_name_is_named(name: str) -> None:
+def test_an_invalid_name_is_refused(name: str) -> None:
     """A name that the servers would not take is found when it is given."""
     with pytest.raises(BadArgumentError, match="name must be"):
         check_name(name)
 
 
-def test_servers_are_tried_in_a_circle() -> None:
+def test_servers_are_tried_in_rotation() -> None:
     """Each is preferred until it fails; a server that is named twice is one server."""
     servers = Servers([A, B, A, C])
 
@@ -174,7 +174,7 @@ def test_servers_are_tried_in_a_circle() -> None:
 
 
 def test_progress_never_goes_back() -> None:
-    """The newest link in progress is what counts, and who told of it."""
+    """It keeps the newest link in progress, and the server that reported it."""
     progress = Progress()
     progress.hear(5, A)
     progress.hear(3, B)
@@ -187,13 +187,13 @@ def test_addresses_are_shown_as_they_are_written() -> None:
     assert [shown(A), shown(("::1", 3))] == ["a:1", "[::1]:3"]
 
 
-def test_text_in_a_reply_is_text_or_nothing() -> None:
-    """Other types are no text; bytes that are no UTF-8 are shown as what they are."""
+def test_a_text_reply_is_a_string_or_none() -> None:
+    """Other types are an error; bytes that are not UTF-8 become surrogate escapes."""
     assert [text_or_none(b"x"), text_or_none(None), text_or_none(b"\xff")] == ["x", None, "\udcff"]
     with pytest.raises(ProtocolError):
         text_or_none(7)
 
 
 def test_empty_command_is_refused() -> None:
-    """Nothing is not a command."""
+    """It is refused before it is sent."""
     assert refusal_of(()) == Refused(reason="ERR there is no command")

@@ -139,7 +139,7 @@ def test_malformed_command_is_refused() -> None:
         assert client.execute("FOO") == Refused(reason="ERR unknown command 'FOO'")
 
 
-def test_server_may_not_know_either() -> None:
+def test_an_unknown_reply_gives_an_unknown_outcome() -> None:
     """A server that cannot say what became of a request says so."""
     with talking_to(LINK, b"-UNKNOWN too long ago\r\n") as (client, _):
         assert client.propose("x") == Unknown(reason="too long ago")
@@ -175,7 +175,7 @@ def test_late_reply_is_not_taken_for_the_next() -> None:
     assert outcome == Chosen(link=9, result=True)
 
 
-def test_value_that_was_not_waited_for_leaves_no_reply_behind() -> None:
+def test_the_reply_to_an_unawaited_request_is_discarded() -> None:
     """The reply that nobody waits for is not taken for that to the next request."""
     near, far = socket.socketpair()
     second_near, second_far = socket.socketpair()
@@ -211,19 +211,19 @@ def test_refused_connection_means_that_nothing_was_sent() -> None:
         client.propose("x")
 
 
-def test_server_that_does_not_even_greet_got_no_request() -> None:
-    """Before it has said who it is, a server is asked nothing: that it hangs is known in time."""
+def test_a_server_that_hangs_at_the_greeting_gets_no_request() -> None:
+    """The client therefore knows that nothing was sent."""
     with silent_after() as client, pytest.raises(NotReachableError, match="no answer in time"):
         client.propose("x", timeout_seconds=0.05)
 
 
-def test_bad_client_id_is_found_when_it_is_given() -> None:
+def test_an_invalid_client_id_is_refused_at_once() -> None:
     """No server would take it: the error comes before anything is sent."""
     with pytest.raises(BadArgumentError, match="client_id must be 1 to 40 letters"):
         Client([SERVER], client_id="bad id!")
 
 
-def test_nobody_to_ask_is_an_error() -> None:
+def test_a_client_without_servers_raises() -> None:
     """Without any server nothing can be sent."""
     with pytest.raises(NotReachableError, match="there is no server to ask"):
         Client([]).propose("x")
@@ -255,14 +255,14 @@ def test_next_server_is_tried() -> None:
         b'*2\r\n:1\r\n$9\r\n{"a": {}}\r\n',
     ],
 )
-def test_other_replies_are_no_outcome(reply: bytes) -> None:
-    """What answers something else is no server of ours, and the error says what it answered."""
+def test_an_unexpected_reply_is_a_protocol_error(reply: bytes) -> None:
+    """The error quotes the reply."""
     with talking_to(LINK, reply) as (client, _), pytest.raises(ProtocolError):
         client.propose("x")
 
 
-def test_value_that_no_server_reads_is_refused_at_once() -> None:
-    """Neither lone surrogates nor more than a server reads are sent."""
+def test_an_unsendable_value_is_refused_at_once() -> None:
+    """It has lone surrogates, or exceeds what any server reads."""
     client = Client([], connect=_raising(AssertionError("nothing may be sent")))
 
     for value in ("\ud800", "x" * (64 * 1024 * 1024 + 1)):
@@ -280,7 +280,7 @@ def test_history_and_status_are_json() -> None:
     assert requests[1].endswith(b"HISTORY\r\n$1\r\n7\r\n")
 
 
-def test_unanswered_question_is_as_if_nobody_was_there() -> None:
+def test_an_unanswered_status_raises_not_reachable() -> None:
     """A status that does not come changes nothing: the server counts as not reachable."""
     with silent_after(LINK) as client, pytest.raises(NotReachableError, match="no answer in time"):
         client.status(timeout_seconds=0.05)
@@ -290,8 +290,8 @@ def _client_of_a(near: socket.socket) -> Client:
     return Client([SERVER], identities={SERVER: Identity("main", "A")}, connect=lambda *_: near)
 
 
-def test_greeting_of_a_connection_says_whom_it_is_meant_for() -> None:
-    """The question who is there comes before the first request, and before no other."""
+def test_the_greeting_names_the_expected_server() -> None:
+    """It is sent once, before the first request."""
     replies = (LINK, b"*2\r\n:5\r\n$4\r\ntrue\r\n", b"*2\r\n:6\r\n$4\r\ntrue\r\n")
     with talking_to(*replies, identities={SERVER: Identity("main", "A")}) as (client, requests):
         client.propose("first")
@@ -302,8 +302,10 @@ def test_greeting_of_a_connection_says_whom_it_is_meant_for() -> None:
 
 
 @pytest.mark.parametrize("ask", [Client.propose, Client.propose_without_waiting])
-def test_another_server_is_an_error_that_names_both(ask: Callable[[Client, str], object]) -> None:
-    """Who answers, and who should: the sentence has both, also where the outcome is not awaited."""
+def test_the_error_for_a_wrong_server_names_both_servers(
+    ask: Callable[[Client, str], object],
+) -> None:
+    """It is raised even if the caller does not wait for the outcome."""
     near, far = socket.socketpair()
     far.sendall(b"-OTHER server A of cluster main-of-5\r\n")
     with far, _client_of_a(near) as client, pytest.raises(OtherServerError) as raised:
@@ -314,15 +316,15 @@ def test_another_server_is_an_error_that_names_both(ask: Callable[[Client, str],
     )
 
 
-def test_server_without_greetings_is_another_version() -> None:
-    """Who does not know HELLO is no server of this version."""
+def test_a_server_without_hello_is_a_protocol_error() -> None:
+    """It must be of another version."""
     near, far = socket.socketpair()
     far.sendall(b"-ERR unknown subcommand 'HELLO'.\r\n")
     with far, _client_of_a(near) as client, pytest.raises(ProtocolError, match="HELLO"):
         client.status()
 
 
-def test_password_is_told_in_front_of_the_greeting() -> None:
+def test_the_password_is_sent_before_the_greeting() -> None:
     """Both travel in one packet; a wrong password is an error that says so."""
     wrong = b"-WRONGPASS invalid username-password pair or user is disabled.\r\n"
     with (
@@ -343,15 +345,15 @@ DOCS = (
 )
 
 
-def test_usages_are_those_of_the_state_machine() -> None:
-    """What is about the connection is of no concern to whoever wants the value."""
+def test_usages_list_only_state_machine_commands() -> None:
+    """Commands about the connection are left out."""
     with talking_to(LINK, DOCS) as (client, requests):
         assert client.usages() == {"GET": "GET key"}
 
     assert requests[-1] == b"*2\r\n$7\r\nCOMMAND\r\n$4\r\nDOCS\r\n"
 
 
-def test_server_without_usages_is_another_version() -> None:
+def test_a_server_without_command_docs_is_a_protocol_error() -> None:
     """An answer that describes nothing is an error, not an empty description."""
     with (
         talking_to(LINK, b"-ERR unknown subcommand 'DOCS'.\r\n") as (client, _),
@@ -360,8 +362,8 @@ def test_server_without_usages_is_another_version() -> None:
         client.usages()
 
 
-def test_a_client_that_the_chain_has_forgotten_makes_its_request_anew() -> None:
-    """The server did not propose it: under another name, and as of now, it is certainly new."""
+def test_a_forgotten_client_resends_under_a_new_id() -> None:
+    """The server did not propose the request, so a new one cannot be a duplicate."""
     forgotten = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
     chosen = b"*2\r\n:9\r\n$4\r\ntrue\r\n"
     with talking_to(LINK, forgotten, b":9\r\n", chosen) as (client, requests):
@@ -372,8 +374,8 @@ def test_a_client_that_the_chain_has_forgotten_makes_its_request_anew() -> None:
     assert b"$1\r\n2\r\n$1\r\n9\r\n" in requests[3]
 
 
-def test_a_repeated_request_is_not_made_anew() -> None:
-    """It may have been done before it was forgotten."""
+def test_a_repeated_request_keeps_its_id() -> None:
+    """It may have been applied before it was forgotten."""
     forgotten = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
     with talking_to(LINK, forgotten) as (client, requests):
         request = Request(request_id=RequestID("c", 1), since=1, command=("SET", "x"))

@@ -95,7 +95,7 @@ def results(outcomes: Sequence[Outcome]) -> list[Any]:
     return [outcome.result for outcome in outcomes if isinstance(outcome, Chosen)]
 
 
-def test_many_calls_are_few_requests() -> None:
+def test_concurrent_calls_are_coalesced_into_few_requests() -> None:
     """Two go at once, and the others together; each is done, and has its own result."""
     cluster, outcomes = together(*COUNTS)
 
@@ -104,7 +104,7 @@ def test_many_calls_are_few_requests() -> None:
 
 
 @WAYS
-def test_calls_of_a_lost_request_are_done_once(way: str) -> None:
+def test_calls_of_a_lost_request_are_applied_once(way: str) -> None:
     """Its server did them all and died with the answer; another one knows the answer of each."""
 
     async def main(cluster: SocketCluster, value: Any) -> tuple[list[Any], str | None]:
@@ -118,8 +118,8 @@ def test_calls_of_a_lost_request_are_done_once(way: str) -> None:
     assert sum_of_all == "100"
 
 
-def test_who_watches_sees_what_each_call_changed() -> None:
-    """That they shared a request is their affair."""
+def test_a_watch_sees_each_coalesced_change() -> None:
+    """Coalescing is invisible to watchers."""
 
     async def main(_: SocketCluster, value: Any) -> list[Any]:
         async with value.watch("n") as changes:
@@ -131,7 +131,7 @@ def test_who_watches_sees_what_each_call_changed() -> None:
 
 @WAYS
 def test_results_are_remembered_one_by_one(way: str) -> None:
-    """Where some of those that share a lost request have long ones, the others lose nothing."""
+    """If a lost request has some long results, the other callers still get theirs."""
 
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         cluster.name_members(A, B, C)
@@ -147,7 +147,7 @@ def test_results_are_remembered_one_by_one(way: str) -> None:
 
 
 @WAYS
-def test_one_that_makes_no_sense_harms_no_other(way: str) -> None:
+def test_an_invalid_command_does_not_affect_the_others(way: str) -> None:
     """It is refused, with the reason that it would have had alone."""
     wrong = [("SET", "k"), ("SET", "k", "v", "SOON"), ("SET", "k" * 5000, "v"), ("SET", "\ud800")]
     right = [("SET", f"k{number}", "v") for number in range(10)]
@@ -166,7 +166,7 @@ def test_one_that_makes_no_sense_harms_no_other(way: str) -> None:
 
 
 @WAYS
-def test_what_is_no_text_is_an_error_of_its_caller(way: str) -> None:
+def test_a_type_error_reaches_only_its_caller(way: str) -> None:
     """The others are sent without it."""
     nothing: Any = None
 
@@ -217,8 +217,8 @@ def test_large_values_are_read_by_their_own_callers(way: str) -> None:
 
 
 @WAYS
-def test_servers_of_an_older_version_are_asked_one_by_one(way: str) -> None:
-    """They know no shared requests, and certainly did nothing."""
+def test_an_older_server_gets_the_commands_separately(way: str) -> None:
+    """It refuses a coalesced request without running any of it."""
 
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         for server in cluster.servers.values():
@@ -232,16 +232,16 @@ def test_servers_of_an_older_version_are_asked_one_by_one(way: str) -> None:
     "command",
     [("KEYS", "*"), ("GETDEL", "k"), ("SET", "k", "v", "GET"), ("SET", "k", "v" * 20_000)],
 )
-def test_what_takes_long_or_returns_much_goes_by_itself(command: Asked) -> None:
-    """So a long text is remembered for whoever asks again, and nobody waits for a long search."""
+def test_slow_commands_and_those_with_long_results_are_not_coalesced(command: Asked) -> None:
+    """A retry then gets the long result, and no caller waits for a slow search."""
     cluster, outcomes = together(*[command] * 10)
 
     assert len(results(outcomes)) == 10
     assert len(cluster.servers[A].proposals()) == 10
 
 
-def test_transactions_go_by_themselves() -> None:
-    """Their commands are done in one step, which others have no part in."""
+def test_transactions_are_not_coalesced() -> None:
+    """Their commands form one step, without those of other callers."""
 
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         calls = (value.transaction({}, ("INCR", "n"), ("INCR", "n")) for _ in range(10))
@@ -259,7 +259,7 @@ async def _asked(cluster: SocketCluster, count: int) -> None:
 
 
 @WAYS
-def test_a_slow_request_holds_up_no_other(way: str) -> None:
+def test_a_slow_request_does_not_block_later_ones(way: str) -> None:
     """Those that came later go all the same, and are answered first."""
 
     async def main(cluster: SocketCluster, value: Any) -> tuple[list[Any], list[Any]]:
@@ -274,7 +274,7 @@ def test_a_slow_request_holds_up_no_other(way: str) -> None:
     assert run(main, way, timeout_seconds=60) == ([True] * 10, [True] * 2)
 
 
-def test_a_cancelled_call_harms_no_other() -> None:
+def test_cancelling_a_call_does_not_affect_the_others() -> None:
     """One that waits is never sent; one that is under way with others leaves them alone."""
 
     async def main(cluster: SocketCluster, value: Any) -> tuple[Any, Any]:
@@ -294,8 +294,8 @@ def test_a_cancelled_call_harms_no_other() -> None:
     assert run(main, timeout_seconds=60) == ("19", "20")
 
 
-def test_nobody_waits_for_ever_when_all_tasks_are_cancelled() -> None:
-    """A program that ends may do that: also to the tasks that carry what others share."""
+def test_callers_finish_when_the_coalescing_tasks_are_cancelled() -> None:
+    """A program may cancel all tasks as it exits."""
 
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         cluster.servers[A].plans.extend([HANG] * 20)
@@ -309,8 +309,8 @@ def test_nobody_waits_for_ever_when_all_tasks_are_cancelled() -> None:
     assert all(isinstance(each, Unknown | ClosedError) for each in run(main, timeout_seconds=600))
 
 
-def test_each_call_ends_in_time() -> None:
-    """Those who came with little time do not wait for those who have much."""
+def test_each_call_keeps_its_own_timeout() -> None:
+    """A call with a short timeout does not wait for one with a long timeout."""
 
     async def main(cluster: SocketCluster, value: Any) -> None:
         for server in cluster.servers.values():
@@ -328,7 +328,7 @@ def test_each_call_ends_in_time() -> None:
 
 
 @WAYS
-def test_an_error_is_told_to_all_whom_it_concerns(way: str) -> None:
+def test_each_coalesced_caller_gets_its_own_error(way: str) -> None:
     """If nobody can be reached, certainly nothing was done, and each caller knows that."""
 
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
@@ -345,8 +345,8 @@ def test_an_error_is_told_to_all_whom_it_concerns(way: str) -> None:
 
 
 @WAYS
-def test_no_call_outlives_its_value(way: str) -> None:
-    """What was sent may be done; what was not is an error."""
+def test_closing_the_value_ends_all_calls(way: str) -> None:
+    """A call that was sent is unknown; the others raise."""
 
     async def main(cluster: SocketCluster, value: Any) -> list[Any]:
         cluster.servers[A].plans.extend([HANG] * 20)
@@ -362,8 +362,8 @@ def test_no_call_outlives_its_value(way: str) -> None:
 
 @WAYS
 @pytest.mark.parametrize("seed", range(3))
-def test_what_many_callers_see_fits_one_order(seed: int, way: str) -> None:
-    """Whatever servers do with their requests: each call takes effect once, between its ends."""
+def test_coalesced_calls_are_linearizable(seed: int, way: str) -> None:
+    """Whatever is lost, each call takes effect once, between its start and its end."""
     rng = Random(seed)
     history: list[Operation] = []
     clock = iter(range(1_000_000))

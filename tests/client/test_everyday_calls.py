@@ -166,7 +166,7 @@ def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
     assert store.keys() == ["dict/raw"]
 
 
-def test_an_asyncio_store_has_the_new_calls_but_no_dict(cluster: SocketCluster) -> None:
+def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -> None:
     """The syntax of a dict cannot await."""
 
     async def open_streams(server: Endpoint) -> Streams:

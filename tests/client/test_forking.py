@@ -67,7 +67,7 @@ def names_of(pool: Pool[Any]) -> set[str]:
     return {slot.session.name}
 
 
-def test_a_child_has_no_connection_of_its_parent() -> None:
+def test_a_child_does_not_use_the_connection_of_its_parent() -> None:
     """It opens one of its own; whatever it does or closes, the parent's goes on."""
     with network(timeout_seconds=60.0) as (servers, value):
         value.set("x")
@@ -83,7 +83,7 @@ def test_a_child_has_no_connection_of_its_parent() -> None:
         assert servers.opened == 1
 
 
-def test_a_child_asks_under_another_name() -> None:
+def test_a_child_uses_new_client_ids() -> None:
     """Else the chain would take its requests for repetitions of its parent's."""
     with network() as (_, value):
         value.set("x")
@@ -126,8 +126,8 @@ def test_a_child_does_not_wait_for_the_threads_of_its_parent() -> None:
         waiting.join()
 
 
-def test_a_one_lane_client_is_another_one_in_a_child() -> None:
-    """Also one that was given its name, which is its parent's."""
+def test_a_client_gets_a_new_id_in_a_child() -> None:
+    """Even if its id was set explicitly."""
     servers = Network(A)
     with Client([A], client_id="shop", sequence=7, connect=servers.connect) as client:
         client.propose("x")

@@ -52,8 +52,8 @@ class Scene:
 # ----------------------------------------------------------------------------------------- learning
 
 
-def test_client_goes_on_when_the_only_server_that_it_was_told_of_is_gone() -> None:
-    """It asked that one who the others are, while it was there."""
+def test_a_client_survives_the_loss_of_its_only_known_server() -> None:
+    """It learned of the other members while that server was up."""
     scene = Scene()
     scene.set("x")
     scene.clock.time += LEARN_AFTER_SECONDS
@@ -63,7 +63,7 @@ def test_client_goes_on_when_the_only_server_that_it_was_told_of_is_gone() -> No
     assert scene.set("z") == Chosen(link=3, result=True)
 
 
-def test_members_are_asked_for_now_and_then() -> None:
+def test_members_are_refreshed_periodically() -> None:
     """A client that ends soon never asks; one that works on does so every few seconds."""
     scene = Scene()
     scene.set("x")
@@ -76,8 +76,8 @@ def test_members_are_asked_for_now_and_then() -> None:
     assert scene.questions() == 2
 
 
-def test_removed_server_sends_its_clients_to_the_members() -> None:
-    """They learn of them at once, however short they have lived."""
+def test_a_removed_server_redirects_its_clients_to_the_members() -> None:
+    """Even a new client learns of them at once."""
     scene = Scene()
     scene.cluster.servers[A].plans.append(SENT_AWAY)
 
@@ -86,8 +86,8 @@ def test_removed_server_sends_its_clients_to_the_members() -> None:
     assert scene.shell.opened() == [A, B]
 
 
-def test_servers_of_an_older_version_tell_no_members() -> None:
-    """Their clients go on as before."""
+def test_a_client_works_with_servers_that_list_no_members() -> None:
+    """They are of an older version."""
     scene = Scene()
     scene.cluster = FakeCluster()
     scene.shell = VirtualShell(scene.cluster, scene.clock)
@@ -136,7 +136,7 @@ def test_client_follows_later_chains_of_the_same_origin(
     assert servers.chain == (chain if is_followed else "first.b")
 
 
-def test_links_of_a_refused_chain_do_not_date_requests() -> None:
+def test_links_of_a_refused_chain_do_not_advance_the_progress() -> None:
     """A request that claims too late a link could be applied twice."""
     scene = Scene()
     scene.clock.time += LEARN_AFTER_SECONDS
@@ -170,8 +170,8 @@ def value(cluster: SocketCluster) -> Iterator[Value]:
         yield value
 
 
-def test_members_and_rules_are_seen_and_changed(value: Value) -> None:
-    """A newcomer is expected at first; whoever is expected can be given up."""
+def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
+    """A new member is only expected at first, and can be removed again."""
     assert value.add_member("d", peer="d:9", client="d:4") == 1
     assert [(m.uid, m.votes) for m in value.members()] == [
         ("a", True),
@@ -188,15 +188,15 @@ def test_members_and_rules_are_seen_and_changed(value: Value) -> None:
     assert value.rules()["sessions_max"] == 300
 
 
-def test_change_that_makes_no_sense_says_why(value: Value) -> None:
-    """The chain's own reasons are told, before anything is proposed."""
+def test_an_invalid_change_is_refused_with_the_reason(value: Value) -> None:
+    """The chain's own checks run before anything is proposed."""
     with pytest.raises(CommandError, match="there is no member x: the members are a, b, c"):
         value.remove_member("x")
     with pytest.raises(CommandError, match="a is a member already"):
         value.add_member("a", peer="d:9", client="d:4")
 
 
-def test_change_is_refused_if_nothing_could_be_decided_after_it(
+def test_a_change_that_would_lose_the_quorum_is_refused(
     cluster: SocketCluster, value: Value
 ) -> None:
     """Of a, b and c, c is dead: without b, a could do nothing. To remove c is right."""
@@ -211,8 +211,8 @@ def test_change_is_refused_if_nothing_could_be_decided_after_it(
     assert [member.uid for member in value.members()] == ["a", "b"]
 
 
-def test_force_looks_at_nothing(cluster: SocketCluster, value: Value) -> None:
-    """It is the operator's word against what can be seen."""
+def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Value) -> None:
+    """The operator takes the responsibility."""
     cluster.kill(C)
 
     value.remove_member("b", force=True)
@@ -286,8 +286,8 @@ def member_list(since: int, *members: str) -> MemberList:
     )
 
 
-def test_change_is_repeated_if_only_an_expected_server_came() -> None:
-    """That is no other operator's decision."""
+def test_a_change_is_retried_if_only_an_expected_server_joined() -> None:
+    """No other operator has changed anything."""
     server = Changing(member_list(3, "A", "b"), member_list(5, "A", "B"))
 
     link = follow(
@@ -299,7 +299,7 @@ def test_change_is_repeated_if_only_an_expected_server_came() -> None:
     assert [command[3] for command in server.commands] == ["3", "5"]
 
 
-def test_change_is_not_repeated_if_somebody_else_decided_something() -> None:
+def test_a_change_is_not_retried_after_a_concurrent_change() -> None:
     """Two operators do not undo each other."""
     server = Changing(member_list(3, "A", "B"), member_list(5, "A", "B", "c"))
     steps = reconfigure(server, reconfiguration.remove("B"), force=True, patience_seconds=1)

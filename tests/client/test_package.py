@@ -47,7 +47,7 @@ def test_import_is_cheap() -> None:
 
 
 def test_all_names_can_be_loaded() -> None:
-    """What the package says that it has, it has; what it has not, it says so."""
+    """Every name in __all__ loads, and any other raises AttributeError."""
     for name in multipaxos.__all__:
         assert name in dir(multipaxos)
         assert getattr(multipaxos, name).__name__ == name
@@ -55,8 +55,8 @@ def test_all_names_can_be_loaded() -> None:
         multipaxos.nonsense  # noqa: B018 - to ask for it is the test
 
 
-def test_errors_are_one_tree() -> None:
-    """Each error of the client is under the root, and in the picture of the tree."""
+def test_all_errors_share_one_base_class() -> None:
+    """Each also appears in the tree in the module's docstring."""
     for name, error in vars(errors).items():
         if isinstance(error, type) and error.__module__ == errors.__name__:
             assert issubclass(error, MultipaxosError)

@@ -67,7 +67,7 @@ def test_request_is_chosen_by_the_first_server(scene: Scene) -> None:
     assert [words[1] for words in scene.cluster.servers[A].asked] == ["HELLO", "PROPOSE", "PROPOSE"]
 
 
-def test_since_is_the_newest_link_in_progress_that_any_server_told() -> None:
+def test_since_is_the_newest_known_link_in_progress() -> None:
     """Before its first request the client hears of it by a greeting, later from the answers."""
     scene = Scene()
     scene.cluster.links += [()] * 41
@@ -79,8 +79,8 @@ def test_since_is_the_newest_link_in_progress_that_any_server_told() -> None:
     assert scene.proposals() == [["c", "1", "42", "SET", "x"], ["c", "2", "43", "SET", "y"]]
 
 
-def test_lanes_share_what_they_heard() -> None:
-    """What one slot was told, the requests of all others can rely on."""
+def test_sessions_share_their_progress() -> None:
+    """A link that one session has heard of dates the requests of all."""
     scene = Scene()
     progress = Progress()
     first, second = (make_session(scene.clock, progress=progress) for _ in range(2))
@@ -106,7 +106,7 @@ def test_retry_goes_to_the_next_server_under_the_same_id(scene: Scene, plan: byt
     assert scene.cluster.servers[A].proposals() == scene.cluster.servers[B].proposals()
 
 
-def test_since_stays_as_it_was_made(scene: Scene) -> None:
+def test_a_retry_keeps_its_since(scene: Scene) -> None:
     """A retry does not name a newer link, though more were decided meanwhile."""
     scene.cluster.servers[A].plans.append(LOSE)
     scene.clock.plan(0, lambda: None)
@@ -116,7 +116,7 @@ def test_since_stays_as_it_was_made(scene: Scene) -> None:
     assert {words[2] for words in scene.proposals()} == {"1"}
 
 
-def test_hung_server_takes_its_share_of_the_time_only(scene: Scene) -> None:
+def test_a_hung_server_uses_only_its_share_of_the_timeout(scene: Scene) -> None:
     """A server that takes connections and says nothing leaves time for the two after it."""
     scene.cluster.servers[A].is_hung = True
 
@@ -137,7 +137,7 @@ def test_server_that_hangs_at_the_greeting_got_no_request(scene: Scene) -> None:
     assert scene.proposals() == []
 
 
-def test_request_that_could_not_be_sent_is_not_on_its_way(scene: Scene) -> None:
+def test_an_unsent_request_is_not_unknown(scene: Scene) -> None:
     """When the greeting took all the time, or the connection ended then, nothing was sent."""
     steps = scene.session.execute(("SET", "x"), deadline=scene.clock.time + 1)
     assert next(steps) == Open(server=A, deadline=scene.clock.time + 1 / 3)
@@ -154,7 +154,7 @@ def test_request_that_could_not_be_sent_is_not_on_its_way(scene: Scene) -> None:
 
 
 def test_failed_server_is_not_preferred_any_more() -> None:
-    """What one slot has found out, the next one does not pay for again."""
+    """The next session does not try the failed server first."""
     scene = Scene()
     servers = Servers(THREE)
     scene.cluster.servers[A].is_hung = True
@@ -167,8 +167,8 @@ def test_failed_server_is_not_preferred_any_more() -> None:
     assert scene.clock.time == before
 
 
-def test_nobody_there_is_no_outcome(scene: Scene) -> None:
-    """If no server can be reached all the time, certainly nothing was sent: an error says so."""
+def test_no_reachable_server_raises_not_reachable(scene: Scene) -> None:
+    """Nothing was sent, and the error says so."""
     for server in scene.cluster.servers.values():
         server.is_down = True
 
@@ -188,8 +188,8 @@ def test_server_that_comes_back_in_time_is_found(scene: Scene) -> None:
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
 
 
-def test_rests_grow_and_stay_short(scene: Scene) -> None:
-    """Between rounds the client rests a little, longer each time, with chance in it."""
+def test_the_backoff_grows_and_stays_short(scene: Scene) -> None:
+    """The pause between rounds grows, with jitter."""
     for server in scene.cluster.servers.values():
         server.is_down = True
 
@@ -203,7 +203,7 @@ def test_rests_grow_and_stay_short(scene: Scene) -> None:
     assert len(set(pauses)) == len(pauses)
 
 
-def test_answer_is_unknown_if_an_attempt_may_be_on_its_way(scene: Scene) -> None:
+def test_the_outcome_is_unknown_once_an_attempt_was_sent(scene: Scene) -> None:
     """A request that was sent once may be chosen at any time: no later failure takes that back."""
     scene.cluster.servers[A].plans.append(HANG)
     for uid in (B, C):
@@ -216,7 +216,7 @@ def test_answer_is_unknown_if_an_attempt_may_be_on_its_way(scene: Scene) -> None
     assert "b:2: Connection refused" in outcome.reason
 
 
-def test_refusal_after_an_unanswered_attempt_is_no_refusal(scene: Scene) -> None:
+def test_a_refusal_after_an_unanswered_attempt_is_unknown(scene: Scene) -> None:
     """One server refuses for itself; another may have taken the same request before."""
     scene.cluster.servers[A].plans.append(HANG)
     for _ in range(50):
@@ -234,8 +234,8 @@ def test_first_refusal_is_final(scene: Scene) -> None:
     assert len(scene.proposals()) == 1
 
 
-def test_value_that_a_server_does_not_even_read_is_refused(scene: Scene) -> None:
-    """It says so in Redis' words, which speak of bulks; people are told of the value."""
+def test_a_bulk_length_error_is_reported_as_too_large(scene: Scene) -> None:
+    """The server answers in Redis's terms; the user gets a plain reason."""
     reply = b"-ERR Protocol error: invalid bulk length\r\n"
     scene.cluster.servers[A].plans.append(reply)
 
@@ -245,7 +245,7 @@ def test_value_that_a_server_does_not_even_read_is_refused(scene: Scene) -> None
     assert outcome.reason.startswith("the value is too large: ")
 
 
-def test_busy_server_is_left_for_another_after_a_rest(scene: Scene) -> None:
+def test_a_busy_server_is_skipped_after_a_pause(scene: Scene) -> None:
     """A busy server has not taken the request; the next may, under the same id."""
     scene.cluster.servers[A].plans.append(b"-REFUSED busy: 200 updates wait already\r\n")
 
@@ -254,7 +254,7 @@ def test_busy_server_is_left_for_another_after_a_rest(scene: Scene) -> None:
     assert scene.session.server == B
 
 
-def test_busy_servers_refuse_in_the_end(scene: Scene) -> None:
+def test_a_request_is_refused_if_all_servers_stay_busy(scene: Scene) -> None:
     """If all were busy all the time, the request is in no link: that is known, and said."""
     for server in scene.cluster.servers.values():
         server.plans.extend([b"-REFUSED busy: 200 updates wait already\r\n"] * 100)
@@ -263,7 +263,7 @@ def test_busy_servers_refuse_in_the_end(scene: Scene) -> None:
 
 
 def test_malformed_command_is_refused_in_redis_words(scene: Scene) -> None:
-    """What means nothing was not proposed."""
+    """It is not proposed."""
     assert scene.execute("FOO") == Refused(reason="ERR unknown command 'FOO'")
 
 
@@ -277,8 +277,8 @@ def scene_that_forgets() -> Scene:
     return scene
 
 
-def test_a_client_that_the_chain_has_forgotten_goes_on() -> None:
-    """What it has never sent before is new, however little time the others took to write."""
+def test_a_forgotten_client_can_keep_writing() -> None:
+    """A request that it never sent before is resent under a new id."""
     scene = scene_that_forgets()
 
     assert scene.execute("SET", "z") == Chosen(link=5, result=True)
@@ -290,8 +290,8 @@ def test_a_client_that_the_chain_has_forgotten_goes_on() -> None:
     ]
 
 
-def test_a_server_that_hangs_holds_nobody_up_for_long(scene: Scene) -> None:
-    """However long a client would wait, it asks the next server after two seconds."""
+def test_a_hung_server_is_abandoned_after_two_seconds(scene: Scene) -> None:
+    """However long the client's timeout is."""
     scene.cluster.servers[A].plans.append(HANG)
     began = scene.clock.time
 
@@ -301,8 +301,8 @@ def test_a_server_that_hangs_holds_nobody_up_for_long(scene: Scene) -> None:
     assert scene.clock.time - began == pytest.approx(2.0, abs=0.1)
 
 
-def test_a_server_that_reads_all_keys_gets_the_time_for_it(scene: Scene) -> None:
-    """It has just answered a greeting; another one would have to begin anew."""
+def test_keys_gets_a_longer_attempt_timeout(scene: Scene) -> None:
+    """The server has just answered a greeting, and another would have to start over."""
     scene.execute("SET", "x")
     scene.cluster.servers[A].plans.append(HANG)
 
@@ -313,7 +313,7 @@ def test_a_server_that_reads_all_keys_gets_the_time_for_it(scene: Scene) -> None
 
 
 def test_a_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
-    """Who asked all servers in vain does not ask faster and faster, but waits longer for each."""
+    """After all servers time out, the client waits longer for each."""
     for server in scene.cluster.servers.values():
         server.plans.extend([HANG] * 2)
     began = scene.clock.time
@@ -325,8 +325,8 @@ def test_a_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("plan, done", [(LOSE, 1), (HANG, 0), (b"-UNKNOWN no idea\r\n", 0)])
-def test_a_retry_that_the_chain_may_have_forgotten_is_not_made_anew(plan: bytes, done: int) -> None:
-    """An attempt that nobody answered may have been done, or may be done later: that is final."""
+def test_a_retry_that_may_have_been_forgotten_keeps_its_id(plan: bytes, done: int) -> None:
+    """The unanswered attempt may have been applied, or may be later: the outcome is unknown."""
     scene = Scene()
     scene.cluster.sessions_max = 1
     scene.cluster.servers[A].plans.append(plan)
@@ -342,8 +342,8 @@ def test_a_retry_that_the_chain_may_have_forgotten_is_not_made_anew(plan: bytes,
 
 
 @pytest.mark.parametrize("plan", [LOSE, HANG])
-def test_what_was_made_anew_is_repeated_under_its_new_name(plan: bytes) -> None:
-    """It may have been done under that one, and is done once."""
+def test_a_resent_request_is_retried_under_its_new_id(plan: bytes) -> None:
+    """It may have been applied under that id, and is applied once."""
     scene = scene_that_forgets()
     not_proposed = f"-UNKNOWN {NOT_PROPOSED.reason}\r\n".encode()
     scene.cluster.servers[A].plans.extend([not_proposed, plan])
@@ -367,7 +367,7 @@ def test_idle_connection_is_greeted_before_the_next_request() -> None:
     assert scene.shell.opened() == [A]
 
 
-def test_idle_connection_to_a_hung_server_costs_no_certainty(scene: Scene) -> None:
+def test_a_hung_idle_connection_is_detected_before_sending(scene: Scene) -> None:
     """The greeting finds out that the server hangs: the request is sent to another only."""
     scene.execute("SET", "x")
     scene.cluster.servers[A].is_hung = True
@@ -389,12 +389,8 @@ def test_server_that_closed_the_connection_is_connected_again(scene: Scene) -> N
     assert scene.shell.opened() == [A, A]
 
 
-def test_name_goes_on_after_an_unknown_outcome(scene: Scene) -> None:
-    """
-    The next request of the name ends the old one: once it is chosen, the old one is not applied.
-
-    So a program that makes one request after the other is not surprised by an old one.
-    """
+def test_a_later_request_supersedes_one_with_an_unknown_outcome(scene: Scene) -> None:
+    """Once the later one is chosen, the old one can no longer be applied."""
     for server in scene.cluster.servers.values():
         server.plans.extend([HANG] * 100)
     assert isinstance(scene.execute("SET", "old"), Unknown)
@@ -410,8 +406,8 @@ def test_name_goes_on_after_an_unknown_outcome(scene: Scene) -> None:
     assert scene.cluster.snapshots[-1].value == "new"
 
 
-def test_interrupted_request_leaves_a_connection_that_is_not_used_again(scene: Scene) -> None:
-    """Whatever ends a request early, the reply that comes late is nobody's."""
+def test_an_interrupted_request_discards_its_connection(scene: Scene) -> None:
+    """Its late reply must not be taken for the answer to the next request."""
     scene.execute("SET", "x")
     steps = scene.session.execute(("SET", "y"), deadline=scene.clock.time + 1)
     assert next(steps) == IsOpen()
@@ -424,7 +420,7 @@ def test_interrupted_request_leaves_a_connection_that_is_not_used_again(scene: S
     assert scene.proposals()[-1][1] == "3"
 
 
-def test_password_is_told_before_anything_else() -> None:
+def test_the_password_is_sent_first() -> None:
     """The password goes in front of the greeting, once for a connection."""
     scene = Scene(password="secret")
     scene.cluster.servers[A].password = "secret"
@@ -435,7 +431,7 @@ def test_password_is_told_before_anything_else() -> None:
 
 @pytest.mark.parametrize("password, reason", [(None, "requires a password"), ("wrong", "no")])
 def test_missing_or_wrong_password_is_an_error_at_once(password: str | None, reason: str) -> None:
-    """To try other servers would help nobody: the person who knows the password must."""
+    """Other servers would refuse it too."""
     scene = Scene(password=password)
     scene.cluster.servers[A].password = "secret"
 
@@ -445,7 +441,7 @@ def test_missing_or_wrong_password_is_an_error_at_once(password: str | None, rea
     assert scene.cluster.servers[B].asked == []
 
 
-def test_wrong_password_does_not_hide_that_a_request_is_on_its_way() -> None:
+def test_a_wrong_password_after_a_sent_attempt_gives_unknown() -> None:
     """What was sent may be chosen, whatever the next server says of the password."""
     scene = Scene()
     scene.cluster.servers[A].plans.append(HANG)
@@ -460,8 +456,8 @@ def test_wrong_password_does_not_hide_that_a_request_is_on_its_way() -> None:
 @pytest.mark.parametrize(
     "greeting", [b"+OK\r\n", b"-ERR max number of clients reached\r\n", b"-ERR what?\r\n"]
 )
-def test_server_that_does_not_greet_back_is_left(scene: Scene, greeting: bytes) -> None:
-    """What answers anything else than a link is no server that could take the request."""
+def test_a_server_with_an_invalid_greeting_is_skipped(scene: Scene, greeting: bytes) -> None:
+    """A greeting must be answered with a link number."""
     scene.cluster.servers[A].greeting = greeting
 
     assert scene.execute("SET", "x") == Chosen(link=1, result=True)
@@ -471,10 +467,10 @@ def test_server_that_does_not_greet_back_is_left(scene: Scene, greeting: bytes) 
 @pytest.mark.parametrize(
     "value, reason", [("\ud800", "lone surrogates"), ("x" * (2**26 + 1), "large")]
 )
-def test_value_that_no_server_reads_is_refused_before_anything_is_sent(
+def test_an_unsendable_value_is_refused_before_sending(
     scene: Scene, value: str, reason: str
 ) -> None:
-    """Neither lone surrogates nor more than a server reads are sent."""
+    """It has lone surrogates, or exceeds what any server reads."""
     outcome = scene.execute("SET", value)
 
     assert isinstance(outcome, Refused)
@@ -482,8 +478,8 @@ def test_value_that_no_server_reads_is_refused_before_anything_is_sent(
     assert scene.shell.steps == []
 
 
-def test_question_goes_to_whoever_answers(scene: Scene) -> None:
-    """A question that changes nothing may be lost and asked again, as often as need be."""
+def test_a_query_moves_on_to_a_server_that_answers(scene: Scene) -> None:
+    """It changes nothing, so it can be repeated freely."""
     scene.cluster.servers[A].is_hung = True
     packed = pack("MULTIPAXOS", "STATUS")
 
@@ -492,14 +488,14 @@ def test_question_goes_to_whoever_answers(scene: Scene) -> None:
     assert (server, json.loads(reply)["uid"]) == (B, "b")
 
 
-def test_question_without_meaning_is_an_error(scene: Scene) -> None:
+def test_an_unknown_query_is_an_error(scene: Scene) -> None:
     """What one server does not understand, no other will."""
     with pytest.raises(CommandError, match="unknown command"):
         scene.shell.run(scene.session.question(pack("FOO"), deadline=scene.clock.time + 3))
 
 
-def test_question_that_nobody_answers_is_as_if_nobody_was_there(scene: Scene) -> None:
-    """A question may be sent and lost without harm: NotReachableError says enough."""
+def test_an_unanswered_query_raises_not_reachable(scene: Scene) -> None:
+    """A lost query has no effect, so its outcome is never unknown."""
     for server in scene.cluster.servers.values():
         server.is_hung = True
 

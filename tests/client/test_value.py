@@ -92,8 +92,8 @@ def test_dictionary_has_the_methods_with_keys(dictionary: Value) -> None:
         dictionary.get()
 
 
-def test_lost_connection_is_not_seen(cluster: SocketCluster, value: Value) -> None:
-    """A request whose server dies with it is done once, through another."""
+def test_a_lost_connection_is_retried_transparently(cluster: SocketCluster, value: Value) -> None:
+    """If its server dies, a request is applied once, through another server."""
     cluster.servers[A].plans.extend([LOSE])
     cluster.servers[B].plans.extend([DROP])
 
@@ -102,7 +102,7 @@ def test_lost_connection_is_not_seen(cluster: SocketCluster, value: Value) -> No
 
 
 def test_threads_share_a_value(dictionary: Value) -> None:
-    """Each request in flight has a name of its own, so none is taken for another's repetition."""
+    """Each request in flight has its own id, so none is mistaken for a retry."""
     barrier = threading.Barrier(8)
 
     def increment() -> None:
@@ -119,8 +119,8 @@ def test_threads_share_a_value(dictionary: Value) -> None:
     assert dictionary.get("n") == "200"
 
 
-def test_one_thread_keeps_to_one_name(cluster: SocketCluster, value: Value) -> None:
-    """A program that makes one request after the other makes them all under one name."""
+def test_one_thread_keeps_one_client_id(cluster: SocketCluster, value: Value) -> None:
+    """Sequential requests all use the same id."""
     for text in ("x", "y", "z"):
         value.set(text)
 
@@ -141,8 +141,8 @@ def test_outcomes_without_a_result_are_errors(cluster: SocketCluster, value: Val
         value.set("\ud800")
 
 
-def test_a_command_that_failed_is_an_error_for_whoever_calls_it() -> None:
-    """What execute returns as a value, with a Failure in it, is easily taken for a success."""
+def test_call_raises_for_a_failed_command() -> None:
+    """The Failure that execute returns is easily mistaken for success."""
     cluster = SocketCluster(A, machine=Dictionary())
     with connect("a:1", open_socket=cluster.connect) as value:
         assert value.call("SET", "colour", "blue") is True
@@ -154,8 +154,8 @@ def test_a_command_that_failed_is_an_error_for_whoever_calls_it() -> None:
     cluster.end()
 
 
-def test_connect_tells_at_once_what_is_wrong(cluster: SocketCluster) -> None:
-    """A wrong address, time, name or password is found where it is written."""
+def test_connect_fails_early_on_a_bad_argument_or_password(cluster: SocketCluster) -> None:
+    """A wrong address, timeout, name or password raises at the call."""
     with pytest.raises(BadArgumentError, match="addresses"):
         connect("a")
     with pytest.raises(BadArgumentError, match="timeout_seconds"):
@@ -171,8 +171,8 @@ def test_connect_tells_at_once_what_is_wrong(cluster: SocketCluster) -> None:
         _connect(cluster, timeout_seconds=0.05)
 
 
-def test_watch_tells_what_is_set_after_it_began(value: Value) -> None:
-    """What was set before is not told; what is set from then on is, by whomever."""
+def test_a_watch_reports_only_later_changes(value: Value) -> None:
+    """It reports the changes of any client."""
     value.set("before")
     with value.watch() as changes:
         value.set("x")
@@ -182,8 +182,8 @@ def test_watch_tells_what_is_set_after_it_began(value: Value) -> None:
         assert next(changes).value == "y"
 
 
-def test_watch_goes_on_at_another_server(cluster: SocketCluster, value: Value) -> None:
-    """When the server that told of the changes dies, another one does."""
+def test_a_watch_continues_at_another_server(cluster: SocketCluster, value: Value) -> None:
+    """It moves when its server dies."""
     with value.watch() as changes:
         value.set("x")
         assert next(changes).value == "x"
@@ -216,8 +216,8 @@ def test_close_from_another_thread_ends_a_watch(value: Value, what: str) -> None
     assert list(changes) == []
 
 
-def test_watch_that_nobody_has_any_more_is_gone(value: Value) -> None:
-    """A loop that is left keeps no connection, though nobody closed the watch."""
+def test_an_unreferenced_watch_releases_its_connection(value: Value) -> None:
+    """Even if it was never closed."""
     value.set("x")
     shells = value._pool.shells  # noqa: SLF001 - to see what it keeps
 
@@ -231,8 +231,8 @@ def test_watch_that_nobody_has_any_more_is_gone(value: Value) -> None:
     assert len(shells) == 1
 
 
-def test_closed_value_asks_nobody(cluster: SocketCluster) -> None:
-    """After close every call is an error; to close twice is none."""
+def test_a_closed_value_raises(cluster: SocketCluster) -> None:
+    """Every call raises after close; closing twice does not."""
     value = _connect(cluster)
     value.close()
     value.close()
@@ -242,7 +242,7 @@ def test_closed_value_asks_nobody(cluster: SocketCluster) -> None:
     assert cluster.servers[A].proposals() == []
 
 
-def test_request_under_way_is_unknown_when_its_value_is_closed(cluster: SocketCluster) -> None:
+def test_closing_makes_a_pending_request_unknown(cluster: SocketCluster) -> None:
     """A request that was sent may be chosen, closed or not."""
     value = _connect(cluster, timeout_seconds=60)
     cluster.servers[A].is_hung = True
@@ -264,7 +264,7 @@ def _nothing() -> Steps[None]:
 
 
 def test_shell_performs_each_step_over_one_connection() -> None:
-    """What fails is told as the error that the core expects; a pause ends when the shell closes."""
+    """Failures raise the errors that the core expects; closing the shell ends a pause."""
     near, far = socket.socketpair()
     shell = BlockingShell(lambda *_: near, seconds=lambda: 10.0)
 
@@ -286,7 +286,7 @@ def test_shell_performs_each_step_over_one_connection() -> None:
 
 
 def test_shell_that_is_closed_while_it_connects_keeps_no_connection() -> None:
-    """Whoever closes sees no socket yet: the one that opens it must look again."""
+    """close() sees no socket yet, so the connecting thread must check again."""
     near, far = socket.socketpair()
 
     def connect_and_close(*_: object) -> socket.socket:
@@ -308,8 +308,8 @@ def test_shell_that_is_closed_while_it_connects_keeps_no_connection() -> None:
 IDENTITIES = {A: Identity("main", "A"), B: Identity("main", "B")}
 
 
-def test_strangers_get_no_request(cluster: SocketCluster) -> None:
-    """Where all are others than those that were meant, that is told at once, and no one waits."""
+def test_servers_of_another_cluster_get_no_request(cluster: SocketCluster) -> None:
+    """If all servers are the wrong ones, the error comes at once."""
     for server in cluster.servers.values():
         server.greeting = b"-OTHER server A of cluster other\r\n"
     identities = {**IDENTITIES, C: Identity("main", "C")}
@@ -323,7 +323,7 @@ def test_strangers_get_no_request(cluster: SocketCluster) -> None:
     assert str(raised.value).count("but the configuration says") == 3
 
 
-def test_a_stranger_is_left_for_those_that_are_meant(cluster: SocketCluster) -> None:
+def test_a_server_of_another_cluster_is_skipped(cluster: SocketCluster) -> None:
     """One wrong address among others does no harm."""
     cluster.servers[A].greeting = b"-OTHER server A of cluster other\r\n"
 
@@ -334,8 +334,8 @@ def test_a_stranger_is_left_for_those_that_are_meant(cluster: SocketCluster) -> 
     assert not cluster.servers[A].proposals()
 
 
-def test_a_stranger_and_nobody_are_waited_for(cluster: SocketCluster) -> None:
-    """Who is away may be the one that is meant: only those that answer can be wrong."""
+def test_a_wrong_server_is_not_final_while_others_are_down(cluster: SocketCluster) -> None:
+    """One of the unreachable servers may be the right one."""
     cluster.servers[A].greeting = b"-OTHER server A of cluster other\r\n"
     for server in (B, C):
         cluster.servers[server].is_down = True
@@ -344,8 +344,8 @@ def test_a_stranger_and_nobody_are_waited_for(cluster: SocketCluster) -> None:
         _connect(cluster, identities=IDENTITIES, timeout_seconds=0.2)
 
 
-def test_bytes_go_in_and_come_out(dictionary: Value) -> None:
-    """Whoever asks in bytes is told in bytes; whoever asks in texts has them as file names are."""
+def test_bytes_in_give_bytes_out(dictionary: Value) -> None:
+    """A caller that passes strings gets surrogate escapes, as for file names."""
     assert dictionary.set(b"\xffkey", b"\x80\0\r\n")
     assert dictionary.set("text", "é")
 
@@ -360,8 +360,8 @@ def test_bytes_go_in_and_come_out(dictionary: Value) -> None:
     assert dictionary.call("SET", "text", b"\xfe", "GET") == b"x"
 
 
-def test_a_watch_of_bytes_tells_bytes(dictionary: Value) -> None:
-    """Of the key, and of what is there."""
+def test_a_watch_on_a_bytes_key_reports_bytes(dictionary: Value) -> None:
+    """Both the key and the value are bytes."""
     with dictionary.watch(b"\xff") as changes:
         dictionary.set(b"\xff", b"\xfe")
         change = next(changes)
@@ -369,8 +369,8 @@ def test_a_watch_of_bytes_tells_bytes(dictionary: Value) -> None:
     assert (change.key, change.value) == (b"\xff", b"\xfe")
 
 
-def test_a_transaction_is_done_as_a_whole_or_not_at_all(dictionary: Value) -> None:
-    """Whatever it watches may be there or not, and be text or bytes."""
+def test_a_transaction_is_atomic(dictionary: Value) -> None:
+    """A watched key may be present or missing, a string or bytes."""
     commands = (("INCR", "n"), (b"SET", b"k", b"\xff"))
 
     assert dictionary.transaction({"n": "1"}, *commands) is None
@@ -395,7 +395,7 @@ def test_one_call_may_have_a_shorter_timeout(cluster: SocketCluster) -> None:
             assert isinstance(value.execute("GET", timeout_seconds=0.05), Unknown)
 
 
-def test_a_watch_goes_on_after_a_timeout(value: Value) -> None:
+def test_a_watch_continues_after_a_timeout(value: Value) -> None:
     """No change is lost or repeated, wherever the time runs out."""
     with value.watch() as changes:
         for number, seconds in enumerate((1e-9, 1e-3, 0.05)):

@@ -78,15 +78,15 @@ def test_changes_come_in_order(scene: Scene) -> None:
     assert [scene.next(), scene.next()] == [_change(1, "x"), _change(2, "y")]
 
 
-def test_what_changes_nothing_is_not_told(scene: Scene) -> None:
+def test_an_unchanged_value_is_not_reported(scene: Scene) -> None:
     """To set the value that is there is no change."""
     scene.set("x", "x", "y")
 
     assert [scene.next().link, scene.next().link] == [1, 3]
 
 
-def test_watch_waits_as_long_as_nothing_happens(scene: Scene) -> None:
-    """Beats keep it where it is, for hours."""
+def test_an_idle_watch_stays_on_its_server(scene: Scene) -> None:
+    """Heartbeats keep it there for hours."""
     scene.clock.plan(7200, lambda: scene.set("x"))
 
     assert scene.next() == _change(1, "x")
@@ -94,8 +94,8 @@ def test_watch_waits_as_long_as_nothing_happens(scene: Scene) -> None:
     assert scene.shell.opened().count(A) == 1
 
 
-def test_beat_brings_watch_forward() -> None:
-    """What other keys did meanwhile need not be told again after a move to another server."""
+def test_a_heartbeat_advances_the_position() -> None:
+    """After a move, the changes of other keys need not be scanned again."""
     scene = Scene(machine=Dictionary(), key="k")
     scene.cluster.someone_does("SET", "other", "1")
     positions: list[tuple[int, int]] = []
@@ -106,7 +106,7 @@ def test_beat_brings_watch_forward() -> None:
     assert positions == [(1, END_OF_LINK)]
 
 
-def test_silent_server_is_left(scene: Scene) -> None:
+def test_a_watch_leaves_a_silent_server(scene: Scene) -> None:
     """No beat for some seconds: the server is dead, or cut off; the next one goes on."""
     scene.set("x")
     scene.next()
@@ -130,8 +130,8 @@ def test_closed_connection_is_noticed_at_once(scene: Scene) -> None:
     assert scene.clock.time == before
 
 
-def test_change_that_two_servers_tell_is_told_once(scene: Scene) -> None:
-    """After a move, a server that begins too early is corrected."""
+def test_a_change_from_two_servers_is_reported_once(scene: Scene) -> None:
+    """After a move, changes before the watch's position are skipped."""
     scene.set("x", "y")
     scene.next()
     scene.watching.link, scene.watching.index = 2, 0
@@ -141,8 +141,8 @@ def test_change_that_two_servers_tell_is_told_once(scene: Scene) -> None:
     assert scene.next() == _change(3, "z")
 
 
-def test_server_that_is_cut_off_is_left(scene: Scene) -> None:
-    """A server whose beats go on, though the chain goes on without it, is found out."""
+def test_a_watch_leaves_a_server_that_is_cut_off(scene: Scene) -> None:
+    """Its heartbeats continue, but the chain has moved on without it."""
     scene.set("x")
     scene.next()
     scene.cluster.servers[A].cut_off_at = 2
@@ -155,7 +155,7 @@ def test_server_that_is_cut_off_is_left(scene: Scene) -> None:
     assert scene.clock.time < 100 + 10 + BEHIND_SECONDS_MAX + 5
 
 
-def test_what_other_lanes_hear_tells_that_a_server_is_cut_off(scene: Scene) -> None:
+def test_progress_from_other_sessions_reveals_a_cut_off_server(scene: Scene) -> None:
     """The watch goes to the server that was heard to be ahead."""
     scene.set("x")
     scene.next()
@@ -167,7 +167,7 @@ def test_what_other_lanes_hear_tells_that_a_server_is_cut_off(scene: Scene) -> N
     assert scene.watching.source == C
 
 
-def test_server_that_is_behind_for_a_moment_is_kept(scene: Scene) -> None:
+def test_a_watch_stays_on_a_server_that_lags_briefly(scene: Scene) -> None:
     """Servers learn at slightly different times: that is no reason to move."""
     scene.set("x")
     scene.next()
@@ -182,7 +182,7 @@ def test_server_that_is_behind_for_a_moment_is_kept(scene: Scene) -> None:
     assert scene.watching.source == A
 
 
-def test_server_that_lacks_changes_is_passed_over(scene: Scene) -> None:
+def test_a_watch_skips_a_server_that_lacks_changes(scene: Scene) -> None:
     """A server that was restarted does not have all changes; another does, and none is missed."""
     scene.set("x", "y", "z")
     scene.next()
@@ -193,8 +193,8 @@ def test_server_that_lacks_changes_is_passed_over(scene: Scene) -> None:
     assert scene.watching.source == C
 
 
-def test_changes_that_nobody_has_are_missed_once(scene: Scene) -> None:
-    """If all servers skipped changes, one change says so, with the value now; then it goes on."""
+def test_lost_changes_are_reported_once_as_missed(scene: Scene) -> None:
+    """If no server has them, one change says so, with the current value."""
     scene.set("x", "y", "z")
     for server in scene.cluster.servers.values():
         server.lacks_below = 4
@@ -224,7 +224,7 @@ def test_watch_follows_a_successor_that_began_below_its_position(scene: Scene) -
     assert scene.next() == Change(link=1, index=END_OF_LINK, key=None, value="x", missed=True)
 
 
-def test_server_that_cannot_be_reached_is_waited_for_before_changes_are_missed(
+def test_a_watch_waits_for_an_unreachable_server_before_reporting_a_miss(
     scene: Scene,
 ) -> None:
     """The one that does not answer may be the one that has them all."""
@@ -238,7 +238,7 @@ def test_server_that_cannot_be_reached_is_waited_for_before_changes_are_missed(
     assert scene.watching.source == C
 
 
-def test_server_that_stays_away_is_not_waited_for_for_ever(scene: Scene) -> None:
+def test_the_wait_for_an_unreachable_server_is_bounded(scene: Scene) -> None:
     """After some seconds the watch goes on with what there is."""
     scene.set("x", "y", "z")
     for server in (A, B):
@@ -248,8 +248,8 @@ def test_server_that_stays_away_is_not_waited_for_for_ever(scene: Scene) -> None
     assert scene.next().missed
 
 
-def test_value_of_a_server_that_is_behind_is_not_told(scene: Scene) -> None:
-    """What is told never goes back, not even where changes were missed."""
+def test_a_watch_never_reports_an_older_value(scene: Scene) -> None:
+    """Not even after missed changes, from a server that is behind."""
     scene.set("x", "y", "z")
     for _ in range(3):
         scene.next()
@@ -263,7 +263,7 @@ def test_value_of_a_server_that_is_behind_is_not_told(scene: Scene) -> None:
     assert scene.next() == _change(4, "new")
 
 
-def test_gap_told_later_sends_the_watch_elsewhere(scene: Scene) -> None:
+def test_a_gap_moves_the_watch_to_another_server(scene: Scene) -> None:
     """A server that finds that it skips links says so, and another one goes on."""
     scene.set("x")
     scene.next()
@@ -276,8 +276,8 @@ def test_gap_told_later_sends_the_watch_elsewhere(scene: Scene) -> None:
     assert scene.watching.source == B
 
 
-def test_nobody_there_is_waited_for(scene: Scene) -> None:
-    """While no server can be reached the watch tries again and again, with rests."""
+def test_a_watch_retries_while_all_servers_are_down(scene: Scene) -> None:
+    """It pauses between the attempts."""
     for server in scene.cluster.servers.values():
         server.is_down = True
     scene.clock.plan(3600, lambda: setattr(scene.cluster.servers[B], "is_down", False))
@@ -298,7 +298,7 @@ def test_one_key_is_watched_alone() -> None:
     assert scene.next() == Change(link=2, index=0, key="k", value=None)
 
 
-def test_a_stranger_is_passed_by(scene: Scene) -> None:
+def test_a_watch_skips_a_server_of_another_cluster(scene: Scene) -> None:
     """Another server at one of the addresses is as good as none: the others have the changes."""
     scene.set("x")
     scene.next()
@@ -322,8 +322,10 @@ def test_all_keys_are_watched() -> None:
 
 
 @pytest.mark.parametrize("key, value", [("k", "now"), (None, None)])
-def test_missed_changes_of_a_dictionary(key: str | None, value: str | None) -> None:
-    """Of a key the current value is told; of a dictionary only that something was missed."""
+def test_a_missed_change_has_a_value_only_for_a_single_key(
+    key: str | None, value: str | None
+) -> None:
+    """A watch on the whole dictionary learns only that something was missed."""
     scene = Scene(machine=Dictionary(), key=key)
     scene.cluster.someone_does("SET", "k", "then")
     scene.cluster.someone_does("SET", "k", "now")
@@ -345,8 +347,8 @@ def test_interruption_loses_no_change(scene: Scene) -> None:
     assert scene.next() == _change(2, "y")
 
 
-def test_other_connections_are_closed_after_a_look(scene: Scene) -> None:
-    """To look at how far others are takes a connection, which is not kept."""
+def test_probe_connections_are_closed(scene: Scene) -> None:
+    """The watch checks the progress of other servers over temporary connections."""
     scene.clock.plan(20, lambda: scene.set("x"))
     scene.next()
 
@@ -358,8 +360,8 @@ def test_other_connections_are_closed_after_a_look(scene: Scene) -> None:
 
 
 @pytest.mark.parametrize("machine", [None, Dictionary()])
-def test_watch_begins_behind_a_read(machine: StateMachine | None) -> None:
-    """Every kind of state can be watched as a whole: some read of it tells where to begin."""
+def test_a_watch_starts_after_a_read(machine: StateMachine | None) -> None:
+    """Any state machine can be watched whole: a read gives the starting link."""
     scene = Scene(machine=machine)
     session = make_session(scene.clock)
 
@@ -383,7 +385,7 @@ class Counter(StateMachine):
         return state + 1, state + 1
 
 
-def test_a_key_where_there_are_none_is_an_error() -> None:
+def test_watching_a_key_of_an_unkeyed_machine_is_an_error() -> None:
     """What cannot be read cannot be watched; the error is the server's."""
     scene = Scene(machine=Counter())
     session = make_session(scene.clock)
@@ -392,8 +394,8 @@ def test_a_key_where_there_are_none_is_an_error() -> None:
         scene.shell.run(newest_link(session, "k", deadline=scene.clock.time + 1))
 
 
-def test_machine_that_reads_nothing_known_is_watched() -> None:
-    """The watch begins behind the links that are decided for certain: nothing new is left out."""
+def test_a_machine_without_a_known_read_can_be_watched() -> None:
+    """The watch starts after the links known to be decided, so it misses nothing new."""
     scene = Scene(machine=Counter())
     scene.cluster.someone_does("ADD")
     session = make_session(scene.clock)
@@ -403,7 +405,7 @@ def test_machine_that_reads_nothing_known_is_watched() -> None:
     assert link == 1
 
 
-def test_watch_that_knew_one_server_goes_on_when_that_is_gone() -> None:
+def test_a_watch_survives_the_loss_of_its_only_known_server() -> None:
     """While it waits, it learns who the other members are."""
     scene = Scene(endpoints=(A,))
     scene.cluster.name_members(A, B, C)
