@@ -125,7 +125,7 @@ def test_help_lists_all_commands() -> None:
         (["fly"], "No such command"),
     ],
 )
-def test_bad_input_is_refused_with_a_sentence(arguments: list[str], sentence: str) -> None:
+def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> None:
     """Exit code 2, and what is wrong."""
     result = run(*arguments)
 
@@ -158,10 +158,10 @@ def test_config_with_a_mistake_is_refused(tmp_path: Path) -> None:
         (None, "Error: Cannot read low.toml: Is a directory"),
     ],
 )
-def test_a_file_keeps_its_name_in_an_error(
+def test_an_error_does_not_capitalize_a_file_name(
     content: bytes | None, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A sentence begins with a capital letter, and a file with its own."""
+    """The message starts with a capital letter, but the name keeps its case."""
     monkeypatch.chdir(tmp_path)
     if content is None:
         Path("low.toml").mkdir()
@@ -182,7 +182,7 @@ def test_a_file_keeps_its_name_in_an_error(
         ("nowhere:Mine", "Error: Cannot import nowhere: No module named 'nowhere'."),
     ],
 )
-def test_a_class_keeps_its_name_in_an_error(name: str, sentence: str) -> None:
+def test_an_error_does_not_capitalize_a_class_name(name: str, sentence: str) -> None:
     """A Python name with another first letter is another name."""
     result = run("server", "A", "--state", name)
 
@@ -198,7 +198,7 @@ def test_config_may_begin_with_a_byte_order_mark(config_path: Path, tmp_path: Pa
     assert "Connection refused" in run("get", "--config", path, "--timeout", "0.2").output
 
 
-def test_servers_and_config_contradict_each_other(config_path: Path) -> None:
+def test_servers_and_config_cannot_be_combined(config_path: Path) -> None:
     """The configuration says how many servers there are."""
     result = run("cluster", "--servers", "3", "--config", config_path)
     assert result.exit_code == 2
@@ -218,7 +218,7 @@ def test_servers_and_config_contradict_each_other(config_path: Path) -> None:
         ["shell", "--timeout", "0.2"],
     ],
 )
-def test_unreachable_server_is_told(config_path: Path, command: list[str]) -> None:
+def test_an_unreachable_server_is_reported(config_path: Path, command: list[str]) -> None:
     """Without a server: exit code 1 and which address did not answer."""
     result = run(*command, "--config", config_path)
 
@@ -252,7 +252,7 @@ def run_process(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_server_refuses_a_data_directory_that_cannot_be(config_path: Path) -> None:
+def test_server_refuses_an_impossible_state_directory(config_path: Path) -> None:
     """A state that cannot be kept stops the start with a sentence that names the directory."""
     result = run_process("server", "A", "--config", config_path, "--data", "/dev/null/state")
 
@@ -262,7 +262,7 @@ def test_server_refuses_a_data_directory_that_cannot_be(config_path: Path) -> No
     assert "Traceback" not in result.stderr
 
 
-def test_server_refuses_a_trace_that_cannot_be(config_path: Path, tmp_path: Path) -> None:
+def test_server_refuses_an_unwritable_trace(config_path: Path, tmp_path: Path) -> None:
     """A trace that cannot be written stops the start, not the trace alone."""
     trace = "/dev/null/trace"
     result = run_process(
@@ -300,7 +300,7 @@ def test_closed_output_is_refused_before_anything_is_done(command: str) -> None:
 
 
 @pytest.mark.parametrize("command", ["status", "status --json", "--help"])
-def test_full_output_is_told(config_path: Path, command: str) -> None:
+def test_a_full_output_device_is_reported(config_path: Path, command: str) -> None:
     """A full disk behind the output: a sentence and exit code 1, no traceback."""
     options = "" if command == "--help" else f"--config {config_path}"
     result = run_in_shell(f"multipaxos {command} {options} > /dev/full")
@@ -310,7 +310,7 @@ def test_full_output_is_told(config_path: Path, command: str) -> None:
     assert "Traceback" not in result.stderr
 
 
-def test_value_that_was_chosen_is_not_told_as_failed_when_it_cannot_be_printed(
+def test_a_chosen_value_is_reported_even_if_printing_fails(
     tmp_path: Path,
 ) -> None:
     """The write was done; only the line about it is lost, and the sentence says so."""

@@ -68,10 +68,10 @@ def test_bad_options_are_refused(arguments: list[str], sentence: str) -> None:
     assert "Traceback" not in result.output
 
 
-def test_a_directory_that_cannot_be_written_is_refused_before_anything_is_measured(
+def test_an_unusable_output_directory_is_refused_before_measuring(
     tmp_path: Path,
 ) -> None:
-    """So is one with the results of somebody else."""
+    """So is one that holds a foreign results file."""
     (tmp_path / "file").touch()
     (tmp_path / "results.json").write_text("{}[", encoding="utf-8")
 
@@ -84,8 +84,8 @@ def test_a_directory_that_cannot_be_written_is_refused_before_anything_is_measur
     assert (tmp_path / "results.json").read_text(encoding="utf-8") == "{}["
 
 
-def test_servers_that_are_not_there_are_told() -> None:
-    """Whoever names some is told which of them cannot be reached."""
+def test_unreachable_servers_are_reported() -> None:
+    """The error names the address."""
     [port] = free_ports(1, socket.SOCK_STREAM)
 
     result = run("--via", f"127.0.0.1:{port}")

@@ -43,8 +43,8 @@ def test_a_narrow_screen_breaks_lines_and_loses_nothing() -> None:
 
 
 @pytest.mark.parametrize("bug", ALL)
-def test_the_story_says_all_there_is(bug: Bug) -> None:
-    """Mistake, rule, where one meets it, what breaks, what finds it, and the code."""
+def test_the_description_of_a_bug_is_complete(bug: Bug) -> None:
+    """It has the mistake, the rule, where it occurs, what breaks, what finds it, and the code."""
     lines = [line.plain for line in story(bug, 80)]
     text = " ".join(" ".join(lines).split())
 
@@ -57,15 +57,15 @@ def test_the_story_says_all_there_is(bug: Bug) -> None:
     assert max(map(len, lines[: -len(code)])) <= 80
 
 
-def test_the_code_is_shown_without_the_story() -> None:
-    """The docstring is told already."""
+def test_the_code_is_shown_without_its_docstring() -> None:
+    """The description already includes it."""
     shown = code_of(BUGS["forgetful-acceptor"])
 
     assert shown.startswith("class PromisesWithoutRecord(PaxosInstance):\n    @override\n")
     assert "Mistake" not in shown
 
 
-def test_without_its_source_a_bug_tells_the_rest(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bug_is_described_without_its_source(monkeypatch: pytest.MonkeyPatch) -> None:
     """An installation without sources is no reason to fail."""
 
     def nowhere(_: object) -> str:
@@ -76,7 +76,7 @@ def test_without_its_source_a_bug_tells_the_rest(monkeypatch: pytest.MonkeyPatch
     assert code_of(BUGS["own-value"]) == "The source is not installed here."
 
 
-def test_programs_get_json() -> None:
+def test_bugs_are_available_as_json() -> None:
     """The list, or one bug, with all that is known."""
     listed = json.loads(run("--json").output)
     one = json.loads(run("forgetful-acceptor", "--json").output)
@@ -88,7 +88,7 @@ def test_programs_get_json() -> None:
     assert PromisesWithoutRecord.__name__ in one["code"]
 
 
-def test_an_unknown_bug_is_refused_with_those_there_are() -> None:
+def test_the_error_for_an_unknown_bug_lists_the_known_ones() -> None:
     """A sentence, and exit code 2."""
     result = run("own-valeu")
 
@@ -98,8 +98,8 @@ def test_an_unknown_bug_is_refused_with_those_there_are() -> None:
 
 
 @pytest.mark.parametrize("command", ["simulate", "explore"])
-def test_who_cannot_find_a_bug_says_so(command: str, tmp_path: Path) -> None:
-    """Why not, and which command does."""
+def test_a_command_that_cannot_find_a_bug_says_so(command: str, tmp_path: Path) -> None:
+    """It gives the reason, and names the command that can."""
     for bug in BUGS.values():
         why_not = bug.not_explored if command == "explore" else bug.not_simulated
         if why_not:

@@ -17,7 +17,7 @@ def campaign(folder: Path, runs: int, *more: str) -> Result:
     return CliRunner().invoke(main, arguments)
 
 
-def test_a_campaign_goes_on_where_it_stopped(tmp_path: Path) -> None:
+def test_a_campaign_resumes_where_it_stopped(tmp_path: Path) -> None:
     """With the seed that it had, and only the runs that are left."""
     first = campaign(tmp_path / "night", 2)
     second = campaign(tmp_path / "night", 5)
@@ -60,8 +60,8 @@ def test_a_folder_of_another_campaign_is_refused(tmp_path: Path) -> None:
     assert "is damaged" in campaign(tmp_path, 2).output
 
 
-def test_a_single_run_is_not_kept(tmp_path: Path) -> None:
-    """There is nothing to go on with."""
+def test_keep_requires_runs(tmp_path: Path) -> None:
+    """A single run has nothing to resume."""
     result = CliRunner().invoke(main, ["simulate", "--keep", str(tmp_path)])
 
     assert result.exit_code == 2

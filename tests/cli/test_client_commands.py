@@ -91,13 +91,13 @@ def test_any_command_is_executed(dictionary: LoopbackCluster) -> None:
     )
 
 
-def test_an_unknown_command_is_told_which_there_are(register: LoopbackCluster) -> None:
-    """The servers are asked: it may be a state machine of one's own."""
+def test_the_error_for_an_unknown_command_lists_the_known_ones(register: LoopbackCluster) -> None:
+    """The list comes from the servers, which may run a custom state machine."""
     names = ", ".join(Register.forms)
     check(register, ["execute", "fly"], f"Unknown command 'FLY'. Known commands: {names}.\n", 2)
 
 
-def test_programs_get_json(dictionary: LoopbackCluster) -> None:
+def test_results_are_available_as_json(dictionary: LoopbackCluster) -> None:
     """With --json each result is one object on one line, whatever the exit code says."""
     check(dictionary, ["set", "--json", "k", "v"], '{"link": 1, "key": "k", "result": true}\n')
     check(
@@ -114,8 +114,8 @@ def test_programs_get_json(dictionary: LoopbackCluster) -> None:
     )
 
 
-def test_a_stale_read_says_that_it_is_one(register: LoopbackCluster) -> None:
-    """It needs no chain; whose it is, and as of which link, is said beside the value."""
+def test_a_stale_read_is_labelled(register: LoopbackCluster) -> None:
+    """It needs no quorum. The output names the server and the link."""
     register.someone_does("SET", "old")
     register.by_uid["B"].cut_off_at = 2
     register.someone_does("SET", "new")
@@ -149,8 +149,8 @@ def test_the_lack_of_keys_in_an_old_chain_is_explained(first_register: LoopbackC
 @pytest.mark.parametrize(
     "arguments", [["get"], ["set", "v"], ["cas", "a", "b"], ["get", "--stale"]]
 )
-def test_a_dictionary_wants_a_key(dictionary: LoopbackCluster, arguments: list[str]) -> None:
-    """Without a key nothing is asked for that a dictionary has."""
+def test_a_dictionary_requires_a_key(dictionary: LoopbackCluster, arguments: list[str]) -> None:
+    """Every command on a dictionary needs one."""
     sentence = "These servers hold a dictionary: give the key first.\n"
     check(dictionary, arguments, sentence, 2)
 
@@ -177,8 +177,8 @@ def test_the_servers_are_asked_in_the_order_given(register: LoopbackCluster) -> 
     assert not register.by_uid["A"].asked
 
 
-def test_an_address_means_whoever_is_there(register: LoopbackCluster) -> None:
-    """Who is named by an address is not held against the configuration."""
+def test_a_server_given_by_address_may_have_any_name(register: LoopbackCluster) -> None:
+    """It is not checked against the configuration."""
     host, port = register.by_uid["B"].endpoint
 
     check(register, ["set", "v", "--via", f"{host}:{port}"], "done: link 1\n")
@@ -201,15 +201,15 @@ def test_servers_of_another_cluster_get_no_request(register: LoopbackCluster) ->
     assert len(register.links) == 1
 
 
-def test_what_a_server_asks_keeps_its_question_mark() -> None:
-    """As the one that needs no password does, in the words of Redis."""
+def test_a_server_error_keeps_its_question_mark() -> None:
+    """Redis's error for an unneeded password ends with one."""
     told = failure_of(AuthenticationError("are you sure?"), is_read=True).format_message()
 
     assert told.startswith("Are you sure? Nothing was done.")
 
 
 def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Path) -> None:
-    """A file that is named goes before the one of the configuration; without any, that is said."""
+    """A file on the command line overrides the configured one. A missing one is reported."""
     for server in register.by_uid.values():
         server.password = "secret"
     right, wrong = tmp_path / "right", tmp_path / "wrong"
@@ -269,8 +269,10 @@ def test_a_read_without_an_answer_changed_nothing(register: LoopbackCluster) -> 
         (["get"], ""),
     ],
 )
-def test_ctrl_c_does_not_undo(register: LoopbackCluster, arguments: list[str], said: str) -> None:
-    """Whoever stops a write is told that it may be done all the same; a read changed nothing."""
+def test_ctrl_c_warns_that_a_write_may_still_be_applied(
+    register: LoopbackCluster, arguments: list[str], said: str
+) -> None:
+    """An interrupted read changed nothing."""
     for server in register.by_uid.values():
         server.plans.extend([HANG] * 200)
     name, *rest = arguments
@@ -293,10 +295,10 @@ def test_ctrl_c_does_not_undo(register: LoopbackCluster, arguments: list[str], s
     assert process.returncode == 130
 
 
-def test_a_refused_write_was_certainly_not_done(
+def test_a_refused_write_is_reported_as_not_applied(
     register: LoopbackCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A server that is busy is left for the next; if all are, that is what is told."""
+    """A busy server is skipped; if all are busy, the error says so."""
     for server in register.by_uid.values():
         server.plans.append(resp.error("REFUSED busy: 7 updates wait already"))
     # There would be no time left for a second round.
@@ -311,8 +313,8 @@ def test_a_refused_write_was_certainly_not_done(
     )
 
 
-def test_errors_are_json_for_programs(register: LoopbackCluster) -> None:
-    """What kind of error it is can be told without reading the sentence."""
+def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
+    """A field gives the kind of error, so programs need not parse the message."""
 
     def kind(*arguments: str) -> str:
         result = run(register, *arguments, "--json", *SHORT)
@@ -378,7 +380,7 @@ def test_keys_are_watched(dictionary: LoopbackCluster) -> None:
     assert one.stderr == ""
 
 
-def test_missed_changes_are_told(register: LoopbackCluster) -> None:
+def test_missed_changes_are_reported(register: LoopbackCluster) -> None:
     """If no server has all changes any more, that is said, and what is there now is printed."""
     for server in register.by_uid.values():
         server.lacks_below = 5

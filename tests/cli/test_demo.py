@@ -18,7 +18,7 @@ from multipaxos.instruments.cli.demo import _program
         ("/elsewhere/multipaxos/__main__.py", "python -m multipaxos"),
     ],
 )
-def test_the_program_is_named_as_it_can_be_typed_here(
+def test_the_demo_names_the_program_as_it_can_be_typed(
     started_as: str, typed: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """``make demo`` runs .venv/bin/multipaxos, and that is not on the path."""

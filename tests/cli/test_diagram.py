@@ -74,7 +74,7 @@ def test_traces_of_several_servers_make_one_diagram(tmp_path: Path) -> None:
     assert "\n0.0" in result.stdout, "a real server's times count from the trace's first event"
 
 
-def test_a_server_alone_does_not_know_what_arrived(tmp_path: Path) -> None:
+def test_a_single_trace_marks_arrivals_as_unseen(tmp_path: Path) -> None:
     """A's trace tells what it sent; nobody traced the others."""
     events = record(tmp_path / "run.ndjson")
     write_trace(tmp_path / "A.ndjson", as_of("A", events))
@@ -89,7 +89,9 @@ def test_a_server_alone_does_not_know_what_arrived(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "header", [{"clock": "another boot"}, {"cluster": "another"}], ids=["clock", "cluster"]
 )
-def test_traces_that_do_not_compare_are_refused(tmp_path: Path, header: dict[str, str]) -> None:
+def test_traces_with_incomparable_clocks_are_refused(
+    tmp_path: Path, header: dict[str, str]
+) -> None:
     """An order by times of two clocks would be invented."""
     events = record(tmp_path / "run.ndjson")
     write_trace(tmp_path / "A.ndjson", as_of("A", events))
@@ -101,8 +103,8 @@ def test_traces_that_do_not_compare_are_refused(tmp_path: Path, header: dict[str
     assert "cannot be merged" in result.output
 
 
-def test_files_are_written_instead(tmp_path: Path) -> None:
-    """Mermaid and SVG at once, and nothing is printed but where they are."""
+def test_mermaid_and_svg_are_written_to_files(tmp_path: Path) -> None:
+    """Only their paths are printed."""
     record(tmp_path / "run.ndjson")
 
     result = draw(
@@ -115,7 +117,7 @@ def test_files_are_written_instead(tmp_path: Path) -> None:
     assert (tmp_path / "run.svg").read_text(encoding="utf-8").startswith("<svg ")
 
 
-def test_a_file_that_cannot_be_written_is_told(tmp_path: Path) -> None:
+def test_an_unwritable_file_is_reported(tmp_path: Path) -> None:
     """Exit code 1: what was asked for did not happen."""
     record(tmp_path / "run.ndjson")
 
@@ -144,7 +146,7 @@ SPOILT: dict[str, tuple[Callable[[str], str], str]] = {
 
 
 @pytest.mark.parametrize("how", sorted(SPOILT))
-def test_what_is_no_trace_is_refused_with_a_sentence(tmp_path: Path, how: str) -> None:
+def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, how: str) -> None:
     """Each names the file and says what is wrong with it: exit code 2."""
     path = tmp_path / "run.ndjson"
     record(path)
@@ -182,7 +184,7 @@ def test_what_is_no_trace_is_refused_with_a_sentence(tmp_path: Path, how: str) -
         ([], "Missing argument"),
     ],
 )
-def test_arguments_that_make_no_sense_are_refused(
+def test_invalid_arguments_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str], says: str
 ) -> None:
     """Exit code 2, and the sentence says what is wrong."""

@@ -28,7 +28,7 @@ def test_the_counts_and_the_verdict_are_printed() -> None:
     assert all(len(line) <= WIDTH_MAX for line in result.stdout.splitlines())
 
 
-def test_a_disaster_is_told_and_drawn_and_kept(tmp_path: Path) -> None:
+def test_a_violation_is_reported_drawn_and_saved(tmp_path: Path) -> None:
     """Which invariant broke, for which link, in how many steps; which quorums conflict; exit 1."""
     path = tmp_path / "disaster.ndjson"
 
@@ -58,8 +58,8 @@ def test_a_disaster_is_told_and_drawn_and_kept(tmp_path: Path) -> None:
     assert next(iter(read_trace(path))).fields["about"] != header.fields["about"]
 
 
-def test_a_learner_that_is_misled_hears_of_it_in_the_diagram() -> None:
-    """What the model plays apart, the disaster shows: two servers resolve different values."""
+def test_the_diagram_shows_two_servers_resolving_different_values() -> None:
+    """The model checks learners separately, but the diagram includes them."""
     result = explore("--bug", "resolved-at-once", "--servers", "3")
 
     assert result.exit_code == 1
@@ -67,8 +67,8 @@ def test_a_learner_that_is_misled_hears_of_it_in_the_diagram() -> None:
     assert 'link 1 = "y"' in result.stdout
 
 
-def test_a_search_may_be_stopped_by_the_number_of_its_states() -> None:
-    """Bounds with too many states are told to be so; what was covered is told as well."""
+def test_states_max_stops_the_search() -> None:
+    """A warning says that the bounds are large, and the output says what was covered."""
     result = explore("--rounds", "3", "--states-max", "2000")
 
     assert result.exit_code == 0
@@ -76,7 +76,7 @@ def test_a_search_may_be_stopped_by_the_number_of_its_states() -> None:
     assert "no invariant broke so far" in result.stdout
 
 
-def test_an_interruption_tells_what_was_covered(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interruption_reports_what_was_covered(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ctrl+C ends the search, prints the counts so far, and gives exit code 130."""
     successors = RolesModel.successors
     calls = iter(range(100))
@@ -105,7 +105,7 @@ def test_the_chain_is_explored_too() -> None:
 
 
 def test_a_chain_without_bounds_is_explored_in_parts() -> None:
-    """Each is told with its bounds; what was stopped early is not called complete."""
+    """Each part is shown with its bounds; one that stopped early is not called complete."""
     result = explore("--model", "chain", "--states-max", "20")
 
     assert result.exit_code == 0
@@ -116,7 +116,7 @@ def test_a_chain_without_bounds_is_explored_in_parts() -> None:
     assert "Complete" not in " ".join(result.stdout.split())
 
 
-def test_a_disaster_of_a_chain_is_drawn() -> None:
+def test_a_violation_in_the_chain_model_is_drawn() -> None:
     """Two leases that overlap, from the election on."""
     result = explore("--bug", "lease-from-learning")
 
@@ -142,7 +142,7 @@ def test_a_disaster_of_a_chain_is_drawn() -> None:
         (["--trace", "/nowhere/at/all"], "/nowhere/at/all cannot be written"),
     ],
 )
-def test_bad_input_gets_a_sentence(arguments: list[str], sentence: str) -> None:
+def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> None:
     """Exit code 2, and nothing is explored."""
     result = explore(*arguments)
 
@@ -151,7 +151,7 @@ def test_bad_input_gets_a_sentence(arguments: list[str], sentence: str) -> None:
     assert result.stdout == ""
 
 
-def test_a_file_that_is_no_trace_of_an_exploration_is_left_alone(tmp_path: Path) -> None:
+def test_an_unrelated_file_is_not_overwritten_by_the_trace(tmp_path: Path) -> None:
     """Nothing is lost by a mistyped name."""
     path = tmp_path / "thesis.txt"
     path.write_text("years of work\n")

@@ -32,8 +32,8 @@ def test_renewals_in_a_row_share_a_line() -> None:
     ]
 
 
-def test_renewals_that_were_joined_are_no_gap() -> None:
-    """Further back the server keeps one link for them, which says how many it stands for."""
+def test_merged_renewals_are_not_shown_as_a_gap() -> None:
+    """The server keeps one link for older renewals, with their count."""
     links: dict[int, Link] = {
         3: Nothing(),
         90: _lease("A", "renewals:86"),
@@ -51,7 +51,7 @@ def test_renewals_that_were_joined_are_no_gap() -> None:
     ]
 
 
-def test_gap_has_a_line() -> None:
+def test_a_gap_gets_its_own_line() -> None:
     """Links that the server skipped by a catch-up are missing, and the history says why."""
     links: dict[int, Link] = {
         3: Nothing(),
@@ -68,7 +68,7 @@ def test_gap_has_a_line() -> None:
     ]
 
 
-def test_nothing_but_nothing_is_not_merged() -> None:
+def test_noop_links_stay_separate() -> None:
     """Links that close an instance are decided one by one, and shown so."""
     assert lines_of(_history({1: Nothing(), 2: Nothing()})) == [
         "link 1  nothing",

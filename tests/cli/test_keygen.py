@@ -28,7 +28,7 @@ def saved(directory: Path, *keys: ClusterKey | None) -> Path:
 
 
 @pytest.mark.parametrize("is_running", [False, True], ids=["new", "running"])
-def test_a_new_key_is_for_its_owner_s_eyes(tmp_path: Path, *, is_running: bool) -> None:
+def test_a_new_key_file_is_private_to_its_owner(tmp_path: Path, *, is_running: bool) -> None:
     """Whatever the umask; only the key's name is printed."""
     path = tmp_path / "cluster.key"
 
@@ -44,7 +44,7 @@ def test_a_new_key_is_for_its_owner_s_eyes(tmp_path: Path, *, is_running: bool) 
     assert key.secret.hex() not in done.output
 
 
-def test_a_file_that_is_there_is_never_overwritten(tmp_path: Path) -> None:
+def test_an_existing_file_is_never_overwritten(tmp_path: Path) -> None:
     """A lost key would lock the servers out."""
     path = tmp_path / "cluster.key"
     path.write_text("precious")
@@ -56,8 +56,8 @@ def test_a_file_that_is_there_is_never_overwritten(tmp_path: Path) -> None:
     assert path.read_text() == "precious"
 
 
-def test_a_place_that_cannot_be_written_gets_a_sentence(tmp_path: Path) -> None:
-    """In the system's words."""
+def test_an_unwritable_path_gets_a_clear_error(tmp_path: Path) -> None:
+    """It includes the system's reason."""
     done = keygen(tmp_path / "none" / "cluster.key")
 
     assert done.exit_code == 2
@@ -66,7 +66,7 @@ def test_a_place_that_cannot_be_written_gets_a_sentence(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("before", [(None, NEW), (OLD, NEW), (OLD,)], ids=["first", "end", "begin"])
-def test_a_change_goes_on_once_all_servers_have_the_newest_key(
+def test_rotation_proceeds_once_all_servers_have_the_newest_key(
     register: LoopbackCluster, tmp_path: Path, before: Keys
 ) -> None:
     """First a key comes, then the old one goes; the file stays readable for the same users."""
@@ -94,10 +94,8 @@ def test_a_change_goes_on_once_all_servers_have_the_newest_key(
     assert sorted(each.name for each in tmp_path.glob("*cluster.key*")) == ["cluster.key"]
 
 
-def test_a_server_that_does_not_answer_holds_a_change_up(
-    register: LoopbackCluster, tmp_path: Path
-) -> None:
-    """Unless somebody knows better."""
+def test_a_silent_server_blocks_the_rotation(register: LoopbackCluster, tmp_path: Path) -> None:
+    """Unless it is forced."""
     path = saved(tmp_path, OLD, NEW)
     for server in register.by_uid.values():
         server.status["cluster_keys"] = names_of((OLD, NEW))
@@ -112,8 +110,8 @@ def test_a_server_that_does_not_answer_holds_a_change_up(
     assert read_keys(path) == (NEW,)
 
 
-def test_only_a_file_with_a_key_can_be_changed(tmp_path: Path) -> None:
-    """What is wrong with another one is told."""
+def test_next_requires_an_existing_key_file(tmp_path: Path) -> None:
+    """It cannot be combined with --running."""
     path = tmp_path / "cluster.key"
 
     missing = keygen(path, "--next")

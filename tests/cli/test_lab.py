@@ -96,7 +96,9 @@ def test_a_trace_is_saved_as_a_page(tmp_path: Path) -> None:
         (b"x" * 2001, "mine.txt, line 1: a line has at most 2,000 characters."),
     ],
 )
-def test_what_is_no_script_gets_a_sentence(tmp_path: Path, content: bytes, sentence: str) -> None:
+def test_an_invalid_script_gets_a_clear_error(
+    tmp_path: Path, content: bytes, sentence: str
+) -> None:
     """And nothing is written."""
     (tmp_path / "mine.txt").write_bytes(content)
 
@@ -118,7 +120,7 @@ def test_a_script_is_not_overwritten_by_its_page(tmp_path: Path) -> None:
     assert (tmp_path / "mine.txt").read_text(encoding="utf-8") == SCRIPT
 
 
-def test_of_an_endless_file_so_much_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_endless_script_file_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Such as a device."""
     monkeypatch.setattr(command, "SCRIPT_LENGTH_MAX", 1000)
 
@@ -129,7 +131,7 @@ def test_of_an_endless_file_so_much_is_read(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("text", ["", "no trace\n", '{"kind": "trace"}\n', "[" * 100_000])
-def test_what_is_no_trace_gets_a_sentence(tmp_path: Path, text: str) -> None:
+def test_an_invalid_trace_gets_a_clear_error(tmp_path: Path, text: str) -> None:
     """Whatever stands in it."""
     (tmp_path / "run.ndjson").write_text(text, encoding="utf-8")
 
@@ -153,7 +155,7 @@ def test_what_is_no_trace_gets_a_sentence(tmp_path: Path, text: str) -> None:
         (["--save", "run.html", "--no-browser"], "--no-browser is for the lab's server"),
     ],
 )
-def test_what_makes_no_sense_gets_a_sentence(arguments: list[str], sentence: str) -> None:
+def test_invalid_arguments_get_a_clear_error(arguments: list[str], sentence: str) -> None:
     """Before anything is played or listened on."""
     result = lab(*arguments)
 
@@ -162,8 +164,8 @@ def test_what_makes_no_sense_gets_a_sentence(arguments: list[str], sentence: str
     assert "Traceback" not in result.output
 
 
-def test_a_page_that_cannot_be_written_gets_a_sentence(tmp_path: Path) -> None:
-    """It was played in vain, and nothing else is wrong."""
+def test_an_unwritable_page_gets_a_clear_error(tmp_path: Path) -> None:
+    """The exit code is 1."""
     result = lab("--save", tmp_path / "none" / "run.html")
 
     assert result.exit_code == 1
@@ -172,8 +174,8 @@ def test_a_page_that_cannot_be_written_gets_a_sentence(tmp_path: Path) -> None:
 
 # Twisted 24.10 leaves the socket open when it cannot bind it.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_a_port_that_is_taken_gets_a_sentence(taken_port: int) -> None:
-    """Which says what to do."""
+def test_a_port_in_use_gets_a_clear_error(taken_port: int) -> None:
+    """It suggests --port 0."""
     result = lab("--no-browser", "--port", taken_port)
 
     assert result.exit_code == 1

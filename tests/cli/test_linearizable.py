@@ -18,7 +18,7 @@ def judge(path: Path, text: str, *options: str) -> Result:
     return CliRunner().invoke(main, ["linearizable", str(path), *options])
 
 
-def test_yes(tmp_path: Path) -> None:
+def test_a_linearizable_history_gives_yes(tmp_path: Path) -> None:
     """Exit code 0; compressed and out of a pipe, too."""
     result = judge(tmp_path / "history.edn", WRITTEN + READ % 1)
     given = gzip.compress((WRITTEN + READ % 1).encode())
@@ -29,7 +29,7 @@ def test_yes(tmp_path: Path) -> None:
     assert result.output.startswith("yes: atomic steps in some order explain")
 
 
-def test_no(tmp_path: Path) -> None:
+def test_a_violation_gives_no(tmp_path: Path) -> None:
     """Exit code 1, and the reason."""
     result = judge(tmp_path / "history.edn", WRITTEN + READ % 2)
 
@@ -39,7 +39,7 @@ def test_no(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("search_gives_up")
-def test_unknown(tmp_path: Path) -> None:
+def test_an_undecided_search_gives_unknown(tmp_path: Path) -> None:
     """Exit code 4: it is no verdict, and does not look like one."""
     result = judge(tmp_path / "history.edn", WRITTEN + READ % 1)
 
@@ -47,7 +47,7 @@ def test_unknown(tmp_path: Path) -> None:
     assert result.output.startswith("unknown: cannot tell whether an order of single steps")
 
 
-def test_what_is_no_history_gets_a_sentence(tmp_path: Path) -> None:
+def test_an_invalid_history_gets_a_clear_error(tmp_path: Path) -> None:
     """Exit code 2."""
     result = judge(tmp_path / "history.edn", "hello")
     absent = CliRunner().invoke(main, ["linearizable", str(tmp_path / "none")])
@@ -72,7 +72,7 @@ def test_what_is_no_history_gets_a_sentence(tmp_path: Path) -> None:
     ],
     ids=lambda text: text[:30],
 )
-def test_times_that_make_no_sense_are_refused(tmp_path: Path, fields: str, cause: str) -> None:
+def test_invalid_times_are_refused(tmp_path: Path, fields: str, cause: str) -> None:
     """A stale read must not pass because nobody can tell when it happened."""
     read = f'{{"name": "a/1", "command": ["GET"], "status": "ok", "result": null, {fields}}}'
 

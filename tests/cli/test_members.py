@@ -30,15 +30,15 @@ WHERE = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
         (["rules", "sessions_max", "7"], "Use 'rules' or 'rules set NAME VALUE'"),
     ],
 )
-def test_mistyped_command_is_told_how_it_is_written(arguments: list[str], said: str) -> None:
-    """Nobody is asked, and the exit code is 2."""
+def test_a_mistyped_command_gets_its_usage(arguments: list[str], said: str) -> None:
+    """No server is contacted, and the exit code is 2."""
     result = CliRunner().invoke(main, arguments)
 
     assert said in result.output
     assert result.exit_code == 2
 
 
-def test_members_are_listed_with_what_they_are() -> None:
+def test_members_are_listed_with_their_status() -> None:
     """A change that is not complete can be seen."""
     members = [
         member("A", votes=True, client="10.0.0.1:7001"),
@@ -113,8 +113,8 @@ def test_recovery_is_refused_with_the_reason(found: dict[str, Any], said: str) -
     assert said in str(refused.value)
 
 
-def test_status_misses_nobody_who_is_no_member() -> None:
-    """A server that was removed, and stopped, may stand in the configuration still."""
+def test_status_marks_an_unreachable_non_member() -> None:
+    """A removed server may still be in the configuration."""
     serving = status(3, state="register", value=None, master=None, lease=None, promised=None)
     dead = NotReachableError("Connection refused")
 

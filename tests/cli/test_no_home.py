@@ -9,7 +9,7 @@ from multipaxos.cli import main
 
 
 @pytest.mark.parametrize("command", [["server", "A"], ["cluster"], ["cluster", "--servers", "1"]])
-def test_who_has_no_home_is_asked_for_a_directory(
+def test_a_user_without_a_home_is_asked_for_a_directory(
     command: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A sentence and exit code 2, before anything is started."""

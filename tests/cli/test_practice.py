@@ -20,7 +20,7 @@ def practice(*arguments: str) -> Result:
     return CliRunner().invoke(main, ["practice", *arguments])
 
 
-def test_an_exercise_is_begun_and_never_begun_over() -> None:
+def test_starting_an_exercise_never_overwrites_a_solution() -> None:
     """What somebody has written is worth more than a skeleton."""
     assert practice("start", "promise").exit_code == 0
     Path("promise.py").write_text("mine\n")
@@ -58,7 +58,7 @@ def test_progress_is_remembered_until_the_solution_changes() -> None:
         (("--csv",), "--csv is only for grades"),
     ],
 )
-def test_what_makes_no_sense_is_told(arguments: tuple[str, ...], said: str) -> None:
+def test_invalid_arguments_get_a_clear_error(arguments: tuple[str, ...], said: str) -> None:
     """With exit code 2, and without a traceback."""
     told = practice(*arguments)
 

@@ -43,7 +43,7 @@ def test_one_server_gets_a_checked_copy(config: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"# notes\n", backup_of(SMALL)[:-5]])
-def test_what_is_no_whole_backup_leaves_nothing_behind(
+def test_a_broken_backup_leaves_nothing_behind(
     config: Path, tmp_path: Path, content: bytes
 ) -> None:
     """The message names the file as it was given."""
@@ -58,7 +58,7 @@ def test_what_is_no_whole_backup_leaves_nothing_behind(
 
 
 def test_a_server_that_has_a_state_keeps_it(config: Path, tmp_path: Path) -> None:
-    """It is told how to go on."""
+    """The error says how to proceed."""
     backup = tmp_path / "monday"
     backup.write_bytes(backup_of(SMALL))
     (tmp_path / "state").mkdir(mode=0o700)

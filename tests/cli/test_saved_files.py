@@ -57,7 +57,7 @@ def seen(command: str, name: object, tmp_path: Path, given: bytes | None = None)
 
 
 @pytest.mark.parametrize("command", ["conform", "diagram", "lab"])
-def test_however_a_trace_comes_it_is_the_same(command: str, trace: str, tmp_path: Path) -> None:
+def test_a_trace_is_read_in_any_saved_form(command: str, trace: str, tmp_path: Path) -> None:
     """Saved by an editor, compressed, or out of a pipe, which can be read once."""
     path = tmp_path / "run.ndjson"
     path.write_text(trace, encoding="ascii")
@@ -75,7 +75,7 @@ def test_however_a_trace_comes_it_is_the_same(command: str, trace: str, tmp_path
 
 
 @pytest.mark.parametrize("how", SAVED)
-def test_however_a_script_comes_it_is_the_same(how: str, tmp_path: Path) -> None:
+def test_a_script_is_read_in_any_saved_form(how: str, tmp_path: Path) -> None:
     """The lab shows it, with its title."""
     path, page = tmp_path / "mine.txt", tmp_path / "page.html"
     path.write_bytes(SAVED[how](SCRIPT))
@@ -90,8 +90,8 @@ def test_however_a_script_comes_it_is_the_same(how: str, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("how", SAVED)
-def test_however_a_configuration_comes_it_is_the_same(how: str, tmp_path: Path) -> None:
-    """A server that it does not have is refused, with those that it has."""
+def test_a_configuration_is_read_in_any_saved_form(how: str, tmp_path: Path) -> None:
+    """The error for an unknown server shows that the file was parsed."""
     path = tmp_path / "cluster.toml"
     toml = '# Größer\ncluster = "main"\n[servers.X]\npeer = "127.0.0.1:1"\nclient = "127.0.0.1:2"\n'
     path.write_bytes(SAVED[how](toml))

@@ -69,7 +69,7 @@ def test_a_line_is_cut_into_words(line: str, words: list[str]) -> None:
         (r'set k "\U00110000"', r"Unknown escape \U00110000 in"),
     ],
 )
-def test_what_is_no_word_is_refused(line: str, sentence: str) -> None:
+def test_invalid_quoting_is_refused(line: str, sentence: str) -> None:
     """The sentence says what to write instead."""
     with pytest.raises(QuotingError) as refused:
         words_of(line)
@@ -78,7 +78,7 @@ def test_what_is_no_word_is_refused(line: str, sentence: str) -> None:
 
 
 @given(st.lists(st.text(st.characters(exclude_categories=["Cs"]))))
-def test_what_is_shown_can_be_typed(texts: list[str]) -> None:
+def test_quoted_output_can_be_typed_back(texts: list[str]) -> None:
     """Every text in quotes, as a result is shown, is one word, and reads as itself."""
     shown = " ".join(map(in_quotes, texts))
 
@@ -89,8 +89,8 @@ def test_what_is_shown_can_be_typed(texts: list[str]) -> None:
 # -- results ---------------------------------------------------------------------------------------
 
 
-def test_each_result_has_a_form_of_its_own() -> None:
-    """A number and the text of it, an empty text and none, done and not: none looks as another."""
+def test_each_kind_of_result_looks_different() -> None:
+    """A number and its digits, an empty string and nil, success and failure all differ."""
     lines = [result_lines(each) for each in (True, False, None, 3, "3", "", (), Failure("ERR no"))]
 
     assert [line for (line,) in lines] == [
@@ -105,7 +105,7 @@ def test_each_result_has_a_form_of_its_own() -> None:
     ]
 
 
-def test_numbers_of_a_list_stand_below_each_other() -> None:
+def test_list_numbers_are_aligned() -> None:
     """A long list, and lists in it, stay readable."""
     assert result_lines((*"abcdefghi", ("x", "y")))[8:] == [
         ' 9) "i"',
@@ -132,8 +132,8 @@ def test_hints_name_what_is_wrong() -> None:
         (["set", "k", "v", "NX"], "[NX | XX] [GET]"),
     ],
 )
-def test_what_is_still_to_type_is_known(words: list[str], rest: str) -> None:
-    """What must come is taken away as it is typed; what may come stays."""
+def test_the_hint_shows_the_remaining_arguments(words: list[str], rest: str) -> None:
+    """Required ones disappear as they are typed; optional ones stay."""
     assert still_to_type(SET, words) == rest
     assert still_to_type("GET", ["get"]) == ""
 
@@ -149,8 +149,8 @@ def test_what_is_still_to_type_is_known(words: list[str], rest: str) -> None:
         ("help set s", []),
     ],
 )
-def test_names_are_completed(typed: str, names: list[str]) -> None:
-    """The first word is a name, in any case, and so is that behind help; nothing else is."""
+def test_command_names_are_completed(typed: str, names: list[str]) -> None:
+    """Only the first word, in any case, and the word after help."""
     completer = NameCompleter({"SET": SET, "status": "status", "help": "help [command]"})
 
     found = list(completer.get_completions(Document(typed), CompleteEvent()))
@@ -179,7 +179,7 @@ def test_a_pipe_has_no_prompt(dictionary: LoopbackCluster) -> None:
     assert result.exit_code == 0
 
 
-def test_a_failure_is_told_with_its_line_and_the_rest_is_done(dictionary: LoopbackCluster) -> None:
+def test_a_failure_names_its_line_and_later_lines_still_run(dictionary: LoopbackCluster) -> None:
     """The exit code is that of the first one that failed."""
     lines = b"cas k a b\nfly\nset k 'v\nincr\nhelp fly\nstatus now\nget k \xff\nset k v\n"
 
@@ -197,7 +197,7 @@ def test_a_failure_is_told_with_its_line_and_the_rest_is_done(dictionary: Loopba
     assert result.exit_code == 3
 
 
-def test_where_nobody_knows_the_rest_is_left(register: LoopbackCluster) -> None:
+def test_an_unknown_outcome_stops_the_remaining_lines(register: LoopbackCluster) -> None:
     """Later lines may depend on this one, and would time out, too."""
     for server in register.by_uid.values():
         server.plans.extend([HANG] * 200)
@@ -209,7 +209,7 @@ def test_where_nobody_knows_the_rest_is_left(register: LoopbackCluster) -> None:
     assert result.exit_code == 1
 
 
-def test_a_pipe_for_programs_gives_json(dictionary: LoopbackCluster) -> None:
+def test_a_pipe_can_give_json(dictionary: LoopbackCluster) -> None:
     """An object a line, for results and for errors."""
     result = run(dictionary, "mset a 1 b 2\nmget a b c\nfly\n", "--json")
 

@@ -34,8 +34,8 @@ def repeat(result: Result) -> list[str]:
 # -- one run ---------------------------------------------------------------------------------------
 
 
-def test_a_run_tells_its_chances_first_and_then_what_happened() -> None:
-    """The seed's chances, then the finding, then the counts; all of it fits a narrow screen."""
+def test_a_run_prints_its_fault_rates_and_then_its_results() -> None:
+    """Then come the counts, and all of it fits a narrow screen."""
     result = simulate("--seed", "7", "--master")
 
     assert result.exit_code == 0
@@ -49,7 +49,7 @@ def test_a_run_tells_its_chances_first_and_then_what_happened() -> None:
     assert max(map(len, lines)) <= WIDTH_MAX
 
 
-def test_any_state_is_simulated_and_judged_again_from_its_trace(tmp_path: Path) -> None:
+def test_a_dictionary_run_passes_conform_from_its_trace(tmp_path: Path) -> None:
     """The trace names the state machine, and how many clients it remembers."""
     trace = tmp_path / "run.ndjson"
 
@@ -61,8 +61,8 @@ def test_any_state_is_simulated_and_judged_again_from_its_trace(tmp_path: Path) 
     assert (judged.exit_code, "I11 Linearizable          holds" in judged.output) == (0, True)
 
 
-def test_a_class_of_ones_own_is_simulated_too() -> None:
-    """By its forms; a campaign as well as a single run."""
+def test_a_custom_state_machine_is_simulated() -> None:
+    """Commands are drawn from its forms, in a campaign or a single run."""
     name = "tests.simulation.machines:Bids"
 
     assert simulate("--seed", "1", "--state", name, "--seconds", "5").exit_code == 0
@@ -71,8 +71,8 @@ def test_a_class_of_ones_own_is_simulated_too() -> None:
     assert simulate("--state", "list").exit_code == 2
 
 
-def test_a_bug_of_what_is_forgotten_is_found_and_repeated() -> None:
-    """The command that repeats it says how few clients are remembered, and of what state."""
+def test_a_session_expiry_bug_is_found_and_reproduced() -> None:
+    """The command that reproduces it includes the session limit and the state machine."""
     result = simulate(
         *("--bug", "age-of-newest-try", "--seed", "6", "--rate", "10", "--clients", "20"),
         *("--sessions", "2", "--state", "dictionary", "--seconds", "13"),
@@ -103,8 +103,8 @@ def test_without_a_seed_one_is_drawn_and_repeats_the_run() -> None:
     assert simulate("--seconds", "5", "--seed", match[1]).output == drawn.output
 
 
-def test_a_run_without_what_brings_answers_demands_none() -> None:
-    """Without resolution nothing is ever chosen; the run says what it did not demand."""
+def test_a_run_without_resolution_requires_no_answers() -> None:
+    """Nothing can be chosen, and the output says that answers were not required."""
     result = simulate("--seed", "1", "--without", "resolution", "--seconds", "10")
 
     assert result.exit_code == 0
@@ -134,8 +134,8 @@ def test_a_trace_is_written_and_is_the_same_for_the_same_seed(tmp_path: Path) ->
     assert CliRunner().invoke(main, ["diagram", str(path)]).exit_code == 0
 
 
-def test_a_file_that_is_no_simulation_s_trace_is_left_alone(tmp_path: Path) -> None:
-    """What a run would write over, and a run could not make again, is refused."""
+def test_an_unrelated_file_is_not_overwritten_by_the_trace(tmp_path: Path) -> None:
+    """Only a simulation's trace is, because a run can make it again."""
     for text in ("my diary\n", '{"kind": "trace", "engine": "server"}\n', "[]\n", "7\n"):
         path = tmp_path / "file"
         path.write_text(text)
@@ -148,7 +148,7 @@ def test_a_file_that_is_no_simulation_s_trace_is_left_alone(tmp_path: Path) -> N
 
 
 @pytest.mark.usefixtures("search_gives_up")
-def test_a_run_of_which_nobody_knows_whether_it_is_linearizable_says_so() -> None:
+def test_an_undecided_linearizability_check_is_reported() -> None:
     """The search for an order gave up: that is no violation, and no proof either."""
     result = simulate("--seed", "7", "--seconds", "5")
 
@@ -159,7 +159,7 @@ def test_a_run_of_which_nobody_knows_whether_it_is_linearizable_says_so() -> Non
 # -- a disaster ------------------------------------------------------------------------------------
 
 
-def test_a_disaster_is_named_explained_drawn_and_can_be_repeated() -> None:
+def test_a_violation_is_explained_drawn_and_reproducible() -> None:
     """The invariant, the explanation, the smallest run as a diagram, the one command; exit 1."""
     result = simulate(
         "--bug", "own-value", "--seed", "1", "--runs", "200", "--seconds", "4", "--jobs", "1"
@@ -179,7 +179,7 @@ def test_a_disaster_is_named_explained_drawn_and_can_be_repeated() -> None:
     assert f"{broken[1]} was broken" in result.output
 
 
-def test_the_trace_of_a_disaster_ends_with_it(tmp_path: Path) -> None:
+def test_the_trace_of_a_violation_can_be_drawn(tmp_path: Path) -> None:
     """What led to a violation can be looked at event by event."""
     path = tmp_path / "disaster.ndjson"
 
@@ -190,7 +190,7 @@ def test_the_trace_of_a_disaster_ends_with_it(tmp_path: Path) -> None:
 
 
 def test_a_bug_that_needs_masters_gets_them() -> None:
-    """A mistake with leases shows only where there are leases: nobody has to say --master."""
+    """A lease bug shows only with leases, so the option is implied."""
     result = simulate("--bug", "lease-guards-the-log")
 
     assert BUGS["lease-guards-the-log"].master
@@ -198,10 +198,10 @@ def test_a_bug_that_needs_masters_gets_them() -> None:
     assert "--elect-master" in repeat(result)
 
 
-def test_a_bug_is_sought_where_it_shows_but_for_what_an_option_says(
+def test_a_bug_brings_its_own_plan_unless_options_override_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Whatever a bug's own plan says holds, unless somebody said otherwise."""
+    """Each option replaces only its own part of the plan."""
     own: dict[str, int | float | str | bool | tuple[str, ...]] = {
         "clients": 9,
         "storage": "json",
@@ -226,8 +226,8 @@ def test_a_bug_is_sought_where_it_shows_but_for_what_an_option_says(
     assert said == own | {"clients": 3, "storage": "simulated", "rate": 2.0}
 
 
-def test_a_bug_that_does_no_harm_in_a_run_is_told_so() -> None:
-    """Without a fault, a restart's mistake has no occasion: the run says how to look further."""
+def test_a_bug_that_breaks_nothing_in_a_run_is_reported() -> None:
+    """Without faults, a restart bug cannot show. The output says how to search further."""
     result = simulate("--bug", "forgotten-promise", "--seed", "1", "--faults", "none")
 
     assert result.exit_code == 0
@@ -254,8 +254,8 @@ def test_a_campaign_ends_with_a_table() -> None:
     assert lines[-1] == "No invariant broke in 28 runs."
 
 
-def test_a_campaign_is_the_same_again_but_for_its_speed() -> None:
-    """Whoever repeats a campaign gets the same table."""
+def test_a_campaign_is_reproducible() -> None:
+    """The table is the same; only the speed differs."""
 
     def table() -> str:
         output = simulate("--runs", "8", "--seconds", "4", "--seed", "9", "--jobs", "1").output
@@ -266,7 +266,7 @@ def test_a_campaign_is_the_same_again_but_for_its_speed() -> None:
 
 
 def test_options_hold_in_every_run_of_a_campaign() -> None:
-    """What is settled on the command line is not varied."""
+    """A value fixed on the command line is not varied."""
     result = simulate(
         *("--runs", "6", "--seconds", "2", "--seed", "1", "--jobs", "1"),
         *("--faults", "calm", "--master", "--servers", "4", "--rate", "2.5"),
@@ -280,8 +280,8 @@ def test_options_hold_in_every_run_of_a_campaign() -> None:
     assert "master, 3" not in result.output
 
 
-def test_a_large_campaign_must_have_seen_everything(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So many runs in which nobody took over have tested less than they should: exit 1."""
+def test_a_large_campaign_fails_without_full_coverage(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Many runs without a takeover have tested too little: exit code 1."""
     monkeypatch.setattr(
         "multipaxos.instruments.simulation.campaigns.campaign.DEMANDING_RUNS_MIN", 20
     )
@@ -364,7 +364,7 @@ def test_a_campaign_counts_the_runs_whose_search_gave_up(tmp_path: Path, is_kept
         (["--dask", "h:1"], "give --runs, too"),
     ],
 )
-def test_bad_input_is_refused_with_a_sentence(arguments: list[str], sentence: str) -> None:
+def test_bad_input_gets_a_clear_error(arguments: list[str], sentence: str) -> None:
     """Exit code 2, and what is wrong; nothing is run."""
     result = simulate(*arguments)
 
@@ -373,7 +373,7 @@ def test_bad_input_is_refused_with_a_sentence(arguments: list[str], sentence: st
     assert isinstance(result.exception, SystemExit)
 
 
-def test_a_bug_that_no_seed_shows_says_why() -> None:
+def test_a_bug_that_simulation_cannot_find_is_refused() -> None:
     """Where simulation cannot find a mistake, it says so instead of searching for ever."""
     hidden = [bug for bug in BUGS.values() if bug.not_simulated]
     for bug in hidden:
@@ -382,7 +382,7 @@ def test_a_bug_that_no_seed_shows_says_why() -> None:
         assert bug.not_simulated in result.output
 
 
-def test_dask_that_is_not_installed_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_dask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the extra: a sentence that says what to install."""
     monkeypatch.setitem(sys.modules, "distributed", None)
 

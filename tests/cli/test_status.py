@@ -55,8 +55,8 @@ def test_table_fits_80_columns() -> None:
 
 
 @pytest.mark.parametrize("width", [160, 200])
-def test_value_takes_the_room_there_is(width: int) -> None:
-    """On a wide screen, and in a pipe, a value is not cut that has room."""
+def test_a_value_uses_the_available_width(width: int) -> None:
+    """It is not cut if it fits."""
     lines = shown(width, A=SERVES, B={**SERVES, "value": "x" * 500})
 
     assert '"the quick brown fox jumps over the lazy dog"' in lines[1]
@@ -83,8 +83,8 @@ def test_server_without_memory_does_not_make_the_screen_overflow() -> None:
     assert "A  no memory: waiting for B, C" in shown(80, A=NEW)
 
 
-def test_a_dictionary_is_told_in_words() -> None:
-    """The column has the name of what is kept; a number of keys is no text, so without quotes."""
+def test_a_dictionary_is_shown_as_a_key_count() -> None:
+    """The column is named after the state machine, and the count has no quotes."""
     keys = {**SERVES, "state": "dictionary", "value": "3 keys"}
 
     assert shown(80, A=keys)[0].split()[3] == "dictionary"
@@ -93,7 +93,7 @@ def test_a_dictionary_is_told_in_words() -> None:
     assert shown(80, A=keys, B=SERVES)[0].split()[3] == "value"
 
 
-def test_nobody_reachable() -> None:
+def test_unreachable_servers_are_listed_without_a_table() -> None:
     """Without any answer there are no columns, but the reasons."""
     assert shown(80, A=DEAD) == ["A       not reachable: 127.0.0.1:7003: Connection refused"]
 
@@ -115,13 +115,13 @@ def test_a_healthy_cluster_has_no_alarm() -> None:
     assert len(shown(80, A=OF_THREE, B=OF_THREE, C=OF_THREE)) == 4
 
 
-def test_a_server_that_was_asked_alone_raises_no_alarm_about_the_others() -> None:
-    """Nobody knows how they are."""
+def test_querying_one_server_raises_no_alarm_about_the_others() -> None:
+    """Their state is unknown."""
     assert len(shown(80, A=OF_THREE)) == 2
 
 
 @pytest.mark.parametrize("gone", [DEAD, {**OF_THREE, "phase": "joining"}])
-def test_a_majority_that_hangs_on_one_server_is_an_alarm(
+def test_no_spare_server_is_an_alarm(
     gone: dict[str, Any] | ClientError,
 ) -> None:
     """Also where the third one runs, but does not vote yet."""
@@ -132,7 +132,7 @@ def test_a_majority_that_hangs_on_one_server_is_an_alarm(
     ]
 
 
-def test_a_cluster_that_decides_nothing_is_an_alarm() -> None:
+def test_a_lost_quorum_is_an_alarm() -> None:
     """A server that was cut off says so itself."""
     cut_off = {**OF_THREE, "alarms": {"MultipaxosServerMissing": "does not take part: it is alone"}}
 
@@ -144,16 +144,16 @@ def test_a_cluster_that_decides_nothing_is_an_alarm() -> None:
     ]
 
 
-def test_quorums_of_the_chain_count() -> None:
-    """Where all must promise, each is one too few."""
+def test_alarms_use_the_quorum_sizes_of_the_chain() -> None:
+    """If all must promise, one failure stops the cluster."""
     strict = {**OF_THREE, "rules": {"promise_size": 3, "accept_size": 1}}
 
     assert shown(80, A=strict, B=strict, C=DEAD)[4].startswith("Nothing can be decided: 3 of")
     assert len(shown(80, A=strict, B=strict, C=strict)) == 4
 
 
-def test_programs_find_each_alarm_by_its_name() -> None:
-    """Those of the cluster with every server that answered."""
+def test_json_lists_each_alarm_by_name() -> None:
+    """Cluster alarms appear under every server that answered."""
     full = {**OF_THREE, "alarms": {"MultipaxosDiskNearlyFull": "has 0.1 GB of disk left"}}
 
     told = json_of({"A": full, "B": OF_THREE, "C": DEAD})
@@ -165,7 +165,7 @@ def test_programs_find_each_alarm_by_its_name() -> None:
 
 @pytest.mark.parametrize("width", [40, 120])
 def test_servers_that_may_lose_messages_on_purpose_are_named(width: int) -> None:
-    """Nobody takes a cluster that was started for the lab for one to rely on."""
+    """A cluster started for the lab must not be mistaken for a reliable one."""
     lab = {"blocked": [], "loss": 0.0, "delay_seconds": 0.0}
 
     lines = shown(width, A={**SERVES, "fault_layer": lab}, B={**SERVES, "fault_layer": "off"})

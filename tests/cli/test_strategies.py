@@ -34,7 +34,7 @@ def counts(result: Result) -> list[str]:
     return [" ".join(words) for words in lines if words[:1] in (["states"], ["transitions"])]
 
 
-def test_a_file_in_the_current_folder_is_enough(
+def test_a_strategy_loads_from_the_current_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing has to be installed, and nothing in this package is touched."""
@@ -83,8 +83,8 @@ def test_a_varied_server_keeps_what_an_added_strategy_needs() -> None:
             assert server.without.isdisjoint(needs_of(name)), name
 
 
-def test_a_chain_is_explored_with_them() -> None:
-    """There are other states then."""
+def test_explore_uses_an_added_strategy() -> None:
+    """The number of states differs."""
     small = ("explore", "--model", "chain", "--links", "1", "--writes", "2")
 
     usual, other = run(*small), run(*small, "--with", f"{OWN}:Backwards")
@@ -103,16 +103,18 @@ def test_a_chain_is_explored_with_them() -> None:
         ("Gambling", "The explorer supports randomness only in timer delays"),
     ],
 )
-def test_what_the_explorer_cannot_follow_is_said(name: str, sentence: str) -> None:
-    """Whoever wrote the strategy knows what to do instead."""
+def test_a_strategy_that_cannot_be_explored_is_refused(name: str, sentence: str) -> None:
+    """The error tells its author what to do instead."""
     result = run("explore", "--model", "chain", "--links", "1", "--with", f"{OWN}:{name}")
 
     assert result.exit_code == 2
     assert sentence in result.output
 
 
-def test_the_lab_plays_a_script_with_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It stands in the script then, so that the page goes on with it."""
+def test_the_lab_plays_a_script_with_an_added_strategy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The strategy is added to the script, so the page keeps using it."""
     use_pages(monkeypatch)
     script, page = tmp_path / "mine.txt", tmp_path / "run.html"
     script.write_text("# Mine\nservers A B C\npropose A x\nexpect at A 1\n", encoding="utf-8")
@@ -124,7 +126,7 @@ def test_the_lab_plays_a_script_with_them(tmp_path: Path, monkeypatch: pytest.Mo
     assert rf"# Mine\nwith {OWN}:Favourite\nservers A B C\npropose A x\n" in written
 
 
-def test_the_lab_shows_them_in_a_simulation_if_there_is_no_script(
+def test_the_lab_simulates_an_added_strategy_without_a_script(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Other servers may send other messages than a scenario delivers."""
@@ -154,7 +156,9 @@ def trace(tmp_path_factory: pytest.TempPathFactory) -> Path:
         (("--without", "thrifty"), "is of servers with the strategy thrifty"),
     ],
 )
-def test_traces_are_held_against_them(trace: Path, options: tuple[str, ...], sentence: str) -> None:
+def test_conform_checks_the_strategies_of_a_trace(
+    trace: Path, options: tuple[str, ...], sentence: str
+) -> None:
     """An experiment that compares two kinds of servers cannot mistake one for the other."""
     result = run("conform", trace, *options)
 
@@ -186,7 +190,7 @@ def test_traces_are_held_against_them(trace: Path, options: tuple[str, ...], sen
         ),
     ],
 )
-def test_every_command_refuses_the_same_with_the_same_sentence(
+def test_all_commands_refuse_a_bad_strategy_with_the_same_error(
     command: tuple[str, ...], options: tuple[str, ...], sentence: str
 ) -> None:
     """Before anything runs."""
@@ -204,7 +208,7 @@ def test_every_command_refuses_the_same_with_the_same_sentence(
         (("explore", "--plain"), "--plain needs the chain model"),
     ],
 )
-def test_where_there_is_no_chain_there_is_no_strategy(
+def test_strategies_are_refused_without_the_chain_model(
     arguments: tuple[str, ...], sentence: str
 ) -> None:
     """The explorer's usual model has bare roles."""
@@ -213,7 +217,7 @@ def test_where_there_is_no_chain_there_is_no_strategy(
     assert (result.exit_code, sentence in result.output) == (2, True)
 
 
-def test_a_trace_has_the_strategies_that_it_had(trace: Path) -> None:
+def test_the_strategies_of_a_recorded_trace_cannot_be_changed(trace: Path) -> None:
     """The lab does not play it again."""
     result = run("lab", trace, "--with", "thrifty", "--no-browser")
 
