@@ -54,8 +54,8 @@ def test_a_large_answer_arrives_whole(port: Port, context: ssl.SSLContext) -> No
     assert client.ask() == b"$3000000\r\n" + b"x" * 3_000_000 + b"\r\n"
 
 
-def test_who_does_not_read_is_waited_for(port: Port, context: ssl.SSLContext) -> None:
-    """The port is told that the network is full, reads no more, and goes on when it is not."""
+def test_reading_pauses_while_a_client_does_not_read(port: Port, context: ssl.SSLContext) -> None:
+    """It resumes when the transport has room again."""
     client = port.connect(context)
     client.ask(request("PING"))
     producer = client.transport.producer
@@ -70,8 +70,8 @@ def test_who_does_not_read_is_waited_for(port: Port, context: ssl.SSLContext) ->
 
 
 @pytest.mark.parametrize("sent", [request("AUTH", "secret"), b"GET / HTTP/1.1\r\n\r\n"])
-def test_who_speaks_without_tls_is_told(port: Port, sent: bytes) -> None:
-    """In the port's own protocol; what comes behind that is read by nobody."""
+def test_a_client_without_tls_gets_an_error(port: Port, sent: bytes) -> None:
+    """The error is in the port's own protocol, and later input is ignored."""
     transport = Transport()
     connection = port.tls.buildProtocol(None)
     connection.makeConnection(transport)
@@ -83,8 +83,8 @@ def test_who_speaks_without_tls_is_told(port: Port, sent: bytes) -> None:
     assert transport.closed == "after writing"
 
 
-def test_who_says_nothing_is_sent_away(port: Port) -> None:
-    """Before it is known, nobody has the patience that clients have."""
+def test_a_silent_client_is_dropped_after_the_handshake_timeout(port: Port) -> None:
+    """That timeout is shorter than the idle timeout."""
     transport = Transport()
     port.tls.buildProtocol(None).makeConnection(transport)
 
@@ -93,8 +93,8 @@ def test_who_says_nothing_is_sent_away(port: Port) -> None:
     assert transport.closed == "at once"
 
 
-def test_who_is_known_may_be_silent(port: Port, context: ssl.SSLContext) -> None:
-    """For as long as without TLS."""
+def test_the_idle_timeout_applies_after_the_handshake(port: Port, context: ssl.SSLContext) -> None:
+    """It is the same as without TLS."""
     client = port.connect(context)
     client.ask(request("PING"))
 
@@ -105,15 +105,17 @@ def test_who_is_known_may_be_silent(port: Port, context: ssl.SSLContext) -> None
     assert not client.transport.is_open()
 
 
-def test_one_too_many_is_told(authority: Authority, context: ssl.SSLContext) -> None:
-    """After the handshake, as it would not understand it before."""
+def test_a_connection_beyond_the_limit_gets_an_error(
+    authority: Authority, context: ssl.SSLContext
+) -> None:
+    """It comes after the handshake, so that the client can read it."""
     port = Port(files_of(authority), connections_max=0)
 
     assert b"max number of clients" in port.connect(context).ask()
 
 
-def test_metrics_are_for_anybody(authority: Authority, context: ssl.SSLContext) -> None:
-    """What checks a server's health cannot show a certificate; without TLS it is told."""
+def test_metrics_need_no_client_certificate(authority: Authority, context: ssl.SSLContext) -> None:
+    """Health checks cannot present one. A request without TLS gets an error."""
     port = Port(files_of(authority, client_ca_file=authority.file))
     http: Any = HttpPort(Subject(), reactor=port.clock)
     port.tls = TlsConnections(
@@ -158,8 +160,8 @@ def test_an_unknown_ca_is_refused(port: Port, tmp_path: Path) -> None:
     assert "--tls-ca-file" in said
 
 
-def test_an_old_certificate_is_refused(authority: Authority, context: ssl.SSLContext) -> None:
-    """The server has told people, too."""
+def test_an_expired_certificate_is_refused(authority: Authority, context: ssl.SSLContext) -> None:
+    """The server has logged a warning too."""
     authority.issue("old", days=-1)
     port = Port(files_of(authority, "old"))
     port.certificate.look()
@@ -180,10 +182,10 @@ def test_old_versions_of_tls_are_refused(port: Port, context: ssl.SSLContext) ->
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_clients_may_have_to_show_a_certificate(
+def test_a_client_certificate_can_be_required(
     authority: Authority, tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
-    """One from the CA that the server names; without it, or with another, they are told."""
+    """It must be from the configured CA; other clients get an error."""
     port = Port(files_of(authority, client_ca_file=authority.file))
     stranger = Authority(tmp_path, "stranger")
     stranger.issue("eve")
@@ -202,10 +204,10 @@ def test_clients_may_have_to_show_a_certificate(
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_nobody_gets_in_by_an_earlier_session(
+def test_session_resumption_cannot_bypass_the_client_certificate(
     authority: Authority, context: ssl.SSLContext, version: ssl.TLSVersion
 ) -> None:
-    """One that began where no certificate is asked for is worth nothing where one is."""
+    """A session from a port that needs no certificate is invalid at one that does."""
     port = Port(files_of(authority, client_ca_file=authority.file))
     context.maximum_version = version
     for_anybody = TlsConnections(
@@ -227,7 +229,7 @@ def test_nobody_gets_in_by_an_earlier_session(
 # -- renewal ---------------------------------------------------------------------------------------
 
 
-def test_a_renewed_certificate_is_taken_up(authority: Authority, context: ssl.SSLContext) -> None:
+def test_a_renewed_certificate_is_reloaded(authority: Authority, context: ssl.SSLContext) -> None:
     """New connections get it; those that are open go on."""
     authority.issue("renewed")
     port = Port(files_of(authority, "renewed"))
@@ -246,7 +248,7 @@ def test_a_renewed_certificate_is_taken_up(authority: Authority, context: ssl.SS
 
 
 def test_a_broken_renewal_changes_nothing(authority: Authority, context: ssl.SSLContext) -> None:
-    """It is told once, however many clients come, and taken up when it is whole."""
+    """It is logged once, however many clients connect, and loaded when it is complete."""
     certificate, key = authority.issue("half")
     port = Port(files_of(authority, "half"))
     old = certificate.read_bytes()
@@ -272,8 +274,8 @@ def test_a_broken_renewal_changes_nothing(authority: Authority, context: ssl.SSL
     assert port.certificate.trouble == ""
 
 
-def test_the_end_is_told_every_day(authority: Authority) -> None:
-    """From a month before it on, also if nobody connects."""
+def test_an_expiring_certificate_is_reported_daily(authority: Authority) -> None:
+    """Starting a month before it expires, even if no client connects."""
     authority.issue("short", days=31.5)
     told: list[str] = []
     days = 0.0

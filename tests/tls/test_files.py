@@ -29,8 +29,8 @@ def refusal(**files: Path) -> str:
     return str(raised.value)
 
 
-def test_a_configuration_names_files_beside_it(tmp_path: Path) -> None:
-    """Like that of the password; they need not be there on a client's machine."""
+def test_tls_paths_are_relative_to_the_configuration(tmp_path: Path) -> None:
+    """Like the password file. They need not exist on a client's machine."""
     path = tmp_path / "cluster.toml"
     path.write_text(f'{SERVERS}certificate_file = "server.crt"\nca_file = "/ca.crt"\nhttps = true')
 
@@ -47,8 +47,8 @@ def test_a_configuration_names_files_beside_it(tmp_path: Path) -> None:
         ('cert = "a"', "tls.cert is not a known key"),
     ],
 )
-def test_a_mistake_in_the_configuration_is_named(tmp_path: Path, line: str, said: str) -> None:
-    """With its key."""
+def test_a_tls_configuration_error_names_the_key(tmp_path: Path, line: str, said: str) -> None:
+    """The error is raised when the file is loaded."""
     path = tmp_path / "cluster.toml"
     path.write_text(SERVERS + line, encoding="utf-8")
 
@@ -78,7 +78,7 @@ def test_a_server_needs_a_usable_certificate(tmp_path: Path) -> None:
     assert f"chmod o= {open_key}" in refusal(certificate_file=certificate, key_file=open_key)
 
 
-def test_one_file_may_hold_both(tmp_path: Path) -> None:
+def test_one_file_may_hold_certificate_and_key(tmp_path: Path) -> None:
     """As some tools write it."""
     certificate, key = Authority(tmp_path).issue("server")
     both = tmp_path / "both.pem"
@@ -88,8 +88,8 @@ def test_one_file_may_hold_both(tmp_path: Path) -> None:
     ServerCertificate(TlsFiles(certificate_file=both), tell=pytest.fail)
 
 
-def test_what_a_client_says_of_tls_must_fit_together(tmp_path: Path) -> None:
-    """Nothing is sent before, least of all in the clear."""
+def test_inconsistent_tls_arguments_are_refused(tmp_path: Path) -> None:
+    """Nothing is sent first, least of all in clear text."""
     ca_file = Authority(tmp_path).file
 
     with pytest.raises(BadArgumentError, match="use TLS for all servers or for none"):

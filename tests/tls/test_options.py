@@ -31,7 +31,7 @@ def used(directory: Path, tls: str, *options: str) -> TlsFiles | None:
     return found[0]
 
 
-def test_the_configuration_is_enough(tmp_path: Path) -> None:
+def test_tls_files_come_from_the_configuration(tmp_path: Path) -> None:
     """The servers' certificate need not be on a client's machine, unless clients show one."""
     ca = tmp_path / "ca.crt"
 
@@ -46,8 +46,8 @@ def test_the_configuration_is_enough(tmp_path: Path) -> None:
     )
 
 
-def test_options_come_first(tmp_path: Path) -> None:
-    """A certificate from the command line does not go with the key of another."""
+def test_options_override_the_configuration(tmp_path: Path) -> None:
+    """A certificate from the command line is not paired with the configured key."""
     asking = f'[tls]\n{FILES}client_ca_file = "ca.crt"\n'
 
     found = used(tmp_path, asking, "--tls-certificate-file", "ann.pem")
@@ -63,13 +63,15 @@ def test_options_come_first(tmp_path: Path) -> None:
     [("rediss://a:1,b:2", True), ("redis://a:1", False), ("a:1", False), ("A,B", False)],
 )
 def test_an_address_may_ask_for_tls(addresses: str, uses_tls: bool) -> None:
-    """Without a word of it, the configuration decides."""
+    """If it names no scheme, the configuration decides."""
     config = as_addresses_say(built_in_config(), read_via(addresses))
 
     assert (config.tls is not None) == uses_tls
 
 
-def test_a_file_is_called_by_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_does_not_capitalize_a_file_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A sentence begins with a capital letter; the name of a file stays as it is."""
     monkeypatch.chdir(tmp_path)
     Path("junk").touch()
