@@ -79,7 +79,7 @@ def test_garbage_datagrams_are_counted_and_change_nothing(cluster: LiveCluster) 
     assert {cluster.get(uid) for uid in UIDS} == {"after the garbage"}
 
 
-def test_flood_of_garbage_stops_nobody(cluster: LiveCluster) -> None:
+def test_a_flood_of_garbage_does_not_stop_writes(cluster: LiveCluster) -> None:
     """Thousands of random datagrams while a client writes: every value is chosen."""
     rng = random.Random(11)
     peer = cluster.config.servers["B"].peer
@@ -133,7 +133,9 @@ def test_control_characters_are_kept_and_never_printed(cluster: LiveCluster) -> 
     ],
     ids=["half a request", "a whole one", "many", "huge count", "HTTP", "zeros"],
 )
-def test_client_that_vanishes_harms_nobody(cluster: LiveCluster, request_bytes: bytes) -> None:
+def test_a_vanishing_client_does_not_affect_others(
+    cluster: LiveCluster, request_bytes: bytes
+) -> None:
     """A client may end its connection at any byte: others are served as before."""
     own = cluster.config.servers["A"].client
     for _ in range(3):
@@ -145,7 +147,7 @@ def test_client_that_vanishes_harms_nobody(cluster: LiveCluster, request_bytes: 
 
 
 def test_protocol_error_closes_only_its_connection(cluster: LiveCluster) -> None:
-    """Who breaks the client protocol is told so and cut off; another connection goes on."""
+    """The client gets an error and is disconnected; another connection keeps working."""
     own = cluster.config.servers["A"].client
     with cluster.client("A") as other:
         other.status()
@@ -159,8 +161,8 @@ def test_protocol_error_closes_only_its_connection(cluster: LiveCluster) -> None
         assert other.status()["uid"] == "A"
 
 
-def test_command_without_meaning_is_refused(cluster: LiveCluster) -> None:
-    """What no state machine knows is in no link: the outcome says so, in Redis' words."""
+def test_an_unknown_command_is_refused(cluster: LiveCluster) -> None:
+    """It is not proposed, and the reason is the same as Redis's."""
     with cluster.client("A") as client:
         outcome = client.execute("NONSENSE")
 

@@ -36,9 +36,7 @@ def entries_in(text: str) -> dict[str, str]:
     return dict(entries)
 
 
-def test_a_backup_is_the_state_after_one_link_while_others_write(
-    cluster: LiveCluster, tmp_path: Path
-) -> None:
+def test_a_backup_is_consistent_during_writes(cluster: LiveCluster, tmp_path: Path) -> None:
     """All keys are always written together, so a copy with two of their states would show."""
     done, acknowledged = threading.Event(), 0
 
@@ -67,8 +65,8 @@ def test_a_backup_is_the_state_after_one_link_while_others_write(
         writer.join()
 
 
-def test_an_operator_copies_and_checks(cluster: LiveCluster, tmp_path: Path) -> None:
-    """Nothing is overwritten unasked, cron hears of errors only, and a pipe will do."""
+def test_a_backup_can_be_written_and_inspected(cluster: LiveCluster, tmp_path: Path) -> None:
+    """It overwrites nothing unasked, prints only errors if quiet, and can go to a pipe."""
     path = tmp_path / "copy"
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set("ending", "soon", expires_seconds=3600)
@@ -93,8 +91,8 @@ def test_an_operator_copies_and_checks(cluster: LiveCluster, tmp_path: Path) -> 
     assert "truncated" in torn.output
 
 
-def test_a_server_s_own_state_is_told_from_a_backup(cluster: LiveCluster) -> None:
-    """People copy these files by habit; they hear what to do instead."""
+def test_inspect_distinguishes_a_state_file_from_a_backup(cluster: LiveCluster) -> None:
+    """People copy these files by habit; the error says what to do instead."""
     found = CliRunner().invoke(main, ["inspect", str(cluster.state_directory / "A.state")])
 
     assert found.exit_code == 1

@@ -71,8 +71,8 @@ def test_answers_in_pieces_are_put_together() -> None:
     assert (result.writes, result.unknown, result.errors) == (80, 0, {})
 
 
-def test_errors_and_wrong_answers_are_no_answers() -> None:
-    """They are counted by their text, and are in no throughput."""
+def test_errors_and_wrong_replies_do_not_count_as_answers() -> None:
+    """They are counted by their text, and left out of the throughput."""
     replies = iter([b"-REFUSED busy\r\n", b"+OK\r\n", b"+KO\r\n", b"+OK\r\n"] * 5)
     with serving(lambda _: [next(replies)]) as [server]:
         result = play(server.endpoint, load=Load(), requests=20)
@@ -93,8 +93,8 @@ def test_a_wrong_value_is_noticed() -> None:
     assert (bad.reads, sum(bad.errors.values())) == (0, 5)
 
 
-def test_who_loses_his_connection_goes_on_at_the_next_server() -> None:
-    """What was under way is unknown, and nothing else is."""
+def test_a_disconnected_client_continues_at_the_next_server() -> None:
+    """Only the request in flight is unknown."""
     asked = []
 
     def dying(command: list[bytes]) -> list[bytes]:
@@ -109,7 +109,7 @@ def test_who_loses_his_connection_goes_on_at_the_next_server() -> None:
     assert second.commands == 40
 
 
-def test_who_counts_knows_how_often() -> None:
+def test_increments_are_counted_per_client() -> None:
     """Each client has a key of its own."""
     with serving(lambda _: [b":1\r\n"]) as [server]:
         content = Content(counting=True)
@@ -119,7 +119,7 @@ def test_who_counts_knows_how_often() -> None:
     assert set(result.counted) <= {0, 1, 2, 3}
 
 
-def test_servers_that_nobody_reaches_are_told() -> None:
+def test_unreachable_servers_are_reported() -> None:
     """The load does not begin, and says why."""
     [port] = free_ports(1, socket.SOCK_STREAM)
     plan = LoadPlan(
@@ -231,7 +231,7 @@ def test_a_failover_loses_nothing(measured: Measured) -> None:
     assert measured.plotted[-1].failover is not None
 
 
-def test_who_interrupts_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_an_interruption_leaves_nothing_behind(tmp_path: Path) -> None:
     """Ctrl+C, twice: servers, load and files are gone, and the exit code says so."""
     data = tmp_path / "data"
     arguments = ["--clients", "1", "--pipeline", "1", "--seconds", "600", "--data", str(data)]
@@ -274,8 +274,8 @@ except KeyboardInterrupt:
 @pytest.mark.parametrize(
     "taken, number", [("interrupt_once", "SIGINT"), ("interrupt_at_end", "SIGTERM")]
 )
-def test_an_interruption_that_python_drops_comes_again(taken: str, number: str) -> None:
-    """What is raised while an object is deleted goes no further, and a signal comes at any time."""
+def test_a_swallowed_interruption_is_raised_again(taken: str, number: str) -> None:
+    """Python drops exceptions raised in a finalizer, and a signal can come at any time."""
     program = FORGETFUL.format(taken=taken, signal=number)
 
     done = subprocess.run(
@@ -285,7 +285,7 @@ def test_an_interruption_that_python_drops_comes_again(taken: str, number: str) 
     assert (done.stdout, done.stderr) == ("interrupted\n", "")
 
 
-def test_servers_of_others_are_measured_and_left_as_they_were(tmp_path: Path) -> None:
+def test_existing_servers_are_measured_and_left_unchanged(tmp_path: Path) -> None:
     """What they keep stays; the keys of the benchmark are gone when it ends."""
     with keeping(tmp_path, "dictionary") as cluster:
         with cluster.client("A") as client:
@@ -303,7 +303,7 @@ def test_servers_of_others_are_measured_and_left_as_they_were(tmp_path: Path) ->
     assert getattr(kept, "result", None) == ("mine",)
 
 
-def test_a_server_of_another_kind_is_told(tmp_path: Path) -> None:
+def test_an_incompatible_state_machine_is_reported(tmp_path: Path) -> None:
     """It keeps bids and takes no keys: a sentence, and nothing is changed."""
     with keeping(tmp_path, "tests.simulation.machines:Bids") as cluster:
         with cluster.client("A") as client:

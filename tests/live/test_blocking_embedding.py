@@ -117,7 +117,7 @@ def test_a_watch_from_a_snapshot_has_no_gap(tmp_path: Path, is_embedded: bool) -
         assert {key: value for key, value in view.items() if value} == {"s/b": "2"}
 
 
-def test_a_watch_from_a_forgotten_link_says_so(one: BlockingReplicatedValue) -> None:
+def test_a_watch_from_a_forgotten_link_reports_a_miss(one: BlockingReplicatedValue) -> None:
     """After a restart, the server no longer has the changes."""
     one.set("k", "v")
     one.set("k", "w")
@@ -207,7 +207,7 @@ def test_a_state_machine_that_cannot_be_imported_is_refused() -> None:
         BlockingReplicatedValue("A", state=dict)
 
 
-def test_the_example_holds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is run as it stands, on a cluster of one."""
     monkeypatch.chdir(tmp_path)
     write_config(tmp_path / "cluster.toml", config("A"), SETTINGS)

@@ -60,7 +60,7 @@ def violation() -> str:
     return alone.stdout
 
 
-def test_several_processes_come_to_the_same_table(table: str) -> None:
+def test_several_processes_give_the_same_table(table: str) -> None:
     """However many processes play a campaign, it is the same one."""
     three = run(*CAMPAIGN, "--jobs", "3")
 
@@ -68,8 +68,8 @@ def test_several_processes_come_to_the_same_table(table: str) -> None:
     assert without_speed(three.stdout) == table
 
 
-def test_several_processes_tell_the_same_first_violation(violation: str) -> None:
-    """The violation of the run with the lowest number is told, though another came earlier."""
+def test_several_processes_report_the_same_first_violation(violation: str) -> None:
+    """It is that of the lowest run number, even if another finished earlier."""
     three = run(*BUG, "--jobs", "3")
 
     assert (three.returncode, three.stdout) == (1, violation)
@@ -99,8 +99,8 @@ def test_ctrl_c_prints_what_was_covered(jobs: str, tmp_path: Path) -> None:
     assert "Traceback" not in text
 
 
-def test_a_process_that_is_killed_is_told_with_its_run() -> None:
-    """What was covered, which run it was at, how to repeat that: exit 1; nobody stays behind."""
+def test_a_killed_worker_is_reported_with_its_run() -> None:
+    """The output says what was covered and how to repeat the run. No process is left."""
     process = subprocess.Popen(
         command("simulate", "--seed", "1", "--runs", "1000000", "--jobs", "2"),
         stdout=subprocess.PIPE,
@@ -182,7 +182,7 @@ def dask_address(_dask_is_imported: None) -> Iterator[str]:
             cluster.kill()
 
 
-def test_a_dask_cluster_comes_to_the_same_table(table: str, dask_address: str) -> None:
+def test_a_dask_cluster_gives_the_same_table(table: str, dask_address: str) -> None:
     """Runs that two other processes played add up as if they had been played here."""
     there = run(*CAMPAIGN, "--dask", dask_address)
 
@@ -190,7 +190,7 @@ def test_a_dask_cluster_comes_to_the_same_table(table: str, dask_address: str) -
     assert without_speed(there.stdout) == table
 
 
-def test_a_dask_cluster_plays_a_strategy_of_somebody_s_own(dask_address: str) -> None:
+def test_a_dask_cluster_runs_a_custom_strategy(dask_address: str) -> None:
     """Its workers import it as this machine does."""
     own = ("simulate", "--runs", "4", "--seed", "1", "--with", "tests.strategies.own:Favourite")
 
@@ -208,7 +208,7 @@ def test_a_dask_cluster_finds_the_same_violation(violation: str, dask_address: s
 
 @pytest.mark.usefixtures("_dask_is_imported")
 @pytest.mark.parametrize("form", ["127.0.0.1:{port}", "nonsense://127.0.0.1:{port}"])
-def test_a_dask_cluster_that_does_not_answer_is_told(form: str) -> None:
+def test_an_unreachable_dask_cluster_is_reported(form: str) -> None:
     """A sentence with the address, and exit 2; nothing was run."""
     with socket.socket() as not_listening:
         not_listening.bind(("127.0.0.1", 0))

@@ -56,7 +56,7 @@ def told(cluster: LiveCluster, *arguments: str) -> tuple[str, int]:
     return said.partition(", as of link")[0].partition(": link")[0], result.returncode
 
 
-def test_a_register_through_the_commands(tmp_path: Path) -> None:
+def test_the_commands_work_on_a_register(tmp_path: Path) -> None:
     """Each command, on servers as they are by default."""
     with keeping(tmp_path, "register") as cluster:
         assert told(cluster, "get") == ("no value has been set yet", 0)
@@ -79,7 +79,7 @@ def test_a_register_through_the_commands(tmp_path: Path) -> None:
         assert run(cluster, "status", "B").returncode == 1
 
 
-def test_a_dictionary_through_the_commands(dictionary: LiveCluster) -> None:
+def test_the_commands_work_on_a_dictionary(dictionary: LiveCluster) -> None:
     """Each command, on servers that keep texts by key."""
     assert told(dictionary, "set", "k", "v", "--nx") == ("done", 0)
     assert told(dictionary, "set", "k", "w", "--nx") == ("not done: the key exists", 3)
@@ -101,7 +101,7 @@ def test_a_dictionary_through_the_commands(dictionary: LiveCluster) -> None:
     assert '  DEL "k" "n" "no"\n' in history
 
 
-def test_a_shell_through_a_pipe(dictionary: LiveCluster) -> None:
+def test_the_shell_reads_from_a_pipe(dictionary: LiveCluster) -> None:
     """Commands in, results out; ``status`` and ``help`` are there, too."""
     typed = "set p 1\nincr p\nincr q r\nstatus\nhelp incr\ndel p\n"
 

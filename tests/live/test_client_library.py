@@ -70,7 +70,7 @@ def test_dictionary_is_used_through_its_methods(tmp_path: Path) -> None:
         assert value.size() == 2
 
 
-def test_threads_notice_nothing_when_the_master_is_killed(tmp_path: Path) -> None:
+def test_a_failover_under_threads_applies_each_request_once(tmp_path: Path) -> None:
     """
     Under load from several threads the master dies: every request is done, and once.
 
@@ -100,10 +100,10 @@ def test_threads_notice_nothing_when_the_master_is_killed(tmp_path: Path) -> Non
         assert value.get("n") == str(THREADS * INCREMENTS)
 
 
-def test_callers_that_share_requests_notice_nothing_when_the_master_is_killed(
+def test_a_failover_applies_each_coalesced_call_once(
     tmp_path: Path,
 ) -> None:
-    """Each of them is told a sum of its own, and in the end all were counted, and once."""
+    """Each caller gets a distinct sum, and the total is exact."""
 
     async def main(cluster: LiveCluster, master: str) -> tuple[list[int], str | None]:
         sums: list[int] = []
@@ -161,8 +161,8 @@ def test_watch_sees_each_value_once_through_a_failover(tmp_path: Path) -> None:
         assert seen == [str(number) for number in range(20)]
 
 
-def test_tasks_do_what_threads_do(tmp_path: Path) -> None:
-    """The twin for asyncio goes through a failover, with a watch beside it."""
+def test_the_asyncio_client_survives_a_failover(tmp_path: Path) -> None:
+    """A watch beside it sees every change."""
 
     async def main(cluster: LiveCluster) -> tuple[list[int], list[str | None]]:
         seen: list[str | None] = []

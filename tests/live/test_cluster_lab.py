@@ -118,8 +118,8 @@ def is_running(pid: int) -> bool:
     return state != "Z"
 
 
-def test_a_real_cluster_is_troubled_from_the_page_and_recovers(lab: Lab) -> None:
-    """Killed, started, paused, cut and healed; all is told, and a stretch becomes a run."""
+def test_a_real_cluster_recovers_from_faults_injected_by_the_page(lab: Lab) -> None:
+    """Kills, restarts, pauses and partitions are all reported, and can be replayed as a run."""
     lab.set("A", "first")
     # Killed without a state to come back to, it would need both others; one will stand still.
     lab.wait_for(lambda _: any(_is_saved(each, "B") for each in lab.seen))
@@ -160,8 +160,8 @@ def _is_healed(event: Mapping[str, Any]) -> bool:
     return event["kind"] in ("resolved", "learned") and "healed" in json.dumps(value)
 
 
-def test_a_bad_wish_is_refused_and_the_cluster_goes_on(lab: Lab) -> None:
-    """With a sentence."""
+def test_an_invalid_action_is_refused_and_the_cluster_continues(lab: Lab) -> None:
+    """The error says why."""
     with pytest.raises(urllib.error.HTTPError) as error:
         lab.wish(action="restart", server="A")
 
@@ -169,8 +169,8 @@ def test_a_bad_wish_is_refused_and_the_cluster_goes_on(lab: Lab) -> None:
     lab.set("A", "still here")
 
 
-def test_the_page_sees_what_happens_while_a_server_is_asked_in_vain(lab: Lab) -> None:
-    """Nobody waits for an answer that takes long, for without a quorum there is none."""
+def test_the_page_keeps_updating_while_a_request_is_unanswered(lab: Lab) -> None:
+    """Without a quorum no answer comes, so the lab does not wait for one."""
     lab.set("A", "x")
     for server in "BC":
         lab.wish(action="kill", server=server)
@@ -181,7 +181,7 @@ def test_the_page_sees_what_happens_while_a_server_is_asked_in_vain(lab: Lab) ->
     lab.wait_for(lambda _: any("alone" in json.dumps(each) for each in lab.seen))
 
 
-def test_a_server_that_stands_still_does_not_hold_up_the_lab(lab: Lab) -> None:
+def test_a_paused_server_does_not_block_the_lab(lab: Lab) -> None:
     """However often the network changes meanwhile; it learns of the last change in the end."""
     lab.wish(action="pause", server="C")
     blocked = [[one, other] for one in "ABC" for other in "ABC" if one != other]
@@ -201,7 +201,7 @@ def _is_cut_off(event: Mapping[str, Any], sender: str, receiver: str) -> bool:
     return bool(event["kind"] == "dropped" and way == (sender, receiver))
 
 
-def test_ctrl_c_ends_the_servers_too_even_one_that_stands_still(lab: Lab) -> None:
+def test_ctrl_c_ends_all_servers_even_a_paused_one(lab: Lab) -> None:
     """Nothing is left behind."""
     lab.set("A", "x")
     lab.wish(action="pause", server="B")
@@ -226,7 +226,7 @@ def test_a_lab_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("unforked")
 def test_no_server_outlives_a_lab_that_is_killed(lab: Lab) -> None:
-    """Each sees the end of its standard input; even one that stands still ends."""
+    """Each sees the end of its standard input; even a paused one exits."""
     lab.set("A", "x")
     lab.wish(action="pause", server="B")
     pids = lab.pids
@@ -238,7 +238,7 @@ def test_no_server_outlives_a_lab_that_is_killed(lab: Lab) -> None:
     assert wait_until(lambda: not any(map(is_running, pids)), seconds=WAIT_SECONDS)
 
 
-def test_a_port_that_is_taken_is_told_and_no_server_is_left(lab: Lab, tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported_and_no_server_is_left(lab: Lab, tmp_path: Path) -> None:
     """The second lab ends with a sentence and an exit code."""
     port = lab.address.rpartition(":")[2]
     config = Config(cluster="other", servers=loopback_servers("ABC"))

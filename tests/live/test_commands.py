@@ -110,7 +110,7 @@ def test_status_shows_one_master(cluster: LiveCluster) -> None:
     assert '"a long value that has its room"' in table.stdout.splitlines()[1]
 
 
-def test_no_wait_sends_and_leaves(cluster: LiveCluster) -> None:
+def test_no_wait_sends_and_exits(cluster: LiveCluster) -> None:
     """``client --no-wait`` ends at once; the value is chosen all the same."""
     result = run(cluster, "client", "A", "fire and forget", "--no-wait")
 
@@ -249,7 +249,7 @@ def test_closed_terminal_leaves_nothing_of_the_demo(tmp_path: Path) -> None:
         demo.communicate()
 
 
-def test_root_commands_do_the_same(cluster: LiveCluster) -> None:
+def test_the_root_script_is_the_client_command(cluster: LiveCluster) -> None:
     """``python client.py`` is ``multipaxos client``."""
     client = subprocess.run(
         [sys.executable, "client.py", "A", "short", "--config", str(cluster.config_path)],

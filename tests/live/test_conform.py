@@ -97,7 +97,7 @@ def test_killed_servers_and_their_clients_keep_every_invariant(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="workers need Linux")
 def test_a_traced_server_works_like_any_other(tmp_path: Path) -> None:
-    """It joins requests and reads at once for its worker, and the trace shows both."""
+    """It coalesces requests and reads locally for its I/O worker, and the trace shows both."""
     cluster = TracedCluster(tmp_path, master=True)
     with ExitStack() as stack:
         stack.callback(cluster.end)
@@ -127,7 +127,7 @@ def test_a_traced_server_works_like_any_other(tmp_path: Path) -> None:
     assert "I11 Linearizable          holds" in judged.stdout
 
 
-def test_pipelines_of_clients_are_judged_as_one_operation(tmp_path: Path) -> None:
+def test_a_pipeline_is_checked_as_one_operation(tmp_path: Path) -> None:
     """They went through the chain together: nobody's command may lie between their commands."""
     cluster = TracedCluster(tmp_path, master=True)
     try:
@@ -172,8 +172,8 @@ def pipelined(cluster: LiveCluster, uid: str, number: int) -> None:
         assert replies[1] == replies[3]
 
 
-def test_without_one_trace_the_verdict_says_what_it_is_worth(tmp_path: Path) -> None:
-    """A missing server is named, and what it may have voted is believed."""
+def test_the_verdict_names_a_missing_trace(tmp_path: Path) -> None:
+    """The votes of that server are taken on trust."""
     cluster = TracedCluster(tmp_path, master=False)
     try:
         cluster.start(*UIDS)

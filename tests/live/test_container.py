@@ -32,7 +32,7 @@ def children_of(pid: int) -> list[int]:
     reason="only root can make a container, with unshare and nsenter",
 )
 def test_a_server_can_be_the_first_process_of_a_container(tmp_path: Path) -> None:
-    """It needs no other file than its state, buries orphans, and ends when it is told to."""
+    """It needs no file but its state, reaps orphans, and exits on SIGTERM."""
     cluster = LiveCluster(tmp_path, master=False)
     cluster.state_directory.mkdir(mode=0o700)
     program = (*CONTAINER, str(cluster.state_directory), sys.executable, "-m", "multipaxos")

@@ -260,8 +260,8 @@ def session(tmp_path: Path) -> Iterator[Session]:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS)
-def test_a_session_goes_as_the_document_shows(document: str, session: Session) -> None:
-    """Every command of a document, typed in its order, does what stands below it."""
+def test_console_sessions_match_the_documents(document: str, session: Session) -> None:
+    """Each command, run in order, prints what the document shows."""
     for block in blocks_in(document):
         if block.kind == "console live":
             for name, text in files_at(block).items():
@@ -317,7 +317,7 @@ def test_the_comparison_tells_lines_apart() -> None:
     assert not fits(["chosen: link 1 = x"], ["chosen: link 1 = y"])
 
 
-def test_the_comparison_passes_over_empty_links_in_a_list_of_links_only() -> None:
+def test_the_comparison_ignores_noop_links_only_in_a_list_of_links() -> None:
     """They may be anywhere in it; but nothing else may be too many, or missing."""
     shown = ['link 3  "x"', "link 4  nothing", "link 5  a read"]
 

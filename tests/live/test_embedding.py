@@ -114,8 +114,8 @@ def test_servers_in_a_program_may_have_other_strategies(tmp_path: Path) -> None:
     run(main())
 
 
-def test_what_is_asked_in_one_turn_shares_a_link(tmp_path: Path) -> None:
-    """As many as go to the protocol at once; one that is asked alone waits for nobody."""
+def test_requests_of_one_turn_share_a_link(tmp_path: Path) -> None:
+    """Up to the batch limit. A lone request does not wait."""
 
     async def main() -> None:
         (value,) = servers(tmp_path, "A")
@@ -134,8 +134,8 @@ def test_what_is_asked_in_one_turn_shares_a_link(tmp_path: Path) -> None:
     run(main())
 
 
-def test_whoever_is_answered_may_ask_again_at_once(tmp_path: Path) -> None:
-    """Callbacks of Twisted run within the answer, which may leave before a save; many may ask."""
+def test_a_callback_may_submit_again_at_once(tmp_path: Path) -> None:
+    """Twisted runs callbacks within the answer, which may leave before a save."""
 
     async def main() -> None:
         halted: list[str] = []
@@ -173,7 +173,7 @@ def test_whoever_is_answered_may_ask_again_at_once(tmp_path: Path) -> None:
     run(main())
 
 
-def test_a_program_is_told_of_each_change_once_and_in_order(tmp_path: Path) -> None:
+def test_a_program_gets_each_change_once_and_in_order(tmp_path: Path) -> None:
     """By on_change and by watch, whichever server was asked."""
 
     async def main() -> None:
@@ -208,7 +208,7 @@ def test_a_program_is_told_of_each_change_once_and_in_order(tmp_path: Path) -> N
 
 
 def test_a_listener_that_fails_stops_nothing(tmp_path: Path) -> None:
-    """Its fault is its own: it is logged, the next change is told, and the server goes on."""
+    """The exception is logged, the next change is delivered, and the server keeps running."""
     logged: list[LogEvent] = []
     observer = cast("ILogObserver", logged.append)
 
@@ -269,7 +269,7 @@ def test_a_program_may_hold_a_lock(tmp_path: Path) -> None:
 
 
 def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
-    """Nobody is told that nothing happened: it may be done when the others are back."""
+    """The write may still be applied when the others return."""
 
     async def main() -> None:
         a, b, c = values = servers(tmp_path, timeout_seconds=WAIT_SECONDS_MAX)
@@ -319,7 +319,7 @@ def test_a_disk_that_fails_stops_the_server_and_tells_the_program(tmp_path: Path
     run(main())
 
 
-def test_a_client_goes_on_however_many_others_write(tmp_path: Path) -> None:
+def test_a_forgotten_client_can_keep_writing(tmp_path: Path) -> None:
     """The chain forgets it each time, and takes its next request all the same."""
     few = config("A")
     few = replace(few, settings=replace(few.settings, sessions_max=3, queue_max=2))
@@ -339,7 +339,7 @@ def test_a_client_goes_on_however_many_others_write(tmp_path: Path) -> None:
     run(main())
 
 
-def test_what_cannot_be_kept_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
+def test_an_unstorable_value_is_refused_before_it_is_proposed(tmp_path: Path) -> None:
     """It would stop the server at its next save."""
 
     async def main() -> None:
@@ -359,7 +359,7 @@ def test_what_cannot_be_kept_is_refused_before_it_is_proposed(tmp_path: Path) ->
 
 # Twisted leaves the socket that it could not bind to the garbage collector.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_what_cannot_be_started_is_said_in_a_sentence(tmp_path: Path) -> None:
+def test_a_failed_start_gets_a_clear_error(tmp_path: Path) -> None:
     """A taken address, a second start, and an unknown state machine."""
 
     async def main() -> None:
@@ -431,7 +431,7 @@ def test_it_runs_under_twisted_as_well(tmp_path: Path) -> None:
     assert (done.stdout, done.stderr) == ("hello hello True\n", "")
 
 
-def test_the_example_holds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_docstring_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is run as it stands, on a cluster of one."""
     monkeypatch.chdir(tmp_path)
     write_config(tmp_path / "cluster.toml", config("A"), SETTINGS)
@@ -441,8 +441,8 @@ def test_the_example_holds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert (failed, tried) == (0, 2)
 
 
-def test_arguments_that_are_no_texts_are_a_mistake_of_the_program(tmp_path: Path) -> None:
-    """They are told at once: a server that proposed them could not save them."""
+def test_invalid_arguments_are_refused_at_once(tmp_path: Path) -> None:
+    """A server that proposed them could not save them."""
 
     async def main() -> None:
         (value,) = servers(tmp_path, "A", state="dictionary")
@@ -457,10 +457,10 @@ def test_arguments_that_are_no_texts_are_a_mistake_of_the_program(tmp_path: Path
     run(main())
 
 
-def test_a_fault_in_the_program_stops_the_server_and_is_told(
+def test_a_bug_stops_the_server_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it would do from then on could not be relied upon; nobody waits in vain."""
+    """The server can no longer be trusted, and no caller is left waiting."""
 
     async def main() -> None:
         reasons: list[str] = []
@@ -493,7 +493,7 @@ def test_a_program_is_warned_where_others_cannot_reach_its_server(
     run(main())
 
 
-def test_a_watch_that_is_closed_wakes_who_waits(tmp_path: Path) -> None:
+def test_closing_a_watch_wakes_its_waiter(tmp_path: Path) -> None:
     """By another task, too."""
 
     async def main() -> None:

@@ -11,8 +11,8 @@ from tests.live.cluster import UIDS
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-def test_each_count_is_done_once_whatever_happens(tmp_path: Path) -> None:
-    """The short form of ``python -m tests.endurance``: each trouble lasts for some counts only."""
+def test_each_increment_is_applied_once_under_all_faults(tmp_path: Path) -> None:
+    """The short form of ``python -m tests.endurance``: each fault lasts a few increments."""
     patient = Patient(tmp_path)
     try:
         patient.launch(*UIDS)

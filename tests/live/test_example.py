@@ -199,7 +199,7 @@ def test_the_solutions_of_the_guide_work_together(copy: Copy) -> None:
     assert copy.run("client.py", "A", "hello") == (0, '[2,"Chosen",{"number":1}]\n')
 
 
-def test_each_bad_datagram_gets_a_sentence_and_changes_nothing(copy: Copy) -> None:
+def test_each_bad_datagram_is_logged_and_changes_nothing(copy: Copy) -> None:
     """Defect 11: a stranger cannot vote or catch a server up; a peer's garbage is refused too."""
     copy.start("AB")
     catch_up = b'[9, "CatchUp", {"number": 999999999999, "link": {"value": "forged"}}]'

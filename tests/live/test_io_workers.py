@@ -75,7 +75,7 @@ def cluster(tmp_path: Path, io_workers: int) -> Iterator[LiveCluster]:
 
 
 @pytest.mark.parametrize("io_workers", [0, 1])
-def test_a_handed_off_connection_may_ask_anything(cluster: LiveCluster) -> None:
+def test_a_handed_off_connection_supports_all_commands(cluster: LiveCluster) -> None:
     """Pipelines, transactions, any bytes and long replies work; a lost majority is reported."""
     long = "x" * 1_000_000
     with closing(BusyClient(cluster)) as client:

@@ -77,8 +77,8 @@ def kill_in_turn(cluster: LiveCluster, counting: Counting) -> None:
     counting.wait_for_more()
 
 
-def test_the_library_counts_each_once(cluster: LiveCluster) -> None:
-    """Its clients notice nothing: every count is done once, and every sum is told to one."""
+def test_the_library_applies_each_increment_once(cluster: LiveCluster) -> None:
+    """Its clients see no errors, and each sum goes to exactly one of them."""
 
     def count(_: int, counting: Counting) -> None:
         value: Value
@@ -97,8 +97,8 @@ def test_the_library_counts_each_once(cluster: LiveCluster) -> None:
     assert sorted(counting.sums) == list(range(1, len(counting.sums) + 1))
 
 
-def test_redis_py_loses_no_count_that_was_acknowledged(cluster: LiveCluster) -> None:
-    """Its requests have no id: one that failed may be done. But no sum is told twice, or lost."""
+def test_redis_py_loses_no_acknowledged_increment(cluster: LiveCluster) -> None:
+    """Its requests have no id, so a failed one may be applied. No sum is repeated or lost."""
     servers = [server.client for server in cluster.config.servers.values()]
 
     def count(number: int, counting: Counting) -> None:

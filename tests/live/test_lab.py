@@ -74,7 +74,7 @@ def lab() -> Iterator[RunningLab]:
         running.process.communicate()
 
 
-def test_the_lab_answers_its_page_and_ends_in_silence(lab: RunningLab) -> None:
+def test_the_lab_serves_its_page_and_exits_quietly(lab: RunningLab) -> None:
     """The page, and a run that it asks for."""
     page = lab.ask("GET", "/")
     run = lab.api("play", {"script": "propose A x\ndeliver all\n"})
@@ -106,8 +106,8 @@ def test_a_hostile_script_does_not_keep_others_waiting(lab: RunningLab) -> None:
     assert after[0] == 200
 
 
-def test_ctrl_c_ends_a_busy_lab_in_silence(lab: RunningLab) -> None:
-    """Whoever asked for more gets no answer."""
+def test_ctrl_c_ends_a_busy_lab_quietly(lab: RunningLab) -> None:
+    """Queued requests get no answer."""
     slow = {"script": "faults rough 2s\nclients 5 20 2s\nadvance 2s\n"}
     sent = json.dumps(slow)
     asking = [HTTPConnection("127.0.0.1", lab.port, timeout=WAIT_SECONDS_MAX) for _ in range(20)]

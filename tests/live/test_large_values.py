@@ -73,10 +73,10 @@ def test_server_that_missed_large_values_catches_up(tmp_path: Path, *, has_memor
 
 
 @pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
-def test_a_value_of_many_megabytes_is_taken_where_it_is_configured(
+def test_a_configured_limit_allows_a_value_of_many_megabytes(
     tmp_path: Path, *, master: bool
 ) -> None:
-    """As large as the configuration says, and no larger; a small value has its way after it."""
+    """A larger value is refused, and a small one is still chosen afterwards."""
     cluster = LiveCluster(tmp_path, master=master, settings=SLOW)
     with cluster.config_path.open("a") as config:
         config.write(f"[limits]\nvalue_bytes_max = {LARGE}\n")

@@ -135,7 +135,7 @@ main()
     ],
     ids=["full disk", "fault"],
 )
-def test_server_that_cannot_go_on_stops_with_a_sentence(
+def test_a_fatal_error_stops_the_server_with_a_message(
     tmp_path: Path, program: str, sentences: list[str]
 ) -> None:
     """A state that cannot be saved, or a fault, ends the server: it says nothing more to anyone."""
@@ -187,7 +187,7 @@ def test_server_halts_with_one_sentence_that_names_its_state(
         manager.close()
 
 
-def test_a_service_manager_is_told_of_a_life(
+def test_a_service_manager_is_notified_from_start_to_stop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """From the reading of the state to the end; the server is ready when it can decide."""
@@ -221,7 +221,7 @@ def test_a_service_manager_is_told_of_a_life(
     assert told[-2:] == ["STATUS=Stopped, as it was told to.", "STOPPING=1"]
 
 
-def test_trace_file_tells_what_the_console_does(tmp_path: Path) -> None:
+def test_the_trace_file_gets_the_events_under_quiet(tmp_path: Path) -> None:
     """With --quiet and --trace, the console stays silent and the file has each event."""
     cluster = LiveCluster(tmp_path, master=False)
     trace = tmp_path / "shared.trace"
@@ -246,8 +246,8 @@ def test_trace_file_tells_what_the_console_does(tmp_path: Path) -> None:
     assert promised
 
 
-def test_trace_tells_the_life_of_a_server_and_what_its_clients_were_told(tmp_path: Path) -> None:
-    """From the header to the stop, in the form that the schema has; and so for the next life."""
+def test_the_trace_records_start_stop_and_client_outcomes(tmp_path: Path) -> None:
+    """It follows the schema from the header to the stop, and again after a restart."""
     # It must not find out before its end that nobody can answer the client.
     settings = {**SETTINGS, "retransmit_seconds": 60.0}
     cluster = LiveCluster(tmp_path, master=False, settings=settings)

@@ -95,7 +95,7 @@ def read_all(reader: int) -> list[str]:
 
 
 @pytest.mark.parametrize("command, uids", [(["server", "A"], "A"), (["cluster"], UIDS)])
-def test_servers_go_on_while_nobody_reads_what_they_print(
+def test_servers_continue_while_their_output_is_not_read(
     command: list[str], uids: Sequence[str], tmp_path: Path
 ) -> None:
     """A log collector that hangs: all writes are answered, and SIGTERM ends it all."""
@@ -107,8 +107,8 @@ def test_servers_go_on_while_nobody_reads_what_they_print(
         assert end(process) == 0
 
 
-def test_a_reader_who_returns_finds_all_that_was_printed(tmp_path: Path) -> None:
-    """He was away for a while, and nothing is missing: not even the words of the end."""
+def test_a_returning_reader_gets_all_output(tmp_path: Path) -> None:
+    """Nothing is missing after a pause, not even the final lines."""
     with pipe() as (reader, writer), printing_to(writer, tmp_path, "server", "A") as started:
         process, client = started
         write_much(client)
@@ -123,8 +123,8 @@ def test_a_reader_who_returns_finds_all_that_was_printed(tmp_path: Path) -> None
         assert not any("missing" in line for line in lines)
 
 
-def test_a_log_in_json_holds_nothing_else(tmp_path: Path) -> None:
-    """Nobody reads for a while; then a program finds all lines, and each of them is an object."""
+def test_every_line_of_a_json_log_is_an_object(tmp_path: Path) -> None:
+    """All lines arrive, even after the reader has paused."""
     command = ("server", "A", "--log-format", "json")
     with pipe() as (reader, writer), printing_to(writer, tmp_path, *command) as started:
         process, client = started
@@ -177,7 +177,7 @@ def test_servers_go_on_when_the_disk_behind_their_output_is_full(
 
 
 def test_a_server_goes_on_while_its_terminal_is_stopped(tmp_path: Path) -> None:
-    """Ctrl+S: whoever reads along may take his time."""
+    """Ctrl+S must not stall the server."""
     terminal, output = pty.openpty()
     with printing_to(output, tmp_path, "server", "A") as (process, client):
         termios.tcflow(output, termios.TCOOFF)
@@ -196,7 +196,7 @@ def test_a_server_goes_on_while_its_terminal_is_stopped(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("unforked")
 def test_a_killed_cluster_leaves_no_server_behind(tmp_path: Path) -> None:
-    """Its servers do not end for want of a reader, so they heed that whoever started them ended."""
+    """A closed pipe does not stop a server, so each watches for its parent's exit."""
     with pipe() as (_, writer), printing_to(writer, tmp_path, "cluster", uids=UIDS) as started:
         process, _ = started
         pids = [int(lock.read_text().split()[0]) for lock in tmp_path.glob("state/*.lock")]

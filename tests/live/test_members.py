@@ -60,8 +60,8 @@ def test_from_one_to_three_to_five_and_back_under_writes(cluster: GrowingCluster
     assert cluster.master() in left
 
 
-def test_disaster_and_return(cluster: GrowingCluster) -> None:
-    """The survivor goes on only when it is told to, and servers of the old chain stay out."""
+def test_recovery_continues_from_one_survivor(cluster: GrowingCluster) -> None:
+    """It must be ordered explicitly, and servers of the old chain stay out."""
     for uid, lists in (("B", "AB"), ("C", "ABC")):
         cluster.add(uid, lists=lists)
     with connect(str(cluster.servers["A"].client), timeout_seconds=WAIT_SECONDS_MAX) as store:
@@ -104,7 +104,7 @@ def test_disaster_and_return(cluster: GrowingCluster) -> None:
         assert [member.uid for member in store.members()] == ["A", "D"]
 
 
-def test_old_configuration_files_strand_nobody(cluster: GrowingCluster) -> None:
+def test_servers_rejoin_despite_outdated_configuration_files(cluster: GrowingCluster) -> None:
     """B returns at another address; then A, whose file lists only itself, loses its disk."""
     state = cluster.directory / "state"
     cluster.add("B", lists="AB")
@@ -145,8 +145,8 @@ def refusal_to_go_on_alone(cluster: GrowingCluster, uid: str) -> str:
     return found[-1]
 
 
-def test_program_with_a_server_inside_sees_and_changes_the_members(tmp_path: Path) -> None:
-    """It has the same methods as a client, and nobody to connect to."""
+def test_an_embedded_server_lists_and_changes_the_members(tmp_path: Path) -> None:
+    """It has the same methods as a client, without a connection."""
     servers = loopback_servers("AB")
     config = Config(cluster="live", servers={"A": servers["A"]}, settings=Settings(**SETTINGS))  # type: ignore[arg-type]
     peer, client = str(servers["B"].peer), str(servers["B"].client)

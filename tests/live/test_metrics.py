@@ -84,8 +84,8 @@ def metrics(address: Address) -> dict[str, float]:
     }
 
 
-def test_a_server_counts_what_its_clients_were_told(tmp_path: Path) -> None:
-    """As many links as the numbers that a client is told say, as many answers as it was given."""
+def test_the_metrics_match_what_clients_saw(tmp_path: Path) -> None:
+    """The counts of links and answers agree with the client's."""
     with watched_cluster(tmp_path) as cluster:
         address = address_of(cluster, "A")
         first = cluster.propose("A", "first").link
@@ -132,8 +132,8 @@ def test_a_server_is_ready_as_long_as_it_hears_of_a_majority(tmp_path: Path) -> 
         assert wait_until(lambda: is_ready("B"), seconds=WAIT_SECONDS_MAX)
 
 
-def test_the_command_line_says_where_to_listen(tmp_path: Path) -> None:
-    """Over the configuration's word; and a place that is taken keeps the server from starting."""
+def test_the_metrics_option_overrides_the_configuration(tmp_path: Path) -> None:
+    """A port in use stops the server from starting."""
     cluster = LiveCluster(tmp_path, master=False)
     port, other = ports_beside(cluster, 2)
     configured = replace(cluster.config.server("A"), metrics=Address(host="127.0.0.1", port=other))
@@ -175,7 +175,7 @@ GARBAGE = {
 }
 
 
-def test_garbage_at_the_http_port_stops_nobody(tmp_path: Path) -> None:
+def test_garbage_at_the_http_port_does_not_stop_the_server(tmp_path: Path) -> None:
     """Each connection ends, and the server serves on."""
     with watched_cluster(tmp_path) as cluster:
         address = address_of(cluster, "A")

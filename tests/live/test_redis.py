@@ -174,7 +174,7 @@ def test_redis_cli_looks_for_large_keys(dictionary: LiveCluster) -> None:
 
 
 @needs_redis_tools
-def test_redis_cli_is_told_about_the_server(register: LiveCluster) -> None:
+def test_redis_cli_shows_info_and_role(register: LiveCluster) -> None:
     """INFO and ROLE name the master, as each server sees it."""
     master = register.status("A")["master"]
     follower = next(uid for uid in UIDS if uid != master)
@@ -264,7 +264,7 @@ def test_redis_py_keeps_any_bytes(register: LiveCluster) -> None:
         assert abs(other.time()[0] - time.time()) < WAIT_SECONDS_MAX
 
 
-def test_redis_py_has_other_databases_refused(dictionary: LiveCluster) -> None:
+def test_other_databases_are_refused(dictionary: LiveCluster) -> None:
     """There is one database, number 0."""
     with (
         library(dictionary, "A", db=1) as client,
@@ -327,7 +327,7 @@ def test_every_server_takes_every_command(dictionary: LiveCluster) -> None:
 # -- the password ----------------------------------------------------------------------------------
 
 
-def test_strangers_are_turned_away(protected: LiveCluster) -> None:
+def test_a_missing_or_wrong_password_is_refused(protected: LiveCluster) -> None:
     """Without the password, or with a wrong one, redis-py says so."""
     once = Retry(NoBackoff(), 0)
     for protocol in (2, 3):
@@ -342,7 +342,7 @@ def test_strangers_are_turned_away(protected: LiveCluster) -> None:
                 client.ping()
 
 
-def test_whoever_knows_the_password_is_served(protected: LiveCluster) -> None:
+def test_the_right_password_is_accepted(protected: LiveCluster) -> None:
     """In both protocols, with the name of the user or without; it is in no file of the server."""
     for protocol in (2, 3):
         for username in (None, "default"):
@@ -357,8 +357,8 @@ def test_whoever_knows_the_password_is_served(protected: LiveCluster) -> None:
     assert json.dumps(PASSWORD) not in written
 
 
-def test_the_commands_know_the_password(protected: LiveCluster) -> None:
-    """The configuration that names it is theirs, too; it is not shown."""
+def test_the_commands_use_the_configured_password(protected: LiveCluster) -> None:
+    """They never print it."""
     done = subprocess.run(
         [sys.executable, "-m", "multipaxos", "status", "--config", str(protected.config_path)],
         capture_output=True,
@@ -373,8 +373,8 @@ def test_the_commands_know_the_password(protected: LiveCluster) -> None:
 
 
 @needs_redis_tools
-def test_redis_benchmark_knows_the_password(protected: LiveCluster) -> None:
-    """It says it and pings in one packet, in two forms of the protocol."""
+def test_redis_benchmark_authenticates(protected: LiveCluster) -> None:
+    """It sends AUTH and PING in one packet, in both request formats."""
     shown = run(
         protected, "redis-benchmark", "-a", PASSWORD, "-t", "ping", "-n", "50", "-c", "2", "--csv"
     )
@@ -383,8 +383,8 @@ def test_redis_benchmark_knows_the_password(protected: LiveCluster) -> None:
     assert len(shown.splitlines()) == 3
 
 
-def test_a_stranger_must_keep_it_short(protected: LiveCluster) -> None:
-    """Whoever is not known cannot make the server keep large requests."""
+def test_a_large_request_before_authentication_is_refused(protected: LiveCluster) -> None:
+    """An unauthenticated client cannot make the server buffer much."""
     with connect(protected, "A") as connection:
         connection.sendall(b"*2\r\n$4\r\nAUTH\r\n$100000\r\n")
 
@@ -413,8 +413,8 @@ def register_connections(cluster: LiveCluster) -> int:
         return int(client.info("clients")["connected_clients"]) - 1
 
 
-def test_who_does_not_read_holds_nobody_up(dictionary: LiveCluster) -> None:
-    """Two thousand large replies that nobody reads stay outside; others are served meanwhile."""
+def test_a_client_that_does_not_read_does_not_block_others(dictionary: LiveCluster) -> None:
+    """Its two thousand large replies are not produced until it reads."""
     value = "x" * 100_000
     with library(dictionary, "A") as client, connect(dictionary, "A") as deaf:
         client.set("large", value)
@@ -445,7 +445,7 @@ def test_a_protocol_error_closes_its_connection_only(register: LiveCluster) -> N
         assert other.execute_command("GET") != "lost"
 
 
-def test_who_sends_all_and_ends_the_stream_is_answered(dictionary: LiveCluster) -> None:
+def test_a_half_closed_connection_gets_all_its_replies(dictionary: LiveCluster) -> None:
     """Like ``nc -N`` at the end of a pipe: all is done, all is answered, and then it is over."""
     with connect(dictionary, "B") as piped:
         # The last bytes and the end leave together, however slow this machine is.
@@ -455,8 +455,8 @@ def test_who_sends_all_and_ends_the_stream_is_answered(dictionary: LiveCluster) 
         assert receive_to_the_end(piped) == b"".join(b":%d\r\n" % n for n in range(1, 1001))
 
 
-def test_tries_without_a_majority_do_not_add_up(dictionary: LiveCluster) -> None:
-    """Who tries again each second is told at last that it is no use; one try at most is counted."""
+def test_retries_without_a_majority_do_not_pile_up(dictionary: LiveCluster) -> None:
+    """A client that retries every second is finally refused; at most one attempt is applied."""
     master = dictionary.status("A")["master"]
     others = [dictionary.processes[uid].pid for uid in UIDS if uid != master]
     options: dict[str, Any] = {"socket_timeout": 1.0, "retry": Retry(NoBackoff(), 0)}
@@ -486,7 +486,7 @@ def test_tries_without_a_majority_do_not_add_up(dictionary: LiveCluster) -> None
         assert int(client.get("tried") or 0) <= 1
 
 
-def test_a_web_page_cannot_speak_to_a_server(register: LiveCluster) -> None:
+def test_an_http_request_is_cut_off(register: LiveCluster) -> None:
     """What a browser posts is cut off before its body, which may hold commands."""
     page = b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET stolen\r\n"
     with connect(register, "A") as browser:
@@ -498,7 +498,7 @@ def test_a_web_page_cannot_speak_to_a_server(register: LiveCluster) -> None:
 
 
 @pytest.mark.parametrize("data", [b"*1000000000\r\n$1\r\n", b"%1000000000\r\n", b"$" * 70_000])
-def test_what_is_announced_holds_nobody_up(register: LiveCluster, data: bytes) -> None:
+def test_a_huge_announced_length_does_not_block_others(register: LiveCluster, data: bytes) -> None:
     """A huge count costs the server neither time nor memory."""
     with connect(register, "A") as attacker, library(register, "A") as client:
         attacker.sendall(data)
@@ -559,8 +559,8 @@ def test_the_lock_of_redis_py_works(dictionary: LiveCluster) -> None:
     other.release()
 
 
-def test_a_key_ends_for_everybody(dictionary: LiveCluster) -> None:
-    """Not before its time; and whoever waits for it is told."""
+def test_a_key_expires_on_all_servers(dictionary: LiveCluster) -> None:
+    """Never early, and watchers are notified."""
     began_at = time.monotonic()
     assert library(dictionary, "A").set("short", "v", px=300)
     with connect_library(dictionary) as value:

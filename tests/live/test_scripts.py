@@ -60,7 +60,7 @@ def has_ended(pid: int) -> bool:
         ("local p = ('a?'):rep(1e6) string.find(p:gsub('?', 'a'), p)", "crashed|2 seconds"),
     ],
 )
-def test_a_script_without_end_is_stopped(cluster: LiveCluster, script: str, cause: str) -> None:
+def test_an_endless_script_is_stopped(cluster: LiveCluster, script: str, cause: str) -> None:
     """Its writes are dropped. Other clients are served meanwhile, and the next script runs."""
     client, other = client_of(cluster, "A"), client_of(cluster, "A")
     other.delete("count")

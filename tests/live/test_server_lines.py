@@ -20,7 +20,7 @@ print("stops: its disk is full")
 """
 
 
-def test_the_newest_lines_of_a_server_are_kept_and_no_more() -> None:
+def test_only_the_newest_lines_of_a_server_are_kept() -> None:
     """It may print for a year: its last words are there, and they take little memory."""
     shown: list[int] = []
     process = ServerProcess(
@@ -39,13 +39,8 @@ def test_the_newest_lines_of_a_server_are_kept_and_no_more() -> None:
     assert sum(shown) == 5 + 30_000 * 50 + 3_000_000 + len(process.lines[-1])
 
 
-def test_a_server_stands_still_once_it_was_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """
-    On a busy machine it hears of it late; whoever stops it waits for that.
-
-    The kernel wakes and ends only those that stand still when their last parent ends: one that was
-    about to would outlive it for ever.
-    """
+def test_stop_waits_until_the_process_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel ends an orphan only if it is already stopped; a late one would stay for ever."""
     process = ServerProcess("A", [], listens=True, program=[sys.executable, "-c", "input()"])
     kill = os.kill
     with monkeypatch.context() as patch:

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 OWN = "tests.strategies.own:Favourite"
 
 
-def test_real_servers_follow_a_strategy_of_somebody_s_own(tmp_path: Path) -> None:
+def test_real_servers_run_a_custom_strategy(tmp_path: Path) -> None:
     """C proposes for all. When it is dead the others go on; and nothing breaks."""
     cluster = LiveCluster(tmp_path, master=False)
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
@@ -63,8 +63,8 @@ def test_real_servers_exchange_the_messages_of_a_users_strategy(tmp_path: Path) 
     assert "no strategy of this server takes a message of type pre_vote" in dropped
 
 
-def test_plain_servers_are_full_members_beside_quick_ones(tmp_path: Path) -> None:
-    """They vote, take requests, lead when the quick one is dead, and catch up after a pause."""
+def test_plain_servers_are_full_members_beside_optimized_ones(tmp_path: Path) -> None:
+    """They vote, take requests, lead when the other is dead, and catch up after a pause."""
     cluster = LiveCluster(tmp_path, master=False)
     traces = {uid: tmp_path / f"{uid}.ndjson" for uid in UIDS}
     options = {"A": ["--master"], "B": ["--plain", "--master"], "C": ["--plain"]}

@@ -62,7 +62,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
-def test_redis_library(cluster: LiveCluster, ca_file: str) -> None:
+def test_redis_py_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """Blocking, with asyncio, and through Sentinel, which is at the same port."""
     port = port_of(cluster)
     options: Any = {"ssl": True, "ssl_ca_certs": ca_file, "decode_responses": True}
@@ -80,7 +80,7 @@ def test_redis_library(cluster: LiveCluster, ca_file: str) -> None:
 
 
 @needs_redis_tools
-def test_redis_cli(cluster: LiveCluster, ca_file: str) -> None:
+def test_redis_cli_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """With TLS it is served, and without it is told what is missing."""
 
     def ask(*options: str) -> str:
@@ -92,7 +92,7 @@ def test_redis_cli(cluster: LiveCluster, ca_file: str) -> None:
     assert ask() == "ERR this server takes clients with TLS only"
 
 
-def test_our_library(cluster: LiveCluster, ca_file: str) -> None:
+def test_our_library_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """Also at the members that it only learns of; without TLS, it says what is missing."""
     first = f"rediss://127.0.0.1:{port_of(cluster)}"
 
@@ -110,7 +110,7 @@ def test_our_library(cluster: LiveCluster, ca_file: str) -> None:
         connect(cluster.addresses, password="secret", timeout_seconds=1)
 
 
-def test_commands(cluster: LiveCluster, ca_file: str, tmp_path: Path) -> None:
+def test_the_commands_work_over_tls(cluster: LiveCluster, ca_file: str, tmp_path: Path) -> None:
     """The configuration says all; without one, the address and an option do."""
     config = ["--config", str(cluster.config_path)]
     via = ["--via", f"rediss://127.0.0.1:{port_of(cluster, 'B')}"]
@@ -126,7 +126,7 @@ def test_commands(cluster: LiveCluster, ca_file: str, tmp_path: Path) -> None:
     assert missing.stderr == f"Error: Cannot read {tmp_path / 'none'}: No such file or directory\n"
 
 
-def test_a_benchmark(cluster: LiveCluster, ca_file: str) -> None:
+def test_the_benchmark_works_over_tls(cluster: LiveCluster, ca_file: str) -> None:
     """It puts load on servers that want TLS as on others; every reply is as it must be."""
     via = ["--via", f"rediss://{cluster.addresses}", "--tls-ca-file", ca_file]
     brief = ["--seconds", "0.3", "--warm-up", "0.1", "--clients", "2", "--pipeline", "4"]

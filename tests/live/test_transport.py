@@ -30,7 +30,7 @@ def test_servers_that_speak_tcp_only_serve_and_survive(tmp_path: Path, *, master
         assert {cluster.get(reader) for reader in UIDS} == {"after"}
 
 
-def test_servers_may_be_changed_over_one_by_one(tmp_path: Path) -> None:
+def test_servers_can_switch_to_tcp_one_by_one(tmp_path: Path) -> None:
     """One sends datagrams, the others do not: each takes both."""
     with running_cluster(tmp_path, master=False) as cluster:
         for uid in "AB":

@@ -199,7 +199,7 @@ def test_a_long_message_to_a_server_that_is_down_is_lost_and_a_later_one_is_not(
     assert either_pair.received["B"][0] == catch_up(MEBIBYTE)
 
 
-def test_a_peer_that_does_not_read_is_given_only_so_much(either_pair: Pair) -> None:
+def test_the_queue_for_a_peer_that_does_not_read_is_bounded(either_pair: Pair) -> None:
     """What does not leave is dropped, and the server goes on: B is a socket that is never read."""
     either_pair.servers["B"].close()
     for _ in range(3):
@@ -306,7 +306,7 @@ def test_a_peer_that_is_not_there_does_no_harm(pair: Pair) -> None:
 
 # Twisted drops the socket that it could not bind without closing it; Python does that, and warns.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_an_address_in_use_gets_a_sentence(pair: Pair) -> None:
+def test_an_address_in_use_gets_a_clear_error(pair: Pair) -> None:
     """The same server runs already."""
     second = PeerMessenger(pair.config, "A", print, print)
 
