@@ -71,9 +71,10 @@ class FakeServer:
     """
     One server of the cluster; what it should do wrong is set from outside.
 
-    State: whether it *is down*, *is hung* (takes connections, says nothing), or *is silent* (gives
-    no beat and no change); the link from which on it sees nothing (*cut_off_at*); the link below
-    which it lacks changes; what to do with the next proposals; what was asked of it.
+    State: *is_down*, true if it refuses connections; *is_hung*, true if it accepts them but never
+    replies; *is_silent*, true if it sends no heartbeat or change; *cut_off_at*, the first link that
+    it does not see; the link below which it lacks changes; what to do with the next proposals; what
+    was asked of it.
     """
 
     def __init__(self, cluster: "FakeCluster", endpoint: Endpoint) -> None:

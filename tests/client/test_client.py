@@ -1,4 +1,4 @@
-"""The one-slot client against a server that says what the test wants."""
+"""The simple client, against a server with scripted replies."""
 
 import socket
 import threading

@@ -22,7 +22,8 @@ class Network(SocketCluster):
     """
     Servers that a child cannot reach: their threads are the parent's.
 
-    State: how many connections were *opened* in this process; whether it *is there*.
+    State: *opened*, the number of connections made in this process; and *is_there*, false to refuse
+    new ones.
     """
 
     opened = 0
@@ -61,7 +62,7 @@ def asks_nobody(servers: Network, ask: Callable[[], object]) -> Callable[[], Non
 
 
 def names_of(pool: Pool[Any]) -> set[str]:
-    """Return the names under which *pool* ask, one request at a time."""
+    """Return the client ids that *pool* uses for sequential requests."""
     slot = pool.take()
     pool.put_back(slot)
     return {slot.session.name}

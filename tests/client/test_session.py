@@ -34,7 +34,7 @@ TIMEOUT_SECONDS = 6.0
 
 
 class Scene:
-    """A cluster, a clock, and one slot that sessions."""
+    """A cluster, a clock, and one client session."""
 
     def __init__(self, *endpoints: Endpoint, password: str | None = None) -> None:
         self.cluster = FakeCluster(*endpoints)
@@ -54,7 +54,7 @@ class Scene:
 
 @pytest.fixture
 def scene() -> Scene:
-    """Return a cluster of three servers, and a slot."""
+    """Return a cluster of three servers, and a client session."""
     return Scene()
 
 

@@ -43,7 +43,7 @@ class Scripted(SpeedHooks):
     """
     A protocol object that does what a test tells it: *script* runs at the next event.
 
-    State: the events that it saw, by *seen*; whether what it says *may be early*.
+    State: *seen*, the events so far; and *may_be_early*, true if its effects may precede the save.
     """
 
     seen: list[str]

@@ -1,4 +1,4 @@
-"""How the tasks of one event loop share requests; see :mod:`multipaxos.client.coalescing`."""
+"""Coalesces the calls of asyncio tasks; see :mod:`multipaxos.client.coalescing`."""
 
 import asyncio
 from collections.abc import Callable, Sequence

@@ -51,7 +51,7 @@ Answer: TypeAlias = Outcome | ClientError | None
 
 
 class Caller(ABC):
-    """A caller that awaits the outcome of a *command* until a *deadline*, or *has left*."""
+    """Awaits the outcome of *command* until *deadline*. *has_left* is true once it gives up."""
 
     __slots__ = ("command", "deadline", "has_left")
 
@@ -74,8 +74,8 @@ class Group(Generic[C]):
     """
     The callers of one command with the same timeout.
 
-    State: how many requests are *under way*; whether a new one *is gathering* because some were
-    just answered; and the *waiting* callers, oldest first.
+    State: *under_way*, the number of requests in flight; *is_gathering*, true while callers collect
+    for a new one because some were just answered; and *waiting*, the callers, oldest first.
     """
 
     timeout_seconds: float

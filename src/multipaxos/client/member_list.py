@@ -17,10 +17,9 @@ NO_MEMBERS = "this chain does not know its members yet: start all servers with t
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
     """
-    A server of the cluster.
+    A member of the cluster, or a server that is expected to become one.
 
-    One that does not *vote* yet is expected, and may *replace* another.
-
+    *votes* is false while it is only expected; *replaces* names the member whose vote it will take.
     *peer* and *client* are its addresses, as ``host:port``. *link* is the link in progress there,
     and *silent_seconds* the time since it was last heard from; None if the reporting server does
     not know.
@@ -40,8 +39,9 @@ class MemberList:
     """
     What server *uid* of *cluster* knows about the members and rules, last changed by link *since*.
 
-    The *chain* may *succeed* one that lost its majority for good. *link* is the newest link that
-    the server knows. Members and rules are None in a chain of an older version.
+    *chain* is the chain's name; *succeeds* names its predecessor, if one lost its majority for
+    good. *link* is the newest link that the server knows. Members and rules are None in a chain of
+    an older version.
     """
 
     uid: str

@@ -61,7 +61,7 @@ class Pool(Generic[S]):
         """
         Replace the lock, which another thread of the parent may hold.
 
-        Lanes handle forks themselves.
+        Each slot's session and shell handle forks themselves.
         """
         self.lock = threading.Lock()
 

@@ -66,7 +66,7 @@ class Reconfiguration:
     """
     A change of the members or rules: the *words* of its command, without the link it is based on.
 
-    If it *brings a server*, the command includes the addresses of the known members: until then,
+    If *brings_server* is true, the command includes the addresses of the known members: until then,
     the founders' addresses are only in the configuration.
     """
 

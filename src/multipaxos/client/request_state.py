@@ -24,10 +24,10 @@ class RequestState:
     """
     What is known about one request.
 
-    State: whether it *may be taken*, because an attempt was sent and neither answered nor refused;
-    whether the last server *is busy*, or *sent it away* to the chain's members; the newest refusal;
-    each server's newest reason for having no outcome; the *strangers*: endpoints where another
-    server than the expected one answered.
+    State: *may_be_taken*, true if an attempt was sent and neither answered nor refused; *is_busy*,
+    true if the last server was overloaded; *was_sent_away*, true if it redirected the client to the
+    chain's members; the newest refusal; each server's newest reason for having no outcome; the
+    *strangers*: endpoints where another server than the expected one answered.
     """
 
     def __init__(self) -> None:

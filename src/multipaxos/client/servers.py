@@ -138,8 +138,8 @@ class Attempts:
     """
     The attempts at one request, in rounds through *servers*, until *deadline*.
 
-    State: the servers *tried* in this round; the *patience* with each, in seconds; the number of
-    *rests*; whether it *gave up*.
+    State: *tried*, the servers of this round; *patience*, the seconds to wait for each; *rests*,
+    the number of pauses so far; and *gave_up*, true if no further attempt will be made.
     """
 
     servers: Servers

@@ -1,4 +1,4 @@
-"""How threads share requests; see :mod:`multipaxos.client.coalescing`."""
+"""Coalesces the calls of threads; see :mod:`multipaxos.client.coalescing`."""
 
 import threading
 from collections.abc import Callable, Sequence
@@ -35,8 +35,8 @@ class ThreadCaller(Caller):
     """
     A thread that waits for its answer, or for its turn to send a shared request.
 
-    State: the *answer*, once it *is told*; the *companions* whose request it must send, itself
-    included; and a lock that is released when there is news.
+    State: *answer*, which is valid once *is_told* is true; *companions*, the callers whose request
+    it must send, itself included; and a lock that is released when there is news.
     """
 
     __slots__ = ("_news", "answer", "companions", "is_told")

@@ -170,9 +170,9 @@ class Value(BlockingMethods):
         """
         Return an iterator over all changes from now on: of *key*, or of everything.
 
-        With a *prefix*, over those of all keys that begin with it. With *from_link*, it
-        begins with the changes of that link instead; if no server has them any more, the first
-        change says that some were *missed*.
+        With a *prefix*, over those of all keys that begin with it. With *from_link*, it begins with
+        the changes of that link instead; if no server has them any more, the first change has
+        *missed* set.
 
         It never ends by itself: if a server fails, it continues at another one, and waits if there
         is none. To end the loop, close it from any thread.

@@ -48,8 +48,8 @@ class Change:
 
     *link* and *index* are its position in the chain, and only grow. *key* is None for a value
     without a key, and for your own state machine, whose *value* is its whole state in JSON's types.
-    If changes were *missed*, because no server has them all any more, *value* is the current one;
-    it is None if all keys are watched.
+    *missed* is true if changes were skipped, because no server has them all any more. Then *value*
+    is the current one, or None if all keys are watched.
     """
 
     link: int

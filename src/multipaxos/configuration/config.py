@@ -19,7 +19,7 @@ A cluster's servers, addresses and settings: built in, or read from a TOML file.
     [limits]                    # optional
     value_bytes_max = 2097152
 
-    [tls]                       # optional: TLS for clients; see runtime.tls.files
+    [tls]                       # optional: TLS for clients; see configuration.tls_files
     certificate_file = "server.crt"
     key_file = "server.key"
     ca_file = "ca.crt"

@@ -294,7 +294,7 @@ class ReplicatedValue(AsyncMethods):
         With *prefix*, watch all keys that start with it. With *from_link*, begin with the changes
         of that link.
 
-        If this server skips links in a catch-up, one Change reports that some were *missed*.
+        If this server skips links in a catch-up, it yields one Change with *missed* set.
         """
         server, event_loop = self._running()
         return LocalWatch(server, event_loop, key, prefix, from_link)

@@ -77,11 +77,11 @@ class Driver:
     """
     Runs one server's protocol object on its ports.
 
-    State: the running timers and their deadlines; whether it *is saving*, which includes performing
-    the early effects; and whether it has *halted*, after which it neither handles nor causes
-    events. It has *halted for good* if the protocol asked for the halt: a restart would not help.
-    Invariant (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the
-    protocol marks as early.
+    State: the running timers and their deadlines; *is_saving*, true during a save and its early
+    effects; *halted*, true once it neither handles nor causes events; and *halted_for_good*, true
+    if the protocol asked for the halt, so that a restart would not help. Invariant
+    (SavedBeforeSent): nothing leaves an outbox before its save returns, except what the protocol
+    marks as early.
 
     While the disk is slow, a *worker* saves in the background. The protocol still sees one event
     after the other, each with all its effects, because new events wait in a backlog. Only the rest

@@ -32,8 +32,9 @@ class ServerOptions:
     *ends_with_input*, the server exits when standard input closes. *is_managed* means that a
     service manager expects to be notified of readiness.
 
-    One that *owns its process* is not embedded; it may save in a thread, and start *io_workers* to
-    serve its clients. What it prints or traces has no effect on how it works.
+    *owns_process* is false for an embedded server. If it is true, the server may save in a thread,
+    and start *io_workers* to serve its clients. What it prints or traces has no effect on how it
+    works.
     """
 
     config: Config

@@ -134,7 +134,7 @@ class Server(Node):
         return self._listen_tcp(address, port)
 
     def _encrypted(self, port: Any, to_others: bytes, *, is_for_anybody: bool = False) -> Any:
-        """Wrap *port* in TLS; a client that connects without TLS is sent *to_others*."""
+        """Wrap *port* in TLS; *to_others* is the reply to a client without TLS."""
         from multipaxos.runtime.tls.connections import TlsConnections  # noqa: PLC0415 - slow import
 
         assert self.certificate is not None, "encryption needs a certificate"

@@ -25,7 +25,7 @@ class Slices:
     """
     Runs jobs in turns, each for a few milliseconds per reactor iteration.
 
-    State: the jobs *in hand* and those *waiting*; whether the next turn is scheduled.
+    State: the running jobs, the waiting ones, and whether the next turn is scheduled.
     """
 
     def __init__(self, clock: Scheduler) -> None:

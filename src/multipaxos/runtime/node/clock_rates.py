@@ -39,7 +39,7 @@ class ClockRates:
     negligible. If the offset has grown by a second in five minutes, the peer's clock is 0.3 %
     slower than ours.
 
-    State: when the peers were last *asked*; for each, the marks of the recent windows and its last
+    State: when the peers were last asked; for each, the marks of the recent windows and its last
     clock reading.
     """
 

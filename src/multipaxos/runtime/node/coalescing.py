@@ -23,16 +23,16 @@ READS_MAX = 16
 
 class Coalescer(Generic[K]):
     """
-    Joins commands, each of which has a key that says who asked.
+    Coalesces commands. Each has a key that identifies its caller.
 
-    State: the commands that *wait*; the coalesced requests *under way*, each with its commands and
-    the keys of those who gave up; and the ids that are free for the next ones.
+    State: *waits*, the commands not yet submitted; the coalesced requests in flight, each with its
+    commands and the keys of those who gave up; and the ids that are free for the next ones.
     """
 
     def __init__(
         self, machine: StateMachine, tell: Callable[[dict[K, Command], Outcome], None]
     ) -> None:
-        """Join commands of *machine*; *tell* gets those of a coalesced request with its outcome."""
+        """Coalesce commands of *machine*; *tell* gets each request's commands and outcome."""
         self.waits: dict[K, Command] = {}
         self._machine = machine
         self._tell = tell

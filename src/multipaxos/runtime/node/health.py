@@ -88,7 +88,7 @@ class Lately(Generic[T]):
 
 
 class Health:
-    """One server's health: its *lag*, the rate of its *clock*, and recent events."""
+    """One server's health: its *lag*, the rates of the *clocks*, and recent events."""
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class Health:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Room:
-    """The *size* of the state's disk, its *free* space, and the size of the state."""
+    """The size of the state's disk, its free space, and the size of the state, in bytes."""
 
     free_bytes: int
     size_bytes: int

@@ -51,7 +51,7 @@ class LongReads:
     Ongaro, Consensus, 2014, 6.4: a follower asks for the read index). States are immutable, so the
     read holds its state while further links are applied.
 
-    State: the function that *ends* each pending read; and the *order* of the keys during a scan.
+    State: the function that cancels each pending read; and the order of the keys during a scan.
     """
 
     def __init__(

@@ -60,8 +60,8 @@ class Node:
     """
     Wires the protocol to its disk, clock and peers, and answers questions about them.
 
-    State: when each peer was *last heard*, and where it was when it was *first heard*. A server
-    that was stopped cannot be started again.
+    State: *last_heard*, the time of each peer's last message; and *first_heard_at*, each peer's
+    position at its first one. A server that was stopped cannot be started again.
     """
 
     def __init__(  # noqa: PLR0913 - its parts and callbacks

@@ -44,9 +44,9 @@ class Requests:
     """
     Hands what arrives in one turn of the reactor to the protocol, as one event.
 
-    State: who is *waiting* for the outcome of which request; the requests *gathered* for the next
-    event, and those *held* back; the *sources* of coalesced requests; whether a hand-over *is
-    planned*; and the *traced* requests that have not returned.
+    State: the callbacks that wait for each request; the requests gathered for the next event, and
+    those held back; the sources of coalesced requests; whether :meth:`hand_over` is scheduled; and
+    the traced requests that have not returned.
     """
 
     driver: Driver
@@ -67,8 +67,8 @@ class Requests:
         """
         Serve *replica*.
 
-        A server that *is plain* proposes each request by itself. The *trace* gets requests as
-        the protocol does, so a coalesced request is one call.
+        If *is_plain* is true, requests are never coalesced. The *trace* gets requests as the
+        protocol does, so a coalesced request is one call.
         """
         self.headroom = Headroom(memory_bytes())
         self._replica = replica
@@ -103,8 +103,9 @@ class Requests:
         """
         Have *command* done, and call *on_outcome* with its outcome.
 
-        A request that *may join* others shares an id with them, so it cannot be retried. If the
-        protocol's queue is full, such a request waits, and others are refused.
+        If *may_join* is true, the request may be coalesced and share an id with others, so it
+        cannot be retried. If the protocol's queue is full, such a request waits, and others are
+        refused.
         """
         self._waiting.setdefault(request_id, []).append(on_outcome)
         if command[0] in MAY_WALK and self.long_reads.takes(command):

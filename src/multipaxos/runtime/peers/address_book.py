@@ -24,8 +24,8 @@ class AddressBook:
     with one at the chain's address.
 
     Both sources can be out of date, since the members change while a server is down or loses its
-    disk. So a *stranger*, whom neither knows at its address, is heard if it may know better: see
-    :meth:`meets_stranger`. *position* returns this server's own.
+    disk. So a stranger, a sender that neither knows at its address, is heard if it may know better:
+    see :meth:`meets_stranger`. *position* returns this server's own.
 
     State: the addresses from both sources; the *expected* members; the source by which each peer
     was last *heard*, and the peers that were ever *confirmed* at the chain's address; and the

@@ -54,7 +54,7 @@ class PeerMessenger:
     datagrams but still accepts them, so servers need not agree on this setting.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
-    and come in its sender's own name, from an address that the *address book* accepts; *position*
+    and come in its sender's own name, from an address that *address_book* accepts; *position*
     returns this server's chain and link for that, and *ask* has it ask a stranger where it is. This
     keeps out stray messages. With a cluster key, the *seals* also keep out attackers: a message
     without a valid seal is not even parsed.
@@ -168,7 +168,7 @@ class PeerMessenger:
         """
         Deliver or refuse the messages that *arrived*, each with its source address.
 
-        A message that came *by stream* may be longer than a datagram, and from any port.
+        If *by_stream* is true, they may be longer than a datagram, and come from any port.
         """
         opened = []
         for message, source in arrived:

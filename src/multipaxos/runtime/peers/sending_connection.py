@@ -43,9 +43,9 @@ class SendingConnection(Protocol):
     """
     A send-only connection.
 
-    State: the messages *under way*, and the unsent part of the last one. This is a Twisted pull
-    producer: the transport asks for a chunk when its buffer is empty. So it never holds more than
-    two chunks, and a message is under way until the operating system has all of it.
+    State: *under_way*, the messages being sent; and the unsent part of the last one. This is a
+    Twisted pull producer: the transport asks for a chunk when its buffer is empty. So it never
+    holds more than two chunks, and a message is under way until the operating system has all of it.
     """
 
     def __init__(self, source: Source) -> None:

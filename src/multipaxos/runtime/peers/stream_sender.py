@@ -46,7 +46,7 @@ two attempts per second.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Message:
-    """Bytes to send. A message that *supersedes* replaces queued messages with the same flag."""
+    """Bytes to send. If *supersedes* is true, it replaces queued messages with that flag."""
 
     text: bytes
     supersedes: bool
@@ -139,7 +139,7 @@ class Line(ClientFactory):
 
     State: the queued messages, oldest first, and their size; the open connection and when it
     opened, or the attempt to connect. One of the two exists whenever messages are queued. After a
-    failure neither does, *until* the *backoff* has passed.
+    failure neither does, until the backoff has passed.
     """
 
     noisy = False

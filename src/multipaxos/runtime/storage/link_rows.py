@@ -58,7 +58,7 @@ class Checkpoint:
     Tracks the checkpoint on disk, which holds the state after the links before *instance*.
 
     State: its snapshot's size; the *links* since then, for a keyed state; their total bytes and
-    words; and whether it *is outdated* because a setting or rule has changed.
+    words; and *is_outdated*, true if a setting or rule has changed.
     """
 
     def __init__(self, *, uid: str, is_keyed: bool) -> None:

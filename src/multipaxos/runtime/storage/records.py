@@ -52,7 +52,7 @@ class RecordWriter:
         self._reserved = 0
 
     def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
-        """Write a record, which is not durable yet. If it *reserves*, zeros may follow it."""
+        """Write a record, which is not durable yet. With *reserves*, zeros may follow it."""
         self._checksum = crc32(text, crc32(kind, self._checksum))
         parts = [b"\x1e%08x %08x %-8b " % (self._checksum, len(text), kind), text, b"\n"]
         offset = self.size

@@ -1,6 +1,7 @@
 """
 TLS for the client port and the metrics port.
 
-Read it in this order: files holds the configured paths, pem reads them, certificate reloads them
-when they change, and connections wraps a port. The last three are imported only if TLS is used.
+``certificate`` reloads the configured files when they change, and ``connections`` wraps a port.
+Both are imported only if TLS is used. ``configuration.tls_files`` holds the paths, and
+``configuration.pem`` reads them.
 """

@@ -39,8 +39,9 @@ class ServerCertificate:
     """
     The certificate that new connections get.
 
-    State: the connection factory for the newest usable certificate, and when that *ends*; the stamp
-    of the files at the last read, and any error in them; the days left at the last expiry warning.
+    State: the connection factory for the newest usable certificate, and *ends*, its expiry time;
+    the stamp of the files at the last read, and any error in them; the days left at the last expiry
+    warning.
     """
 
     def __init__(

@@ -21,9 +21,9 @@ class TlsConnections(TLSMemoryBIOFactory):
     """
     Wraps each connection of *port* in TLS.
 
-    A client without TLS is sent *to_others*, in the port's own protocol. If the port *is for
-    anybody*, no client certificate is requested. This class depends on the port alone, so the two
-    can run in any process.
+    *to_others* is the reply to a client without TLS, in the port's own protocol. If
+    *is_for_anybody* is true, no client certificate is requested. This class depends on the port
+    alone, so the two can run in any process.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class _Connection(BufferingTLSTransport):
     """
     A connection that explains the error to clients without TLS, and limits the handshake's time.
 
-    State: whether the client *speaks TLS*, None before its first byte.
+    State: whether the client uses TLS; None before its first byte.
     """
 
     _speaks_tls: bool | None = None

@@ -1,4 +1,4 @@
-"""A client's session, and the actions that a connection can perform."""
+"""A connection's state, and the actions that a connection can perform."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -24,11 +24,11 @@ class ConnectionState:
     The per-connection state that commands can read or change.
 
     *number* counts connections from 1 since the server started; *peer* and *own* are the remote and
-    local addresses. A client *is trusted* once it has authenticated, or if there is no password.
-    Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets *is_spoilt*.
-    *watched* maps keys to the conditions that they are unchanged, and is None once one has changed.
-    *transaction_bytes* is the size of the conditions and the queue. The client is subscribed to
-    *channels*, and to those that match *patterns*.
+    local addresses. *is_trusted* is true once the client has authenticated, or if there is no
+    password. Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
+    *is_spoilt*. *watched* maps keys to the conditions that they are unchanged, and is None once one
+    has changed. *transaction_bytes* is the size of the conditions and the queue. The client is
+    subscribed to *channels*, and to those that match *patterns*.
     """
 
     number: int = 0

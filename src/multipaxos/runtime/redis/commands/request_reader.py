@@ -2,7 +2,7 @@
 Parses a connection's bytes into requests: arrays of bulk strings, and inline commands.
 
 hiredis parses the arrays. But it was written for clients, which trust their server: it allocates
-memory for an array's announced length up worker (17 bytes can stall it for seconds), accepts types
+memory for an array's announced length up front (17 bytes can stall it for seconds), accepts types
 that no request contains, and does not support inline commands. Therefore:
 
 - it never sees a large count unchecked: where one might occur, we walk the request's headers first,
@@ -93,9 +93,9 @@ class RequestReader:
     """
     Splits a byte stream into requests.
 
-    State: the *stream*, and the offset at which the next request *begins*; the parsed requests that
-    are *ready*, with their lengths; the parser, and how far it was *fed*; and the progress through
-    the next request's *headers*.
+    State: *stream*, the bytes received; *begin*, the offset of the next request; *ready*, the
+    parsed requests with their lengths; the parser, and *fed*, the offset up to which it has the
+    bytes; and *headers*, the progress through the next request's headers.
 
     Invariant: the parser has read exactly the requests before *begin* and those that are ready, and
     holds what follows them up to *fed*.

@@ -1,4 +1,4 @@
-"""EVAL, EVALSHA and SCRIPT: their syntax. :mod:`evaluation` has the scripts run."""
+"""The syntax of EVAL, EVALSHA and SCRIPT. ``port.evaluation`` submits the scripts."""
 
 from functools import partial
 

@@ -62,7 +62,7 @@ class IoWorkerProcess(IoWorker):
                     return
 
     def receive_socket(self, number: int) -> None:
-        """Borrow the socket that was sent ahead; give it back if the system has no room for it."""
+        """Adopt the socket that was sent ahead; give it back if the system has no room for it."""
         _, descriptors, _, _ = socket.recv_fds(self._sockets, 1, 1)
         for descriptor in descriptors:
             connection = socket.socket(fileno=descriptor)

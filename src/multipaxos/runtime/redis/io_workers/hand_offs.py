@@ -1,4 +1,4 @@
-"""The server's side of its workers: which connections they serve, and what becomes of commands."""
+"""The server's side of its I/O workers: hands off connections, and submits their commands."""
 
 import select
 from collections.abc import Callable, Collection, Sequence
@@ -19,7 +19,7 @@ from multipaxos.runtime.redis.port.replies import not_done
 
 
 def why_no_io_workers(options: ServerOptions) -> str | None:
-    """Return what keeps a server with these *options* from having workers; None if nothing does."""
+    """Return why a server with these *options* cannot have I/O workers; None if it can."""
     if not hasattr(select, "epoll"):
         return "needs Linux"
     if options.config.tls is not None:
@@ -60,8 +60,8 @@ class HandOffs:
     """
     Hands connections to workers, and takes their commands to the protocol.
 
-    State: the *remote* workers that were started, and the local one, which serves while none of
-    them does; the hand-offs by connection number; and since when each client has been *waiting*.
+    State: the workers in other processes, and the local one, which serves while none of them does;
+    the hand-offs by connection number; and *waiting*, the time at which each client began to wait.
     """
 
     def __init__(

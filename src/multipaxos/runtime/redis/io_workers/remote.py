@@ -41,10 +41,10 @@ def calls_in(reader: FrameReader, received: bytes) -> Iterator[tuple[Any, ...]]:
 
 class RemoteIoWorker(Protocol):
     """
-    Starts the process, and offers the methods of a :class:`IoWorker`.
+    Starts the process, and offers the methods of an :class:`IoWorker`.
 
-    State: whether the process *is ready*, or was closed; and the *adopted* connections, each with
-    the long reply that is held until it comes back.
+    State: whether the process is ready, or was closed; and the adopted connections, each with the
+    long reply that is held until it comes back.
     """
 
     def __init__(

@@ -23,7 +23,7 @@ class Owner(Protocol):
     """The server, as an I/O worker sees it. Connections go by their numbers."""
 
     def ask(self, commands: dict[int, Command], /) -> None:
-        """Take one command of each connection; each gets a reply through :meth:`Front.reply`."""
+        """Take one command per connection, and reply through :meth:`IoWorker.reply`."""
 
     def hung_up(self, number: int, /) -> None:
         """Note that a client ended its stream while it was waiting for a reply."""
@@ -34,7 +34,7 @@ class Owner(Protocol):
 
 @dataclass(slots=True)
 class _Client:
-    """An adopted connection. One that *is leaving* is not read, and goes back with its reply."""
+    """An adopted connection. With *is_leaving*, it is not read, and goes back with its reply."""
 
     number: int
     socket: socket.socket

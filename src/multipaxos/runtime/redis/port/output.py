@@ -12,12 +12,12 @@ class Output:
     """
     The way from a connection to its client.
 
-    State: whether the transport's buffer *is full*; the *rest* of a reply that comes in pieces, and
-    the function that cancels the work on it; and the size of the last write.
+    State: *is_full*, true while the transport's buffer is full; the rest of a reply that comes in
+    pieces, and the function that cancels the work on it; and the size of the last write.
     """
 
     def __init__(self, tcp: TcpTransport, slices: Slices, on_end: Callable[[], None]) -> None:
-        """Write to *tcp*; *on_end* is called when a reply that took several *slices* is out."""
+        """Write to *tcp*; *on_end* is called when a reply that took several *slices* ends."""
         self.is_full = False
         self._tcp = tcp
         self._slices = slices

@@ -62,7 +62,8 @@ class Job:
 
     *on_outcome* is None once nobody waits. If the outcome is Chosen, *replies* has a reply to each
     step, or is None if a watched key has changed; its result is None, or a Failure in their place.
-    A job that *is current* may read this server's state without asking whether it is stale.
+    If *is_current* is true, the job may read this server's state without asking whether it is
+    stale.
     """
 
     task: Task
@@ -106,8 +107,8 @@ class Attempt:
     """
     *jobs* that run together, on the *entries* that the server had before link *instance*.
 
-    It *lacks sources* if a digest is unknown. Once it *has run*, *touched* has the keys that it
-    used, or is None if it looked at all keys.
+    *lacks_sources* is true if a digest is unknown. Once *has_run* is true, *touched* has the keys
+    that it used, or is None if it looked at all keys.
     """
 
     jobs: list[Job]

@@ -63,8 +63,8 @@ class Turns:
     """
     One server's view of the line, and its place in it.
 
-    State: the *line* of tickets by their owners, oldest first; whether this server's own note *is
-    under way*; the writes that it has *held* back, with their keys, and those just *released*.
+    State: the *line* of tickets by their owners, oldest first; whether this server's own note is in
+    flight; the writes that it has held back, with their keys, and those just released.
     """
 
     def __init__(self, server: Node, *, exempt: str, on_change: Callable[[], None]) -> None:

@@ -42,7 +42,7 @@ class Worker:
     Serves the batches of one *server*.
 
     State: the *sandbox*; the *workspace* of the current batch; and for the current script, whether
-    it *is read-only* and when it *began*.
+    it is read-only and when it began.
     """
 
     def __init__(self, server: Server, value_bytes_max: int) -> None:

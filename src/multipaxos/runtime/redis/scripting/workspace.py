@@ -56,10 +56,10 @@ class Workspace:
     """
     Applies commands to the entries that they touch, which it fetches when they are first needed.
 
-    State: the entries *found* in the server's state, and the *entries* as they are now; the keys
-    *changed* by the current task; those whose expiry was set (*retimed*) or read (*timed*); the
-    keys *listed* by the server, and the *patterns* that they were searched for; whether all keys
-    were deleted; and how many *bytes* count towards the limit.
+    State: the entries as they were found in the server's state, and as they are now; the keys
+    changed by the current task; those whose expiry was set (*retimed*) or read (*timed*); the keys
+    listed by the server, and the patterns that they were searched for; whether all keys were
+    deleted; and how many bytes count towards the limit.
     """
 
     def __init__(self, batch: Batch, server: Server) -> None:
