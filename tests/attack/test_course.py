@@ -4,6 +4,7 @@ import csv
 import io
 import json
 import re
+import shutil
 import sys
 import zipfile
 from collections.abc import Mapping
@@ -59,6 +60,31 @@ def test_the_starter_runs_solves_nothing_and_overwrites_nothing() -> None:
 
     assert (first.exit_code, second.exit_code) == (0, 2)
     assert "it has reported no decision" in str(attacked((*PYTHON, "server.py"), 1).last.violation)
+
+
+def test_a_server_without_plumbing_gets_it_and_stays_as_it_is() -> None:
+    """A teacher needs this to run a hand-in that consists of one file."""
+    Path("server.py").write_bytes(RIGHT)
+
+    result = course("start python")
+
+    assert "Kept your server.py" in result.output
+    assert Path("server.py").read_bytes() == RIGHT
+    assert Path("node.py").exists()
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="needs: apt-get install nodejs")
+@pytest.mark.parametrize("call", ["decided(1, body.typo)", 'save("key", body.typo)'])
+def test_an_undefined_value_is_traced_to_the_students_line(call: str) -> None:
+    """JSON would drop the field without a word."""
+    course("start javascript")
+    server = Path("server.js")
+    server.write_text(server.read_text().replace("body) {}", f"body) {{ this.{call}; }}"))
+
+    violation = attacked(("node", "server.js"), 1).last.violation
+
+    assert violation is not None
+    assert re.search(r"Error: You \w+ undefined.*server\.js:\d+", " ".join(violation.log))
 
 
 def test_the_first_page_shows_what_its_server_gets(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -151,6 +177,21 @@ def test_every_student_gets_a_row_and_a_result() -> None:
         ("zoë", "2.5", ""),
     ]
     assert len([*Path("results").glob("*/results.json")]) == len(rows)
+
+
+def test_the_topmost_server_is_graded() -> None:
+    """A backup in a subfolder costs no points, but two servers side by side are unclear."""
+    files = {
+        "al/hw/server.py": RIGHT,
+        "al/hw/old/server.py": b"",
+        "bo/a/server.py": RIGHT,
+        "bo/b/server.py": RIGHT,
+    }
+
+    result = course(f"grade {export(files)} --points 1=1,2=1 --runs 1 --timeout 100")
+
+    assert "al: 2 of 2 points" in result.output
+    assert "Milestones 1, 2: Not run: it is not clear" in result.output
 
 
 def test_an_autograder_gets_one_result() -> None:

@@ -113,16 +113,20 @@ def _start(name: str) -> None:
     from multipaxos.instruments.course.starter import LANGUAGES
 
     language = LANGUAGES[name]
-    for file in language.files:
-        if os.path.lexists(file.name):
-            raise BadInputError(f"{file.name} exists, so nothing was written. Use an empty folder.")
+    server, plumbing = language.server, language.plumbing
+    if os.path.lexists(plumbing):
+        raise BadInputError(f"{plumbing} exists, so nothing was written. Use an empty folder.")
+    has_server = os.path.lexists(server)
     try:
-        for file in language.files:
+        for file in language.files[1:] if has_server else language.files:
             shutil.copyfile(file, file.name)
     except OSError as error:
         raise FailedError(f"{error.filename} cannot be written: {error.strerror}.") from error
-    click.echo(f"Wrote {language.server}, which is yours, and {language.plumbing}, the plumbing.")
-    click.echo(f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {language.server}")
+    first = (
+        f"Kept your {server}, and wrote" if has_server else f"Wrote {server}, which is yours, and"
+    )
+    click.echo(f"{first} {plumbing}, the plumbing.")
+    click.echo(f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {server}")
 
 
 def _grade(export: Path, options: dict[str, Any]) -> None:

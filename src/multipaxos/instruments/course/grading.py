@@ -75,7 +75,11 @@ class Grade:
                 numbers.setdefault(mark.failure.split("\n")[0], []).append(
                     str(mark.milestone.number)
                 )
-        return [*self.remarks, *(f"Milestone {', '.join(n)}: {why}" for why, n in numbers.items())]
+        failures = (
+            f"{'Milestones' if len(failed) > 1 else 'Milestone'} {', '.join(failed)}: {why}"
+            for why, failed in numbers.items()
+        )
+        return [*self.remarks, *failures]
 
 
 def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
@@ -125,7 +129,7 @@ def _program_in(folder: Path, command: Sequence[str]) -> tuple[Path, Sequence[st
 
 
 def _server_among(paths: Sequence[Path]) -> Path:
-    """Return the file named like a starter's server, or else the only source file."""
+    """Return the topmost file named like a starter's server, or else the only source file."""
     servers = [language.server for language in LANGUAGES.values()]
     plumbing = [language.plumbing for language in LANGUAGES.values()]
     sources = [
@@ -135,7 +139,9 @@ def _server_among(paths: Sequence[Path]) -> Path:
         and path.name not in plumbing
         and "node_modules" not in path.parts
     ]
-    candidates = [path for path in sources if path.name.lower() in servers] or sources
+    named = [path for path in sources if path.name.lower() in servers]
+    depth = min((len(path.parts) for path in named), default=0)
+    candidates = [path for path in named if len(path.parts) == depth] or sources
     if len(candidates) == 1:
         return candidates[0]
     listed = ", ".join(path.as_posix() for path in (candidates or paths)[:10])

@@ -36,6 +36,7 @@ class Node {
 
   /** Report that `slot` holds `value`. Slots count from 1. */
   decided(slot, value) {
+    if (value === undefined) throw new Error(`You decided undefined in slot ${slot}.`);
     this.send("attack", { type: "decided", slot, value });
   }
 
@@ -51,6 +52,7 @@ class Node {
 
   /** Write `value` to the disk as JSON, under `key`. It is there before the next line runs. */
   save(key, value) {
+    if (value === undefined) throw new Error(`You saved undefined as ${key}. Use null for "none".`);
     this.send("attack", { type: "save", key, value });
   }
 
