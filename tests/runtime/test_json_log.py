@@ -11,7 +11,7 @@ import pytest
 
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.runtime.operations.json_log import JsonConsole, JsonLines, line_of_json, speak_json
-from multipaxos.runtime.operations.log_output import Outlet
+from multipaxos.runtime.operations.log_output import LogOutput
 from multipaxos.trace import KINDS, ConsoleSink, TraceEvent
 
 HOSTILE = 'quote " backslash \\ newline \n escape \x1b[31m null \0 and é \ud800'
@@ -94,20 +94,20 @@ def test_printed_output_becomes_json_too(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_the_note_about_dropped_lines_is_json() -> None:
     """With a slow reader, the newest lines stay whole and the others are counted."""
     reader, writer = os.pipe()
-    outlet = Outlet(
+    output = LogOutput(
         writer,
         waiting_bytes_max=4096,
         line_of=lambda words: line_of_json("A", "warning", "message", words, {}),
     )
     for number in range(3000):
-        outlet.write(line_of_json("A", "info", "message", f"{number}", {}).encode())
+        output.write(line_of_json("A", "info", "message", f"{number}", {}).encode())
 
     with open(reader, encoding="utf-8", closefd=False) as lines:
         found = [json.loads(lines.readline())]
         while found[-1]["text"] != "2999":
             found.append(json.loads(lines.readline()))
 
-    assert outlet.finish(60.0)
+    assert output.finish(60.0)
     os.close(writer)
     os.close(reader)
     assert any("missing here: nobody read them in time" in each["text"] for each in found)

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from multipaxos.runtime.operations.log_output import Outlet
+from multipaxos.runtime.operations.log_output import LogOutput
 
 LINES = 40_000
-"""More than a pipe and the outlet take together."""
+"""More than a pipe and the output take together."""
 
 
 @pytest.fixture
@@ -25,16 +25,16 @@ def test_the_oldest_lines_are_dropped_and_counted_while_nobody_reads(
 ) -> None:
     """A reader that returns gets the newest lines, and a note about those dropped."""
     reader, writer = pipe
-    outlet = Outlet(writer, waiting_bytes_max=4096)
+    output = LogOutput(writer, waiting_bytes_max=4096)
     for number in range(LINES):
-        outlet.write(b"line %d\n" % number)
+        output.write(b"line %d\n" % number)
 
     with open(reader, encoding="utf-8", closefd=False) as lines:
         found = [lines.readline()]
         while found[-1] != f"line {LINES - 1}\n":
             found.append(lines.readline())
 
-    assert outlet.finish(60.0)
+    assert output.finish(60.0)
     os.close(writer)
     notes = [(at, line) for at, line in enumerate(found) if "missing" in line]
     assert notes
@@ -52,11 +52,11 @@ def test_a_closed_pipe_does_not_block_the_writer() -> None:
     reader, writer = os.pipe()
     os.close(reader)
     errors: list[OSError] = []
-    outlet = Outlet(writer, on_error=errors.append)
+    output = LogOutput(writer, on_error=errors.append)
 
-    outlet.write(b"one\n")
-    outlet.write(b"two\n")
+    output.write(b"one\n")
+    output.write(b"two\n")
 
-    assert not outlet.finish(60.0)
+    assert not output.finish(60.0)
     assert [type(error) for error in errors] == [BrokenPipeError]
     os.close(writer)

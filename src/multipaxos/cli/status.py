@@ -260,8 +260,10 @@ def _absence(
 ) -> tuple[str, str]:
     """Return why *uid* has no status, and the style; a missing non-member is not an error."""
     statuses = [each for each in found.values() if not isinstance(each, ClientError)]
-    rosters = [status["members"] for status in statuses if status.get("members") is not None]
-    if rosters and not any(member["uid"] == uid for roster in rosters for member in roster):
+    member_lists = [status["members"] for status in statuses if status.get("members") is not None]
+    if member_lists and not any(
+        member["uid"] == uid for roster in member_lists for member in roster
+    ):
         return f"not a member, and {_why_not(error)}", WAITS_STYLE
     return _why_not(error), ERROR_STYLE
 

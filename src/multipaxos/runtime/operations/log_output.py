@@ -46,19 +46,19 @@ def free_output(line_of: Callable[[str], str] = "... {}\n".format) -> None:
         out, err = (stream.fileno() for stream in old)
     except OSError:
         return  # The streams have been replaced; leave them to their owner.
-    errors = Outlet(err, line_of=line_of)
-    # Streams with the same destination share an outlet, which preserves their order.
+    errors = LogOutput(err, line_of=line_of)
+    # Streams with the same destination share an output, which preserves their order.
     is_one = os.path.sameopenfile(out, err)
-    prints = errors if is_one else Outlet(out, on_error=_report_lost_output, line_of=line_of)
+    prints = errors if is_one else LogOutput(out, on_error=_report_lost_output, line_of=line_of)
     for stream in old:
         stream.flush()
     sys.stdout, sys.stderr = _text_on(prints, like=old[0]), _text_on(errors, like=old[1])
     atexit.register(_end_output, (prints, errors), old)
 
 
-def _text_on(outlet: "Outlet", *, like: TextIO) -> TextIO:
+def _text_on(output: "LogOutput", *, like: TextIO) -> TextIO:
     return io.TextIOWrapper(
-        cast("IO[bytes]", outlet), encoding=like.encoding, errors=like.errors, line_buffering=True
+        cast("IO[bytes]", output), encoding=like.encoding, errors=like.errors, line_buffering=True
     )
 
 
@@ -67,14 +67,14 @@ def _report_lost_output(error: OSError) -> None:
     sys.stderr.write(f"Standard output cannot be written, but the server continues: {why}.\n")
 
 
-def _end_output(outlets: Iterable["Outlet"], old: tuple[TextIO, TextIO]) -> None:
+def _end_output(outputs: Iterable["LogOutput"], old: tuple[TextIO, TextIO]) -> None:
     deadline = time.monotonic() + END_SECONDS_MAX
-    are_done = [outlet.finish(max(0.0, deadline - time.monotonic())) for outlet in outlets]
+    are_done = [output.finish(max(0.0, deadline - time.monotonic())) for output in outputs]
     # Restore the blocking streams for the interpreter's shutdown only if they are being read.
     sys.stdout, sys.stderr = old if all(are_done) else (None, None)
 
 
-class Outlet(io.RawIOBase):
+class LogOutput(io.RawIOBase):
     """
     Buffers bytes without blocking, and writes them to *descriptor* from its own thread.
 
