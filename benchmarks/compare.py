@@ -5,10 +5,11 @@ The same loads, one system after the other and around again, in one run: what el
 meanwhile meets all of them. benchmarks/README.md says what is compared, and how to install it.
 """
 
+import os
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,20 +19,21 @@ from rich.console import Console
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from benchmarks.rivals.cases import CASES, COST, ETCD, FAILOVER, MEMORY, OURS, Case
+from benchmarks.rivals import report
+from benchmarks.rivals.cases import COST, ETCD, FAILOVER, MEMORY, OURS, Case
 from benchmarks.rivals.etcd import Etcd, PythonEtcd, SharedEtcd, build_load
 from benchmarks.rivals.findings import Cost, Findings
+from benchmarks.rivals.network import NetworkError, distance, isolate
 from benchmarks.rivals.one_program import OneAsyncValue, OneValue
 from benchmarks.rivals.one_redis import OneRedis
-from benchmarks.rivals.options import Options, read_arguments
+from benchmarks.rivals.options import Options, read_options
 from benchmarks.rivals.ours import Ours
 from benchmarks.rivals.pysyncobj_nodes import PySyncObjNodes, UnbatchedPySyncObjNodes
-from benchmarks.rivals.report import document_of, markdown, tell
 from benchmarks.rivals.system import RivalError, System
 
 from multipaxos.instruments.bench.admin_client import AdminError
 from multipaxos.instruments.bench.child_process import LoadFailedError
-from multipaxos.instruments.bench.machine import is_in_memory, this_machine
+from multipaxos.instruments.bench.machine import Machine, is_in_memory, this_machine
 from multipaxos.instruments.bench.measurement import Measurement
 from multipaxos.instruments.bench.metrics import CountsError
 from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
@@ -50,6 +52,7 @@ SYSTEMS: tuple[type[System], ...] = (
     UnbatchedPySyncObjNodes,
 )
 FAILURES = (RivalError, AdminError, CountsError, LoadFailedError, click.ClickException)
+ROOT = Path(__file__).parents[1]
 SIZES = (3, 5, 7)
 KILL_AFTER_SECONDS = 2.0
 FAILOVER_SECONDS = 10.0
@@ -57,56 +60,65 @@ MEMORY_SECONDS_MAX = 900.0
 
 
 class Comparison:
-    """State: what was *found* so far."""
+    """State: what was *found* at the current round trip, and whether the run *is complete*."""
 
-    def __init__(self, options: Options, console: Console) -> None:
-        """Compare as *options* say, and tell of the progress on *console*."""
+    def __init__(
+        self, options: Options, systems: Sequence[type[System]], directory: Path, console: Console
+    ) -> None:
+        """Compare *systems*, with their state in *directory*; report progress on *console*."""
         self.options = options
         self.found = Findings()
+        self.is_complete = False
+        self._systems = systems
+        self._directory = directory
         self._console = console
         self._load_program = Path()
         self._clusters = 0
 
-    def run(self) -> None:
-        """Measure everything."""
-        if Etcd in self.options.systems:
-            self._console.print("the load on etcd is built")
-            self._load_program = build_load(self.options.directory)
+    def run(self, results: list[Findings]) -> None:
+        """Measure everything, and add the findings of each round trip to *results*."""
+        if SharedEtcd in self._systems:
+            self._console.print("building the load for etcd")
+            self._load_program = build_load(self._directory)
         phases: dict[str, Callable[[], None]] = {
             "loads": self._compare_loads,
             "failover": self._compare_failovers,
             "memory": self._compare_memory,
             "costs": self._measure_costs,
         }
-        for name in self.options.phases:
-            phases[name]()
+        for milliseconds in self.options.round_trips_ms:
+            self.found = Findings(milliseconds)
+            results.append(self.found)
+            self._console.print(f"round trip: {self.found.distance}")
+            with distance(milliseconds / 1000) if milliseconds else nullcontext():
+                for name in self.options.phases:
+                    phases[name]()
+        self.is_complete = True
 
     # -- phases ------------------------------------------------------------------------------------
 
     def _compare_loads(self) -> None:
         with ExitStack() as stack:
             started: dict[str, System] = {}
-            names = {name for case in self.options.cases for name in case.systems}
+            names = {name for case in self.options.cases for name in case.participants}
             for kind in self._those_of(*names):
                 with self._noted(kind.name):
                     started[kind.name] = stack.enter_context(self._started(kind))
             for case in self.options.cases:
                 for _ in range(self.options.repeat):
-                    for name in case.systems:
+                    for name in case.participants:
                         if name in started:
                             self._measure_case(started[name], case)
 
     def _measure_case(self, system: System, case: Case) -> None:
-        key = system.name, case.name
-        # It is taken back below: most do not fail.
-        self.found.failed.add(key)
         with self._noted(f"{system.name}, {case.title}"):
             if case.content.value_bytes > Content().value_bytes or case.load.reads:
                 system.fill(case.content)
-            measured = self._measure(system, self._plan(case.load, case.content))
+            plan = system.plan(self._plan(case.load, case.content), everywhere=False)
+            addresses = (system.follower(),) if case.is_at_follower else plan.addresses
+            plan = replace(plan, addresses=addresses, rest_seconds=case.rest_seconds)
+            measured = measure(system.target, plan, start=system.load_process)
             self._tell(system, case.title, measured)
-            if measured.requests_per_second:
-                self.found.failed.discard(key)
             self.found.add(system.name, case, measured)
 
     def _compare_failovers(self) -> None:
@@ -169,13 +181,14 @@ class Comparison:
     # -- what the phases have in common ------------------------------------------------------------
 
     def _those_of(self, *names: str) -> list[type[System]]:
-        return [kind for kind in self.options.systems if kind.name in names]
+        able = (Ours, Etcd) if self.found.round_trip_ms else System
+        return [kind for kind in self._systems if kind.name in names and issubclass(kind, able)]
 
     @contextmanager
     def _started(self, kind: type[System], servers: int = 3) -> Iterator[System]:
         """Start servers of a *kind*, in a directory of their own; end them in any case."""
         self._clusters += 1
-        directory = self.options.directory / f"{self._clusters}"
+        directory = self._directory / f"{self._clusters}"
         directory.mkdir()
         with self._make(kind, directory, servers) as system:
             self._console.print(f"{kind.name} starts")
@@ -183,11 +196,12 @@ class Comparison:
             yield system
 
     def _make(self, kind: type[System], directory: Path, servers: int) -> System:
+        is_distant = self.found.round_trip_ms > 0
         if issubclass(kind, Ours):
             options, has_key = self.options.server_options, self.options.has_key
-            return kind(directory, servers, options=options, has_key=has_key)
+            return kind(directory, servers, options=options, has_key=has_key, is_distant=is_distant)
         if issubclass(kind, Etcd):
-            return kind(directory, load_program=self._load_program)
+            return kind(directory, load_program=self._load_program, is_distant=is_distant)
         return kind(directory)
 
     @contextmanager
@@ -224,53 +238,94 @@ class Comparison:
 
 
 def main() -> int:
-    """Compare, print what was found, and write what is asked for; return the exit code."""
-    arguments = read_arguments(__doc__)
+    """Compare, print the results, and write what is asked for; return the exit code."""
+    options = read_options(__doc__)
     progress = Console(stderr=True, highlight=False)
+    found: list[Findings] = []
+    try:
+        if any(options.round_trips_ms):
+            isolate()
+        systems = _installed(options, progress)
+        interrupt_once()
+        with tempfile.TemporaryDirectory(
+            prefix="multipaxos-compare-", dir=options.data, ignore_cleanup_errors=True
+        ) as name:
+            if is_in_memory(Path(name)):
+                progress.print(
+                    f"{name} is kept in memory, where fsync costs nothing: name a disk with --data."
+                )
+            machine, load_before = this_machine(Path(name)), os.getloadavg()[0]
+            comparison = Comparison(options, systems, Path(name), progress)
+            with suppress(KeyboardInterrupt):
+                comparison.run(found)
+    except (NetworkError, RivalError) as error:
+        progress.print(str(error))
+        return 1
+    method = _method(options, systems, machine, load_before)
+    _publish(found, options, method, machine, is_complete=comparison.is_complete)
+    return 0 if comparison.is_complete else 130
+
+
+def _installed(options: Options, progress: Console) -> list[type[System]]:
     systems = []
-    for kind in SYSTEMS:
+    for kind in (Ours, SharedEtcd) if options.only_etcd else SYSTEMS:
         missing = kind.missing()
         if missing is None:
             systems.append(kind)
+        elif options.table is not None and kind is SharedEtcd:
+            raise RivalError(f"The table cannot be measured: {missing}")
         else:
             progress.print(f"{kind.name} is left out: {missing}")
-    interrupt_once()
-    with tempfile.TemporaryDirectory(
-        prefix="multipaxos-compare-", dir=arguments.data, ignore_cleanup_errors=True
-    ) as name:
-        if is_in_memory(Path(name)):
-            progress.print(
-                f"{name} is kept in memory, where fsync costs nothing: name a disk with --data."
-            )
-        options = Options(
-            directory=Path(name),
-            phases=arguments.phases.split(","),
-            cases=[case for case in CASES if case.name in arguments.loads.split(",")],
-            systems=systems,
-            seconds=arguments.seconds,
-            warm_up_seconds=arguments.warm_up,
-            repeat=arguments.repeat,
-            memory_writes=arguments.memory_writes,
-            server_options=arguments.server_options.split(),
-            has_key=arguments.cluster_key,
+    return systems
+
+
+def _method(
+    options: Options, systems: Sequence[type[System]], machine: Machine, load_before: float
+) -> str:
+    """Return where and how the figures were measured, in a few sentences."""
+    versions: dict[str, str] = {}
+    for kind in systems:
+        versions.setdefault(kind.name.partition(",")[0], kind.version())
+    others = "".join(f", {name} {version}" for name, version in versions.items() if name != OURS)
+    turns = "once" if options.repeat == 1 else f"{options.repeat} times, and medians count"
+    sentences = [
+        f"Measured on {machine.title}{others}.",
+        f"Each load ran for {options.seconds:g} s, {turns}.",
+        f"The machine's load average was {load_before:.1f} before the run.",
+    ]
+    if options.server_options:
+        sentences.append(f"Our servers ran with `{' '.join(options.server_options)}`.")
+    if options.has_key:
+        sentences.append("Our servers had a cluster key.")
+    return "\n".join(sentences)
+
+
+def _publish(
+    found: Sequence[Findings], options: Options, method: str, machine: Machine, *, is_complete: bool
+) -> None:
+    """Print the tables, and write them to the files that *options* name."""
+    etcd = report.beside_etcd(found)
+    others = [
+        table
+        for findings in found
+        for table in (
+            "" if options.only_etcd else report.all_systems(findings),
+            report.other_phases(findings, options.memory_writes),
         )
-        machine = this_machine(Path(name))
-        comparison = Comparison(options, progress)
-        interrupted = False
-        try:
-            comparison.run()
-        except KeyboardInterrupt:
-            interrupted = True
-    found = comparison.found
-    tell(Console(width=200), found, [kind.name for kind in systems], options.memory_writes)
-    how = f"each load {options.repeat} times for {options.seconds:g} seconds, medians"
-    if arguments.markdown is not None:
-        text = markdown(found, systems, machine, options.memory_writes, how)
-        arguments.markdown.write_text(text, encoding="utf-8")
-    if arguments.json is not None:
-        encoded = msgspec.json.encode(document_of(found, machine))
-        arguments.json.write_bytes(msgspec.json.format(encoded))
-    return 130 if interrupted else 0
+    ]
+    text = report.paragraphs(method, etcd, *others, report.notes(found))
+    click.echo(text)
+    if options.markdown is not None:
+        options.markdown.write_text(f"{text}\n", encoding="utf-8")
+    if options.json is not None:
+        encoded = msgspec.json.encode(report.document_of(found, machine))
+        options.json.write_bytes(msgspec.json.format(encoded))
+    if options.table is not None and is_complete:
+        tables = [etcd] if options.table == "etcd" else others
+        section = report.paragraphs(*tables, method, report.notes(found))
+        report.rewrite(ROOT / "benchmarks" / "README.md", options.table, section)
+        if options.table == "etcd":
+            report.rewrite(ROOT / "README.md", "etcd", report.beside_etcd(found, is_brief=True))
 
 
 if __name__ == "__main__":

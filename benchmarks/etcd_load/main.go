@@ -50,6 +50,7 @@ type plan struct {
 	} `json:"content"`
 	WarmUpSeconds float64 `json:"warm_up_seconds"`
 	Seconds       float64 `json:"seconds"`
+	RestSeconds   float64 `json:"rest_seconds"`
 	RequestsMax   *int64  `json:"requests_max"`
 	Seed          int64   `json:"seed"`
 }
@@ -228,6 +229,9 @@ func drive(
 	answers := make([]answer, 0, 4096)
 	values := map[int]string{}
 	for {
+		if p.RestSeconds > 0 {
+			time.Sleep(time.Duration(rng.ExpFloat64() * p.RestSeconds * 1e9))
+		}
 		sent := time.Since(began).Nanoseconds()
 		if sent >= ended {
 			return answers

@@ -8,49 +8,120 @@ OURS, ETCD, REDIS, PYSYNCOBJ = "multipaxos", "etcd", "Redis", "PySyncObj"
 UNBATCHED = "PySyncObj, unbatched"
 SHARED, AETCD = "etcd, 4 connections", "etcd, one Python client"
 TASKS, THREADS = "multipaxos, one AsyncValue", "multipaxos, one Value"
+OF_ETCD = (ETCD, SHARED, AETCD)
+
+RATE = "requests/s"
+REST_SECONDS = 0.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
-    """A load of the comparison, with the names of the *systems* that it is put on."""
+    """
+    A load of the comparison.
+
+    *systems* take it, beside OURS and SHARED, which take all but pipelines. *figures* are what it
+    is meant to show: the RATE, or percentiles of the latency. Clients rest for *rest_seconds*, on
+    average, after each reply. They connect to the leader, unless the case *is_at_follower*.
+    """
 
     name: str
+    title: str
     load: Load
-    systems: tuple[str, ...]
+    figures: tuple[str, ...] = (RATE,)
+    systems: tuple[str, ...] = ()
     content: Content = field(default_factory=Content)
+    rest_seconds: float = 0.0
+    is_at_follower: bool = False
 
     @property
-    def title(self) -> str:
-        """The case in words."""
-        mib = self.content.value_bytes / 2**20
-        return self.load.title + (f", values of {mib:g} MiB" * (mib >= 1))
+    def participants(self) -> tuple[str, ...]:
+        """The names of all systems that take this load."""
+        return (OURS, *([SHARED] if self.load.pipeline == 1 else []), *self.systems)
 
 
-LARGE = Content(keys=8, value_bytes=1 << 20)
-
-ONE = Case(name="one", load=Load(clients=1), systems=(OURS, ETCD, REDIS, PYSYNCOBJ))
-SOME = Case(
-    name="some",
-    load=Load(clients=64),
-    systems=(OURS, TASKS, THREADS, ETCD, SHARED, REDIS, PYSYNCOBJ, UNBATCHED),
+CASES = (
+    Case(
+        name="one",
+        title="1 client writes",
+        load=Load(clients=1),
+        figures=("p50", "p99"),
+        systems=(REDIS, PYSYNCOBJ),
+    ),
+    Case(
+        name="resting",
+        title="64 resting clients write",
+        load=Load(clients=64),
+        figures=("p50", "p99"),
+        rest_seconds=REST_SECONDS,
+    ),
+    Case(
+        name="follower",
+        title="64 resting clients write at a follower",
+        load=Load(clients=64),
+        figures=("p50",),
+        rest_seconds=REST_SECONDS,
+        is_at_follower=True,
+    ),
+    Case(
+        name="resting-reads",
+        title="64 resting clients read",
+        load=Load(clients=64, reads=1.0),
+        figures=("p50",),
+        rest_seconds=REST_SECONDS,
+    ),
+    Case(
+        name="follower-reads",
+        title="64 resting clients read at a follower",
+        load=Load(clients=64, reads=1.0),
+        figures=("p50",),
+        rest_seconds=REST_SECONDS,
+        is_at_follower=True,
+    ),
+    Case(
+        name="some",
+        title="64 clients write",
+        load=Load(clients=64),
+        systems=(TASKS, THREADS, ETCD, REDIS, PYSYNCOBJ, UNBATCHED),
+    ),
+    Case(
+        name="many",
+        title="256 clients write",
+        load=Load(clients=256),
+        systems=(TASKS, THREADS, ETCD, AETCD, REDIS, PYSYNCOBJ, UNBATCHED),
+    ),
+    Case(
+        name="most",
+        title="1,000 clients write",
+        load=Load(clients=1000),
+        systems=(ETCD, PYSYNCOBJ, UNBATCHED),
+    ),
+    Case(
+        name="reads",
+        title="256 clients read",
+        load=Load(clients=256, reads=1.0),
+        systems=(TASKS, THREADS, ETCD, REDIS),
+    ),
+    Case(
+        name="piped",
+        title="64 clients write, 16 at a time",
+        load=Load(clients=64, pipeline=16),
+        systems=(REDIS,),
+    ),
+    Case(
+        name="wide",
+        title="128 clients write 4 KiB",
+        load=Load(clients=128),
+        content=Content(value_bytes=4096),
+    ),
+    Case(
+        name="big",
+        title="1 client writes 1 MiB",
+        load=Load(clients=1),
+        systems=(REDIS,),
+        content=Content(keys=8, value_bytes=2**20),
+    ),
 )
-MANY = Case(
-    name="many",
-    load=Load(clients=256),
-    systems=(OURS, TASKS, THREADS, ETCD, SHARED, AETCD, REDIS, PYSYNCOBJ, UNBATCHED),
-)
-MOST = Case(name="most", load=Load(clients=1000), systems=(ETCD, SHARED, PYSYNCOBJ, UNBATCHED))
-"""Only to find the best of those whose best is asked for."""
-READS = Case(
-    name="reads",
-    load=Load(clients=256, reads=1.0),
-    systems=(OURS, TASKS, THREADS, ETCD, SHARED, REDIS),
-)
-PIPED = Case(name="piped", load=Load(clients=64, pipeline=16), systems=(OURS, REDIS))
-BIG = Case(name="big", load=Load(clients=1), systems=(OURS, ETCD, REDIS), content=LARGE)
-
-CASES = (ONE, SOME, MANY, MOST, READS, PIPED, BIG)
 FAILOVER = Load(clients=64)
 MEMORY = {OURS: Load(clients=64, pipeline=16), ETCD: Load(clients=256)}
-"""With which load many writes are quickly done."""
+"""The load that does many writes fastest."""
 COST = Load(clients=256)

@@ -12,19 +12,21 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any, ClassVar
 
+from benchmarks.rivals.network import FAR, NEAR
 from benchmarks.rivals.one_program import PROGRAM
 from benchmarks.rivals.system import START_SECONDS_MAX, Child, ChildrenSystem, RivalError, said_by
 from benchmarks.rivals.system import installed as path_of
 from typing_extensions import override
 
 from multipaxos.instruments.bench.child_process import LoadProcess
-from multipaxos.instruments.bench.plan import LoadPlan
+from multipaxos.instruments.bench.plan import Endpoint, LoadPlan
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 GO_SOURCES = Path("/usr/share/gocode")
 LOAD_SOURCE = Path(__file__).parents[1] / "etcd_load" / "main.go"
 STATUS_SECONDS_MAX = 2.0
+LOOPBACK = "127.0.0.1"
 
 
 class Etcd(ChildrenSystem):
@@ -34,11 +36,14 @@ class Etcd(ChildrenSystem):
     arguments: ClassVar[list[str]] = []
     durability: ClassVar = "fsync on a majority of the servers before the answer"
 
-    def __init__(self, directory: Path, servers: int = 3, *, load_program: Path) -> None:
+    def __init__(
+        self, directory: Path, servers: int = 3, *, load_program: Path, is_distant: bool = False
+    ) -> None:
         """Choose ports; start nothing yet."""
         super().__init__(directory)
         self.servers = servers
         self._load_program = load_program
+        self._near, self._far = (NEAR, FAR) if is_distant else (LOOPBACK, LOOPBACK)
         ports = free_ports(2 * servers, socket.SOCK_STREAM)
         names = [f"etcd-{place}" for place in range(servers)]
         self._clients = dict(zip(names, ports[:servers], strict=True))
@@ -60,16 +65,16 @@ class Etcd(ChildrenSystem):
 
     @override
     def start(self) -> None:
-        cluster = ",".join(f"{name}={_url(port)}" for name, port in self._peers.items())
+        cluster = ",".join(f"{name}={_url(port, self._far)}" for name, port in self._peers.items())
         for name in self._clients:
-            client, peer = _url(self._clients[name]), _url(self._peers[name])
+            client, peer = _url(self._clients[name]), self._peers[name]
             options = {
                 "name": name,
                 "data-dir": str(self.directory / name),
                 "listen-client-urls": client,
                 "advertise-client-urls": client,
-                "listen-peer-urls": peer,
-                "initial-advertise-peer-urls": peer,
+                "listen-peer-urls": _url(peer, self._near),
+                "initial-advertise-peer-urls": _url(peer, self._far),
                 "initial-cluster": cluster,
                 "initial-cluster-state": "new",
                 # It prints a line for each slow request, which would cost it time.
@@ -93,7 +98,12 @@ class Etcd(ChildrenSystem):
         leader = self._leader()
         assert leader is not None
         ports = self._clients.values() if everywhere else [self._clients[leader]]
-        return replace(plan, addresses=tuple(("127.0.0.1", port) for port in ports))
+        return replace(plan, addresses=tuple((LOOPBACK, port) for port in ports))
+
+    @override
+    def follower(self) -> Endpoint:
+        leader = self._leader()
+        return next((LOOPBACK, port) for name, port in self._clients.items() if name != leader)
 
     @override
     def load_process(self, plan: LoadPlan) -> LoadProcess:
@@ -152,7 +162,6 @@ def build_load(directory: Path) -> Path:
         "GO111MODULE": "off",
         "GOPATH": str(GO_SOURCES),
         "GOFLAGS": "",
-        "GOCACHE": str(directory / "go-cache"),
     }
     done = subprocess.run(  # noqa: S603
         ["go", "build", "-o", str(program), str(LOAD_SOURCE)],  # noqa: S607
@@ -166,8 +175,8 @@ def build_load(directory: Path) -> Path:
     return program
 
 
-def _url(port: int) -> str:
-    return f"http://127.0.0.1:{port}"
+def _url(port: int, host: str = LOOPBACK) -> str:
+    return f"http://{host}:{port}"
 
 
 def _status(port: int) -> dict[str, Any] | None:

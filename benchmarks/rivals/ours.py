@@ -6,13 +6,14 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import ClassVar
 
+from benchmarks.rivals.network import FAR
 from benchmarks.rivals.system import System
 from typing_extensions import override
 
 from multipaxos.configuration.cluster_key import make_key, written
 from multipaxos.instruments.bench.admin_client import AdminClient
 from multipaxos.instruments.bench.child_process import LoadProcess
-from multipaxos.instruments.bench.plan import Content, LoadPlan
+from multipaxos.instruments.bench.plan import Content, Endpoint, LoadPlan
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
@@ -31,6 +32,7 @@ class Ours(System):
         *,
         options: Sequence[str] = (),
         has_key: bool = False,
+        is_distant: bool = False,
     ) -> None:
         """Choose ports; start nothing yet."""
         self.servers = servers
@@ -40,7 +42,12 @@ class Ours(System):
             key_file.touch(mode=0o600)
             key_file.write_text(written([make_key()]), encoding="utf-8")
         self._cluster = BenchCluster(
-            directory, servers, state="dictionary", options=options, key_file=key_file
+            directory,
+            servers,
+            state="dictionary",
+            options=[*options, *(["--listen", "0.0.0.0"] if is_distant else [])],  # noqa: S104 - isolated
+            key_file=key_file,
+            peer_host=FAR if is_distant else "127.0.0.1",
         )
 
     @override
@@ -72,6 +79,11 @@ class Ours(System):
         self._cluster.find_master()
         chosen = tuple(endpoints.values()) if everywhere else (endpoints[self._cluster.master],)
         return replace(plan, addresses=chosen)
+
+    @override
+    def follower(self) -> Endpoint:
+        cluster = self._cluster
+        return next(where for uid, where in cluster.endpoints.items() if uid != cluster.master)
 
     @override
     def load_process(self, plan: LoadPlan) -> LoadProcess:

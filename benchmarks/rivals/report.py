@@ -1,137 +1,128 @@
-"""What the comparison prints, and the section that it writes for benchmarks/README.md."""
+"""The comparison's results as Markdown tables, and their place in the documents."""
 
+import re
 from collections.abc import Sequence
+from pathlib import Path
+from statistics import median
 from typing import Any
 
-from benchmarks.rivals.cases import CASES, Case
-from benchmarks.rivals.findings import Findings, errors_of, shortfalls, verdicts
-from benchmarks.rivals.system import System
-from rich.console import Console
-from rich.table import Table
+from benchmarks.rivals.cases import CASES, OURS, RATE, Case
+from benchmarks.rivals.findings import Findings
 
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.table import milliseconds
 
-Rows = list[tuple[str, ...]]
+Row = Sequence[str]
 
-FIGURE_COLUMNS = ("load", "system", "requests/s", "p50 ms", "p99 ms")
-VERDICT_COLUMNS = ("load", "against", "wanted", "found", "")
+HEADLINES = (("one", "p50"), ("resting", "p50"), ("many", RATE), ("wide", RATE), ("reads", RATE))
+"""The cases and figures of the table in the project's README."""
 
 
-def figure_rows(findings: Findings, systems: Sequence[str]) -> Rows:
-    """Return the medians of each case and system."""
-    return [
-        (case.title, system, *_medians(findings, system, case))
+def beside_etcd(found: Sequence[Findings], *, is_brief: bool = False) -> str:
+    """Return our figures beside etcd's best, with a column for each round trip."""
+    rows = [
+        (
+            f"{case.title}: {'per second' if name == RATE else f'{name}, ms'}",
+            *(_pair(findings, case, name) for findings in found),
+        )
         for case in CASES
-        for system in systems
+        for name in case.figures
+        if any(findings.best_of_etcd(case, name) for findings in found)
+        and (not is_brief or (case.name, name) in HEADLINES)
+    ]
+    return _table(("ours / etcd (ratio)", *(findings.distance for findings in found)), rows)
+
+
+def all_systems(findings: Findings) -> str:
+    """Return the rate and the latency of every system under every load."""
+    rows = [
+        (
+            case.title,
+            system,
+            *(_shown(findings.figure(system, case, name), name) for name in (RATE, "p50", "p99")),
+        )
+        for case in CASES
+        for system in case.participants
         if (system, case.name) in findings.measurements
     ]
+    return _table((f"load, {findings.distance}", "system", RATE, "p50 ms", "p99 ms"), rows)
 
 
-def other_rows(findings: Findings, writes: int) -> Rows:
-    """Return what is no load: failovers, memory, and costs by the number of servers."""
-    rows: Rows = [
-        ("time without acknowledged writes", system, _seconds(gaps))
+def other_phases(findings: Findings, writes: int) -> str:
+    """Return the failovers, the memory after so many *writes*, and the costs of a write."""
+    rows: list[Row] = [
+        ("time without acknowledged writes", system, ", ".join(f"{g:.2f} s" for g in sorted(gaps)))
         for system, gaps in findings.gaps.items()
     ]
     rows += [
         (f"memory of a server after {writes:,} writes", system, f"{size / 1e6:.0f} MB")
         for system, size in findings.memory.items()
     ]
-    for servers in findings.costs:
-        cost = findings.cost(servers)
-        assert cost is not None
-        rows.append(
+    rows += [
+        (
+            f"a write, {servers} servers",
+            OURS,
             (
-                f"a write, {servers} servers",
-                "multipaxos",
-                f"{cost.cpu_seconds * 1e6:.0f} us of processor, {cost.messages:.2f} messages",
-            )
+                f"{median(cost.cpu_seconds for cost in costs) * 1e6:.0f} µs of processor time, "
+                f"{median(cost.messages for cost in costs):.2f} messages"
+            ),
         )
-    return rows
+        for servers, costs in findings.costs.items()
+    ]
+    return _table((f"measured, {findings.distance}", "system", "result"), rows)
 
 
-def verdict_rows(findings: Findings) -> Rows:
-    """Return how what is wanted stands."""
-    return [(v.load, v.against, v.wanted, v.found, v.word) for v in verdicts(findings)]
+def notes(found: Sequence[Findings]) -> str:
+    """Return a list of what went wrong; empty if nothing did."""
+    return "\n".join(f"- {each.distance}: {note}" for each in found for note in each.notes)
 
 
-def remarks(findings: Findings) -> list[str]:
-    """Return what falls short, what failed, and what is missing, each as a sentence."""
-    titles = {case.name: case.title for case in CASES}
-    return [*shortfalls(verdicts(findings)), *errors_of(findings, titles), *findings.notes]
+def paragraphs(*texts: str) -> str:
+    """Join those *texts* that are not empty."""
+    return "\n\n".join(filter(None, texts))
 
 
-def tell(console: Console, findings: Findings, systems: Sequence[str], writes: int) -> None:
-    """Print everything."""
-    _tell_table(console, FIGURE_COLUMNS, figure_rows(findings, systems))
-    _tell_table(console, ("measured", "system", "found"), other_rows(findings, writes))
-    _tell_table(console, VERDICT_COLUMNS, verdict_rows(findings))
-    for sentence in remarks(findings):
-        console.print(sentence)
+def rewrite(document: Path, name: str, text: str) -> None:
+    """Put *text* between the marks of the section *name* in *document*; LookupError without."""
+    marked = re.compile(rf"(<!-- measured: {name} -->\n).*?(<!-- end measured -->)", re.DOTALL)
+    old = document.read_text(encoding="utf-8")
+    new, count = marked.subn(lambda marks: f"{marks[1]}\n{text}\n\n{marks[2]}", old)
+    if not count:
+        raise LookupError(f"{document} has no section <!-- measured: {name} -->.")
+    document.write_text(new, encoding="utf-8")
 
 
-def markdown(
-    findings: Findings, systems: Sequence[type[System]], machine: Machine, writes: int, how: str
-) -> str:
-    """Return everything as a section of a Markdown document."""
-    names = [system.name for system in systems]
-    lines = ["### Last results", "", f"Measured on {machine.title}; {how}.", ""]
-    rows: Rows = [(system.name, system.version(), system.durability) for system in systems]
-    lines += _markdown_table(("system", "version", "a write is durable by"), rows)
-    lines += _markdown_table(VERDICT_COLUMNS, verdict_rows(findings))
-    lines += _markdown_table(FIGURE_COLUMNS, figure_rows(findings, names))
-    lines += _markdown_table(("measured", "system", "found"), other_rows(findings, writes))
-    lines += [f"- {sentence}" for sentence in remarks(findings)]
-    return "\n".join(lines).rstrip() + "\n"
-
-
-def document_of(findings: Findings, machine: Machine) -> dict[str, Any]:
+def document_of(found: Sequence[Findings], machine: Machine) -> dict[str, Any]:
     """Return everything, each repetition by itself, for JSON."""
     return {
         "machine": machine,
-        "measurements": [
-            {"system": system, "case": case, "repetitions": measurements}
-            for (system, case), measurements in findings.measurements.items()
+        "round_trips": [
+            {
+                "milliseconds": findings.round_trip_ms,
+                "measurements": [
+                    {"system": system, "case": case, "repetitions": measurements}
+                    for (system, case), measurements in findings.measurements.items()
+                ],
+                "gap_seconds": findings.gaps,
+                "memory_bytes": findings.memory,
+                "costs": findings.costs,
+                "notes": findings.notes,
+            }
+            for findings in found
         ],
-        "gap_seconds": findings.gaps,
-        "memory_bytes": findings.memory,
-        "costs": findings.costs,
-        "verdicts": verdicts(findings),
-        "notes": findings.notes,
     }
 
 
-def _medians(findings: Findings, system: str, case: Case) -> tuple[str, str, str]:
-    speed = findings.speed(system, case)
-    return (
-        "-" if speed is None else f"{speed:,.0f}",
-        milliseconds(findings.latency(system, case)),
-        milliseconds(findings.latency(system, case, "p99")),
-    )
+def _pair(findings: Findings, case: Case, name: str) -> str:
+    ours, theirs = findings.figure(OURS, case, name), findings.best_of_etcd(case, name)
+    ratio = f" ({ours / theirs:.2f})" if ours and theirs else ""
+    return f"{_shown(ours, name)} / {_shown(theirs, name)}{ratio}"
 
 
-def _seconds(gaps: Sequence[float]) -> str:
-    each = ", ".join(f"{gap:.2f}" for gap in sorted(gaps))
-    return f"{each} s"
+def _shown(figure: float | None, name: str) -> str:
+    return f"{figure:,.0f}" if figure is not None and name == RATE else milliseconds(figure)
 
 
-def _tell_table(console: Console, columns: Sequence[str], rows: Rows) -> None:
-    if not rows:
-        return
-    table = Table(box=None)
-    for place, name in enumerate(columns):
-        is_number = columns is FIGURE_COLUMNS and place > 1
-        table.add_column(name, justify="right" if is_number else "left", no_wrap=True)
-    for row in rows:
-        table.add_row(*row)
-    console.print(table)
-    console.print()
-
-
-def _markdown_table(columns: Sequence[str], rows: Rows) -> list[str]:
-    if not rows:
-        return []
-    lines = [f"| {' | '.join(columns)} |", f"|{'---|' * len(columns)}"]
-    lines += [f"| {' | '.join(row)} |" for row in rows]
-    return [*lines, ""]
+def _table(columns: Row, rows: Sequence[Row]) -> str:
+    lines = [f"| {' | '.join(row)} |" for row in (columns, *rows)]
+    return "\n".join([lines[0], f"|{'---|' * len(columns)}", *lines[1:]]) if rows else ""

@@ -11,7 +11,7 @@ from typing import ClassVar
 from typing_extensions import override
 
 from multipaxos.instruments.bench.child_process import LoadProcess
-from multipaxos.instruments.bench.plan import Content, LoadPlan
+from multipaxos.instruments.bench.plan import Content, Endpoint, LoadPlan
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
 
@@ -61,6 +61,10 @@ class System(AbstractContextManager["System"], ABC):
     @abstractmethod
     def plan(self, plan: LoadPlan, *, everywhere: bool) -> LoadPlan:
         """Return *plan* with the addresses of the leader, or of all servers."""
+
+    def follower(self) -> Endpoint:
+        """Return the client address of a server that does not lead."""
+        raise RivalError(f"{self.name} has no follower that takes clients.")
 
     @abstractmethod
     def load_process(self, plan: LoadPlan) -> LoadProcess:

@@ -1,133 +1,103 @@
-"""What the comparison with other systems makes of its measurements."""
+"""How the comparison with other systems reports its measurements."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
-from benchmarks.rivals.cases import (
-    BIG,
-    ETCD,
-    MANY,
-    MOST,
-    ONE,
-    OURS,
-    PIPED,
-    PYSYNCOBJ,
-    SHARED,
-    SOME,
-    Case,
-)
-from benchmarks.rivals.findings import Cost, Findings, Verdict, shortfalls, verdicts
+from benchmarks.rivals import report
+from benchmarks.rivals.cases import CASES, ETCD, OURS, SHARED
+from benchmarks.rivals.findings import Cost, Findings
+from benchmarks.rivals.options import TABLES, read_options
 from tests.bench.examples import measurement
 
-
-def add(findings: Findings, system: str, case: Case, *speeds: float) -> None:
-    """Let *system* have done so many requests a second, each in one repetition."""
-    for speed in speeds:
-        one = replace(measurement(case.load), requests_per_second=speed)
-        findings.add(system, case, one)
+CASE = {case.name: case for case in CASES}
+ROOT = Path(__file__).parents[2]
 
 
-def verdict_on(findings: Findings, load: str, against: str = "etcd's") -> Verdict:
-    """Return the verdict on *load*."""
-    [one] = [v for v in verdicts(findings) if (v.load, v.against) == (load, against)]
-    return one
+def add(findings: Findings, system: str, name: str, *rates: float, seconds: float = 0.01) -> None:
+    """Add a repetition for each of the *rates*, in which every request took *seconds*."""
+    for rate in rates:
+        one = measurement(CASE[name].load)
+        latency = replace(one.latency, p50=seconds, p99=seconds)
+        findings.add(system, CASE[name], replace(one, requests_per_second=rate, latency=latency))
 
 
-def test_the_median_of_the_repetitions_counts() -> None:
-    """One repetition that was disturbed changes nothing."""
-    findings = Findings()
-    add(findings, OURS, MANY, 310, 1, 330)
-    add(findings, ETCD, MANY, 100, 100, 900)
+def test_our_median_stands_beside_the_best_set_up_of_etcd() -> None:
+    """The best has the highest rate, or the lowest latency. Each round trip has a column."""
+    near, far = Findings(), Findings(40)
+    add(near, OURS, "many", 3100, 1, 3300)
+    add(near, ETCD, "many", 1000)
+    add(near, SHARED, "many", 2000)
+    add(far, OURS, "one", 20, seconds=0.05)
+    add(far, ETCD, "one", 25, seconds=0.04)
+    add(far, SHARED, "one", 10, seconds=0.1)
 
-    verdict = verdict_on(findings, "256 clients, writes/s")
-
-    assert (verdict.found, verdict.holds) == ("3.10 times", True)
-
-
-def test_pipelines_stand_against_the_best_of_etcd() -> None:
-    """At whichever number of clients that is."""
-    findings = Findings()
-    add(findings, OURS, PIPED, 2_300)
-    for case, speed in ((ONE, 10), (SOME, 200), (MANY, 150)):
-        add(findings, ETCD, case, speed)
-    for case, speed in ((SOME, 200), (MANY, 210), (MOST, 230)):
-        add(findings, SHARED, case, speed)
-
-    load = "64 clients, pipeline of 16, writes/s"
-    verdict = verdict_on(findings, load, "etcd's best at any client count")
-
-    assert (verdict.found, verdict.holds) == ("11.50 times", False)
-    assert any(load in sentence and "11.50" in sentence for sentence in shortfalls([verdict]))
-    shared = verdict_on(findings, load, "etcd's, callers sharing connections, its best")
-    assert shared.found == "10.00 times"
-    assert shortfalls([shared]) == []
+    assert report.beside_etcd([near, far], is_brief=True).splitlines() == [
+        "| ours / etcd (ratio) | loopback | 40 ms |",
+        "|---|---|---|",
+        "| 1 client writes: p50, ms | - / - | 50.0 / 40.0 (1.25) |",
+        "| 256 clients write: per second | 3,100 / 2,000 (1.55) | - / - |",
+    ]
 
 
-def test_callers_that_share_connections_stand_beside_for_comparison() -> None:
-    """They are no clients of their own: nothing is wanted of ours against them."""
-    findings = Findings()
-    add(findings, OURS, MANY, 300)
-    add(findings, SHARED, MANY, 200)
-    add(findings, ETCD, MANY, 100)
+def test_a_load_that_failed_shows_no_figure_and_its_errors() -> None:
+    """It must not pass for a result."""
+    findings = Findings(2)
+    add(findings, SHARED, "wide", 100)
+    failed = replace(measurement(CASE["wide"].load), requests_per_second=0, errors={"ERR full": 3})
 
-    beside = verdict_on(findings, "256 clients, writes/s", "etcd's, callers sharing connections")
+    findings.add(OURS, CASE["wide"], failed)
 
-    assert (beside.found, beside.holds, beside.word) == ("1.50 times", None, "for comparison")
-    assert verdict_on(findings, "256 clients, writes/s", "etcd's").found == "3.00 times"
-
-
-def test_latencies_and_times_must_be_low() -> None:
-    """A failover may take as long as that of etcd, and no longer."""
-    findings = Findings(gaps={OURS: [1.2, 1.1, 9.0], ETCD: [1.2]}, memory={OURS: 3, ETCD: 2})
-    add(findings, OURS, ONE, 1)
-    add(findings, ETCD, ONE, 1)
-
-    gap = "time without acknowledged writes after kill -9 of the master"
-    assert verdict_on(findings, gap).holds is True
-    assert verdict_on(findings, "1 client, write p50").found == "1.00 of its latency"
-    assert verdict_on(findings, "1 client, write p50").holds is False
-    memory = "memory of a server after many writes to 1,000 keys"
-    assert verdict_on(findings, memory).holds is False
+    assert report.beside_etcd([findings]).endswith("| - / 100 |")
+    assert report.notes([findings]).startswith("- 2 ms: multipaxos, 128 clients write 4 KiB: 3 ")
 
 
-def test_large_values_must_work() -> None:
-    """What failed is no missing measurement."""
-    findings = Findings(failed={(OURS, BIG.name)})
-    add(findings, ETCD, BIG, 20)
+def test_failovers_memory_and_costs_share_a_table() -> None:
+    """Every failover is shown, because they vary so much."""
+    findings = Findings(gaps={OURS: [1.5, 0.8]}, memory={ETCD: 10**8}, costs={3: [Cost(6e-5, 0.5)]})
 
-    verdict = verdict_on(findings, "1 client, values of 1 MiB, writes/s")
-
-    assert (verdict.word, verdict.found) == ("falls short", "they do not work")
-
-
-@pytest.mark.parametrize("cpu, word", [(2.9e-6, "holds"), (3.1e-6, "falls short")])
-def test_costs_may_grow_as_messages_do(cpu: float, word: str) -> None:
-    """Three times the messages may cost three times as much."""
-    findings = Findings(costs={3: [Cost(1e-6, 2.0)], 5: [Cost(cpu, 6.0)]})
-
-    verdict = verdict_on(findings, "cost of a write at 5 servers against 3", "")
-
-    assert verdict.word == word
-    assert verdict.wanted == "at most 3.00 times, as the messages"
+    assert report.other_phases(findings, 1000).splitlines()[2:] == [
+        "| time without acknowledged writes | multipaxos | 0.80 s, 1.50 s |",
+        "| memory of a server after 1,000 writes | etcd | 100 MB |",
+        "| a write, 3 servers | multipaxos | 60 µs of processor time, 0.50 messages |",
+    ]
 
 
-def test_what_was_not_measured_is_no_success() -> None:
-    """It is told as that."""
-    words = {verdict.word for verdict in verdicts(Findings())}
+@pytest.mark.parametrize(
+    "document, table", [("README.md", "etcd"), *(("benchmarks/README.md", name) for name in TABLES)]
+)
+def test_only_the_marked_section_is_rewritten(document: str, table: str, tmp_path: Path) -> None:
+    """The documents have the marks that the program looks for."""
+    copy, before = tmp_path / "copy.md", (ROOT / document).read_text(encoding="utf-8")
+    copy.write_text(before, encoding="utf-8")
 
-    assert words == {"not measured"}
-    assert len(shortfalls(verdicts(Findings()))) == len(verdicts(Findings()))
+    report.rewrite(copy, table, r"new \1")
+
+    head, tail = copy.read_text(encoding="utf-8").split("\nnew \\1\n\n")
+    assert head.endswith(f"<!-- measured: {table} -->\n")
+    assert before.startswith(head)
+    assert before.endswith(tail)
 
 
-def test_what_has_no_target_is_told_all_the_same() -> None:
-    """PySyncObj with all that helps it stands there for comparison."""
-    findings = Findings()
-    add(findings, OURS, MANY, 200)
-    add(findings, PYSYNCOBJ, MOST, 100)
+def test_options_override_those_of_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Server options are split as a shell would."""
+    words = ["--table", "etcd", "--repeat", "5", "--server-options", "--with thrifty"]
+    monkeypatch.setattr("sys.argv", ["compare.py", *words])
 
-    verdict = verdict_on(
-        findings, "256 clients, writes/s", "PySyncObj's best, with any options and callers"
-    )
+    options = read_options(None)
 
-    assert (verdict.word, verdict.found) == ("for comparison", "2.00 times")
-    assert shortfalls([verdict]) == []
+    assert (options.round_trips_ms, options.repeat) == ([0, 2, 40], 5)
+    assert options.server_options == ["--with", "thrifty"]
+
+
+@pytest.mark.parametrize("text", ["", "2,", "far", "-1", "nan", "5000"])
+def test_invalid_round_trips_are_refused(
+    text: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The message says what the option takes."""
+    monkeypatch.setattr("sys.argv", ["compare.py", f"--round-trips={text}"])
+
+    with pytest.raises(SystemExit):
+        read_options(None)
+
+    assert "takes numbers from 0 to 1000" in capsys.readouterr().err

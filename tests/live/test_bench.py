@@ -29,7 +29,11 @@ WAIT_SECONDS_MAX = 60.0
 
 
 def play(
-    *endpoints: Endpoint, load: Load, requests: int, content: Content | None = None
+    *endpoints: Endpoint,
+    load: Load,
+    requests: int,
+    content: Content | None = None,
+    rest_seconds: float = 0.0,
 ) -> LoadResult:
     """Let a load process send so many *requests*; return what it saw."""
     plan = LoadPlan(
@@ -39,6 +43,7 @@ def play(
         warm_up_seconds=0.0,
         seconds=WAIT_SECONDS_MAX,
         requests_max=requests,
+        rest_seconds=rest_seconds,
     )
     with LoadProcess(plan) as process:
         process.wait_until_ready(WAIT_SECONDS_MAX)
@@ -61,6 +66,14 @@ def test_every_answer_is_counted() -> None:
 
             assert result.writes == result.answers == server.commands == 480
             assert (result.reads, result.unknown, result.errors) == (0, 0, {})
+
+
+def test_resting_clients_go_on_after_each_rest() -> None:
+    """Every request is sent and answered."""
+    with serving(whole) as [server]:
+        result = play(server.endpoint, load=Load(clients=3), requests=30, rest_seconds=0.005)
+
+        assert result.writes == result.answers == server.commands == 30
 
 
 def test_answers_in_pieces_are_put_together() -> None:

@@ -83,7 +83,7 @@ def test_a_hand_over_that_cannot_work_is_refused_with_the_reason(cluster: LiveCl
             redis.Redis(port=cluster.config.server(asked).client.port) as client,
             pytest.raises(redis.ResponseError, match=reason),
         ):
-            client.execute_command("MULTIPAXOS", "HANDOVER", named)  # type: ignore[no-untyped-call]
+            client.execute_command("MULTIPAXOS", "HANDOVER", named)
     assert cluster.status(master)["lease"]["kind"] == "held"
 
 

@@ -4,6 +4,7 @@ import os
 import random
 from collections import deque
 from collections.abc import Callable
+from heapq import heappop, heappush
 from time import monotonic_ns
 
 from multipaxos.instruments.bench.connection import (
@@ -21,6 +22,7 @@ RETRY_SECONDS = 0.01
 DRAIN_SECONDS_MAX = 10.0
 REPORT_SECONDS = 0.2
 TURN_SECONDS_MAX = 0.02
+RESTING_TURN_SECONDS = 0.001
 CONNECT_SECONDS_MAX = 10.0
 
 
@@ -32,8 +34,8 @@ class LoadGenerator:
     """
     The clients of one load process.
 
-    State: the connections by file descriptor; those waiting to reconnect; the *tally*; whether to
-    keep sending; and the last connection error.
+    State: the connections by file descriptor; those waiting to reconnect, and those resting; the
+    *tally*; whether to keep sending; and the last connection error.
     """
 
     def __init__(
@@ -49,14 +51,17 @@ class LoadGenerator:
         self.tally = Tally()
         self._report = report
         self._is_orphan = is_orphan
-        self._poller, self._turn_timeout = make_poller(TURN_SECONDS_MAX)
+        self._poller, self._turn_timeout = make_poller(
+            RESTING_TURN_SECONDS if plan.rest_seconds else TURN_SECONDS_MAX
+        )
         self._by_descriptor: dict[int, Connection] = {}
         self._waiting: deque[tuple[int, Connection]] = deque()
+        self._resting: list[tuple[int, int, Connection]] = []
         self._is_sending = False
         self._why = ""
         self._left = plan.requests_max
         addresses = [address_of(endpoint) for endpoint in plan.addresses]
-        rng = random.Random(plan.seed)
+        rng = self._rng = random.Random(plan.seed)
         entries = [] if plan.content.counting else tape(plan.load, plan.content, rng)
         self._clients = [
             Connection(
@@ -140,8 +145,27 @@ class LoadGenerator:
                 self._lose(client, error)
         while self._waiting and self._waiting[0][0] <= monotonic_ns():
             self._open(self._waiting.popleft()[1])
+        if self._resting:
+            self._end_rests()
+
+    def _end_rests(self) -> None:
+        while self._resting and self._resting[0][0] <= (now := monotonic_ns()):
+            client = heappop(self._resting)[2]
+            try:
+                # It may have lost its connection meanwhile.
+                if client.is_open and client.entry is None:
+                    self._send(client, now)
+            except OSError as error:
+                self._lose(client, error)
 
     def _go_on(self, client: Connection, now: int) -> None:
+        if self.plan.rest_seconds and self._is_sending:
+            rest_ns = round(self._rng.expovariate(1 / self.plan.rest_seconds) * 1e9)
+            heappush(self._resting, (now + rest_ns, client.number, client))
+        else:
+            self._send(client, now)
+
+    def _send(self, client: Connection, now: int) -> None:
         if not self._is_sending:
             return
         if self._left is not None:

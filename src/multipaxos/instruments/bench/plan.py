@@ -61,7 +61,8 @@ class LoadPlan:
 
     Clients are assigned to *addresses* round-robin, and move to the next when a connection breaks.
     The first *warm_up_seconds* are not measured. The run ends *seconds* later, or after
-    *requests_max* requests if that is sooner. *seed* chooses the keys.
+    *requests_max* requests if that is sooner. *seed* chooses the keys. After each reply, a client
+    rests for a random time whose mean is *rest_seconds*.
     """
 
     addresses: tuple[Endpoint, ...]
@@ -70,6 +71,7 @@ class LoadPlan:
     warm_up_seconds: float
     seconds: float
     requests_max: int | None = None
+    rest_seconds: float = 0.0
     seed: int = 1
     first_client: int = 0
     access: Access = NO_CREDENTIALS

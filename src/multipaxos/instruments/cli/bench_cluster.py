@@ -43,11 +43,16 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         options: Sequence[str] = (),
         settings: Mapping[str, str] | None = None,
         key_file: Path | None = None,
+        peer_host: str = "127.0.0.1",
     ) -> None:
-        """Choose ports, but start nothing yet. *options* are passed to each server."""
+        """
+        Choose ports, but start nothing yet.
+
+        *options* are passed to each server. The servers reach each other at *peer_host*.
+        """
         self.config = Config(
             cluster="bench",
-            servers=_servers_with_metrics(UIDS[:servers]),
+            servers=_servers_with_metrics(UIDS[:servers], peer_host),
             cluster_key_file=key_file,
         )
         self.processes: dict[str, ServerProcess] = {}
@@ -155,11 +160,16 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
             raise BenchFailedError(f"Server {uid} did not start: {said}")
 
 
-def _servers_with_metrics(uids: str) -> dict[str, ServerConfig]:
+def _servers_with_metrics(uids: str, peer_host: str) -> dict[str, ServerConfig]:
     # The ports of the second half serve the metrics of the first.
     found = list(loopback_servers([f"{place}" for place in range(2 * len(uids))]).values())
     return {
-        uid: replace(own, uid=uid, metrics=Address(host="127.0.0.1", port=spare.client.port))
+        uid: replace(
+            own,
+            uid=uid,
+            peer=Address(host=peer_host, port=own.peer.port),
+            metrics=Address(host="127.0.0.1", port=spare.client.port),
+        )
         for uid, own, spare in zip(uids, found, found[len(uids) :], strict=False)
     }
 

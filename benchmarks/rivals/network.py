@@ -1,0 +1,104 @@
+"""
+Distance between servers on one Linux machine, without a kernel module that delays packets.
+
+Servers listen on NEAR, and address each other as FAR. A packet to FAR leaves through a TUN device
+for a relay, which holds it for half a round trip, swaps its two addresses, and hands it back. So it
+arrives at NEAR as if FAR had sent it, and TCP and UDP see a real delay. Clients use loopback.
+
+As a program, this file is the relay: ``network.py ONE_WAY_SECONDS``.
+"""
+
+import fcntl
+import os
+import select
+import shutil
+import struct
+import subprocess
+import sys
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+NEAR, FAR = "192.0.2.1", "192.0.2.2"
+DEVICE = "distance"
+TUN = Path("/dev/net/tun")
+PACKET_BYTES_MAX = 1500
+"""As on an Ethernet: a large datagram travels in fragments."""
+ISOLATED = "MULTIPAXOS_BENCHMARK_IS_ISOLATED"
+"""This environment variable tells a program that it has a network of its own."""
+
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+"""From linux/if_tun.h."""
+IPV4 = 4
+
+
+class NetworkError(Exception):
+    """The network cannot be set up; the message is a sentence."""
+
+
+def isolate() -> None:
+    """Run this program anew in a network namespace, so that the machine's network is untouched."""
+    if ISOLATED in os.environ:
+        _run("ip link set lo up")
+        return
+    if not (shutil.which("unshare") and shutil.which("ip") and os.access(TUN, os.W_OK)):
+        raise NetworkError(f"A round trip needs Linux, {TUN}, and the programs unshare and ip.")
+    unshare = "unshare --net" if os.geteuid() == 0 else "unshare --net --map-root-user"
+    _run(f"{unshare} true")
+    # No proxy can be reached from there, and etcd would send its peers' traffic to one.
+    environment = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy")}
+    program = [*unshare.split(), sys.executable, *sys.argv]
+    os.execvpe(program[0], program, {**environment, ISOLATED: "1"})  # noqa: S606 - this program
+
+
+@contextmanager
+def distance(round_trip_seconds: float) -> Iterator[None]:
+    """Put *round_trip_seconds* between NEAR and FAR. The program must be isolated."""
+    with subprocess.Popen(  # noqa: S603 - this file
+        [sys.executable, __file__, str(round_trip_seconds / 2)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        process_group=0,
+    ) as relay:
+        assert relay.stdout is not None
+        if not relay.stdout.readline():
+            raise NetworkError("The relay did not start.")
+        _run(f"ip address add {NEAR} peer {FAR} dev {DEVICE}")
+        _run(f"ip link set {DEVICE} mtu {PACKET_BYTES_MAX} txqueuelen 10000 up")
+        yield
+
+
+def _run(command: str) -> None:
+    done = subprocess.run(command.split(), capture_output=True, text=True, check=False)  # noqa: S603
+    if done.returncode:
+        raise NetworkError(f"'{command}' failed: {done.stderr.strip()}")
+
+
+def _relay(one_way_seconds: float) -> None:
+    """Delay and reflect packets until standard input ends."""
+    device = os.open(TUN, os.O_RDWR | os.O_NONBLOCK)
+    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), IFF_TUN | IFF_NO_PI))
+    with suppress(PermissionError):
+        os.nice(-15)  # A real network does not wait for a processor.
+    os.write(sys.stdout.fileno(), b"ready\n")
+    held: deque[tuple[float, bytes]] = deque()
+    while True:
+        seconds = max(0.0, held[0][0] - time.monotonic()) if held else None
+        if sys.stdin in select.select([device, sys.stdin], [], [], seconds)[0]:
+            return
+        now = time.monotonic()
+        with suppress(BlockingIOError):
+            while True:
+                packet = os.read(device, PACKET_BYTES_MAX)
+                if packet[0] >> 4 == IPV4:
+                    # The checksums are sums, so the swap leaves them valid.
+                    reflected = packet[:12] + packet[16:20] + packet[12:16] + packet[20:]
+                    held.append((now + one_way_seconds, reflected))
+        while held and held[0][0] <= now:
+            os.write(device, held.popleft()[1])
+
+
+if __name__ == "__main__":
+    _relay(float(sys.argv[1]))
