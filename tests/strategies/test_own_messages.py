@@ -28,8 +28,8 @@ from multipaxos.composition import (
 from multipaxos.runtime.codec import MalformedDatagramError, envelopes
 from multipaxos.speed.parts import FetchPart
 from multipaxos.trace import parse_message, plain
-from multipaxos.trace.text import describe_message
 from multipaxos.trace.unplain import UsersMessage
+from multipaxos.trace.words.messages import describe_message
 
 PRE_VOTING = "tests.strategies.pre_vote:PreVoting"
 UPDATE = Update(request_id=RequestID("c", 7), command=("SET", "x"), since=1)

@@ -9,7 +9,7 @@ from multipaxos.instruments.invariants.conformance import judge
 from multipaxos.instruments.simulation.scenario import Stage
 from multipaxos.trace import TraceEvent, write_trace
 from multipaxos.trace.quorums import QuorumsByLink
-from multipaxos.trace.text import describe_change
+from multipaxos.trace.words.values import describe_change
 
 SCRIPT = """\
 newcomers D

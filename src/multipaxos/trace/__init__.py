@@ -2,7 +2,7 @@
 One trace for every engine: what happened, when, on which server.
 
 The driver tells an observer; :class:`TraceObserver` turns that into :class:`TraceEvent` objects and
-hands them to sinks. Read it in this order: plain, unplain, events, schema, file, text, console.
+hands them to sinks. Read it in this order: plain, unplain, events, schema, file, words, console.
 """
 
 from typing import TYPE_CHECKING
@@ -11,7 +11,6 @@ from multipaxos.trace.events import VERSION, Silence, Sink, TraceEvent, TraceObs
 from multipaxos.trace.file import FileSink, parse_line, read_trace, write_trace
 from multipaxos.trace.plain import plain
 from multipaxos.trace.schema import KINDS, TraceError, check_event, check_trace
-from multipaxos.trace.text import describe_link, describe_state, printable, quoted
 from multipaxos.trace.unplain import (
     parse_link,
     parse_message,
@@ -20,6 +19,7 @@ from multipaxos.trace.unplain import (
     parse_request,
     unplain,
 )
+from multipaxos.trace.words.values import describe_link, describe_state, printable, quoted
 
 if TYPE_CHECKING:
     from multipaxos.trace.console import ConsoleSink

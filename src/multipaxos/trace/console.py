@@ -10,14 +10,9 @@ from typing_extensions import override
 
 from multipaxos.trace.colours import AMBER, GREEN, RED, SKY, VIOLET, uid_style
 from multipaxos.trace.events import TraceEvent
-from multipaxos.trace.text import (
-    describe_link,
-    describe_message,
-    describe_refusal,
-    describe_strange_datagram,
-    how_resolved,
-    printable,
-)
+from multipaxos.trace.words.events import describe_refusal, describe_strange_datagram, how_resolved
+from multipaxos.trace.words.messages import describe_message
+from multipaxos.trace.words.values import describe_link, printable
 
 STYLES = {
     "Prepare": AMBER,

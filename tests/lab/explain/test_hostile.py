@@ -7,8 +7,8 @@ from cProfile import Profile
 import pytest
 
 from multipaxos.instruments.lab.explain import Explanation, explain
-from multipaxos.instruments.words.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.words.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
 
 Told = tuple[list[TraceEvent], Explanation]
 MARKUP = "<script>alert(1)</script>"

@@ -8,8 +8,8 @@ import pytest
 
 from multipaxos.instruments.lab.explain import Explanation, explain
 from multipaxos.instruments.simulation.scenario import read_scenario
-from multipaxos.instruments.words.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.words.values import PARAGRAPH_LENGTH_MAX, SENTENCE_LENGTH_MAX
 
 FILES = sorted((Path(__file__).parents[3] / "src/multipaxos/instruments/scenarios").glob("*.txt"))
 WRONG = "breaks the rule"

@@ -20,7 +20,7 @@ from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, Setup, Step
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.network_model import NONE
-from multipaxos.instruments.words.values import phrase
+from multipaxos.trace.words.values import phrase
 
 VALUES = ("x", "y", "z", "u", "v", "w")
 EMPTY_VALUE_CHANCE = 0.2

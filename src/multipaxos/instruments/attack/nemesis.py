@@ -13,7 +13,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between, draw_fault
 from multipaxos.instruments.simulation.network_model import often_short
 from multipaxos.instruments.simulation.random_source import RandomSource
-from multipaxos.instruments.words.wires import wires_in_words
+from multipaxos.trace.words.events import wires_in_words
 
 WIRE_FAULTS = (FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
 OUTAGE_SECONDS_MAX = 8.0

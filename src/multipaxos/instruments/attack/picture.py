@@ -19,8 +19,8 @@ from multipaxos.instruments.diagram.steps import (
     Step,
     Tip,
 )
-from multipaxos.instruments.words.values import clipped
 from multipaxos.trace import printable
+from multipaxos.trace.words.values import clipped
 
 WORDS_LENGTH_MAX = 160
 DEPTH_MAX = 6

@@ -13,9 +13,9 @@ from multipaxos.instruments.attack.run import Run
 from multipaxos.instruments.attack.shrink import script_of
 from multipaxos.instruments.attack.steps import Action
 from multipaxos.instruments.diagram.text import draw_text, legend
-from multipaxos.instruments.words.values import counted
 from multipaxos.trace import printable
 from multipaxos.trace.colours import GREEN, RED
+from multipaxos.trace.words.values import counted
 
 WIDTH = 100
 WIDTH_MAX = 160

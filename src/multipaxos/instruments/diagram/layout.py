@@ -9,7 +9,7 @@ from rich.cells import cell_len
 from rich.text import Text
 
 from multipaxos.instruments.diagram.steps import Scene
-from multipaxos.instruments.words.values import brief_name
+from multipaxos.trace.words.values import brief_name
 
 WIDTH_MIN = 60
 WIDTH_MAX = 400

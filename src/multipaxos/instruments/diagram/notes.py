@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from multipaxos.instruments.words.events import EVENTS
+from multipaxos.trace.words.events import EVENTS
 
 VOTES = frozenset({"promised", "accepted"})
 NOTED = frozenset(kind for kind, words in EVENTS.items() if words.note is not None)

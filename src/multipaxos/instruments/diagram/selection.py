@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from multipaxos.instruments.diagram.index import SYNC
 from multipaxos.instruments.diagram.steps import Arrow, Banner, BannerKind, Note, Scene, Step, Tip
-from multipaxos.instruments.words.values import phrase
+from multipaxos.trace.words.values import phrase
 
 REPEATED_MIN = 4
 """Runs with fewer routine or repeated messages than this are not collapsed."""

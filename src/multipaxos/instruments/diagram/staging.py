@@ -23,11 +23,10 @@ from multipaxos.instruments.diagram.steps import (
     Step,
     Tip,
 )
-from multipaxos.instruments.words.events import choice, outcome
-from multipaxos.instruments.words.messages import brief_label
-from multipaxos.instruments.words.values import BRIEF_VALUE_MAX, brief, call, text
-from multipaxos.instruments.words.wires import wires_in_words
 from multipaxos.trace.events import TraceEvent
+from multipaxos.trace.words.events import choice, outcome, wires_in_words
+from multipaxos.trace.words.messages import brief_label
+from multipaxos.trace.words.values import BRIEF_VALUE_MAX, brief, call, text
 
 NOTED_LATER = NOTED - {"saved", "timer set", *TRIGGERS}
 """Notes that follow their event's save, so that their row can carry the save mark."""

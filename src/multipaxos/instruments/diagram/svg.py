@@ -17,9 +17,9 @@ from multipaxos.instruments.diagram.steps import (
     Step,
     Tip,
 )
-from multipaxos.instruments.words.values import brief_name
 from multipaxos.trace.colours import GREEN, RED, VIOLET, uid_style
 from multipaxos.trace.events import TraceEvent
+from multipaxos.trace.words.values import brief_name
 
 ROW = 40
 GAP_MIN = 250

@@ -18,9 +18,9 @@ from multipaxos.instruments.diagram.steps import (
     Step,
     Tip,
 )
-from multipaxos.instruments.words.values import brief_name
 from multipaxos.trace.colours import AMBER, GREEN, RED, VIOLET, uid_style
 from multipaxos.trace.events import TraceEvent
+from multipaxos.trace.words.values import brief_name
 
 WIDTH = 80
 CLIENT_WIDTH_MAX = 14

@@ -13,8 +13,8 @@ from typing import TypeAlias
 from composable_paxos import PeerID, Quorums
 from multipaxos.instruments.invariants.names import QUORUMS_INTERSECT
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.words.values import phrase
 from multipaxos.machines.charter import Charter, Rules, quorums_of
+from multipaxos.trace.words.values import phrase
 
 Choice: TypeAlias = Callable[[Sequence[PeerID], Rules | None], Quorums]
 """A server's function from voters and rules to quorums."""

@@ -8,7 +8,7 @@ from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import Updates
 from multipaxos.machines.state_machine import Command, Failure, Result, State
 from multipaxos.trace.plain import plain
-from multipaxos.trace.text import describe_link, describe_state, printable, quoted
+from multipaxos.trace.words.values import describe_link, describe_state, printable, quoted
 
 
 def shown(link: object) -> str:

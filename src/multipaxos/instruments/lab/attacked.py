@@ -15,7 +15,7 @@ from multipaxos.instruments.attack.run import Run, replay
 from multipaxos.instruments.attack.steps import Action, Address, Event, Step
 from multipaxos.instruments.diagram.steps import Scene
 from multipaxos.instruments.lab.service import BadRequestError, Body, Service
-from multipaxos.instruments.words.values import clipped
+from multipaxos.trace.words.values import clipped
 
 STEPS_AROUND = 60
 """The page gets the rows of this many steps before and after the one that it shows."""

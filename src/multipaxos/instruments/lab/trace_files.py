@@ -14,9 +14,9 @@ from multipaxos.instruments.invariants.conformance.source import (
 from multipaxos.instruments.invariants.conformance.verdict import check_sources
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.words.values import joined, name
 from multipaxos.text_file import TextFileError, read_lines
 from multipaxos.trace import TraceError, TraceEvent
+from multipaxos.trace.words.values import joined, name
 
 EVENTS_MAX = 200_000
 LENGTH_MAX = 256 * 2**20

@@ -21,10 +21,10 @@ from multipaxos.instruments.practice.solution import Solution, SolutionError, Un
 from multipaxos.instruments.practice.tampering import Untouched
 from multipaxos.instruments.practice.words import in_words
 from multipaxos.instruments.practice.yours import read_solution
-from multipaxos.instruments.words.values import counted, phrase
 from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 from multipaxos.trace.file import format_line
+from multipaxos.trace.words.values import counted, phrase
 
 TRACE_LENGTH_MAX = 500_000
 OUTPUT_LENGTH_MAX = 2**20

@@ -9,7 +9,7 @@ from typing_extensions import override
 from multipaxos.instruments.invariants import names
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.text import describe_link
+from multipaxos.trace.words.values import describe_link
 
 STEPS_MAX = 9
 

@@ -2,7 +2,7 @@
 
 from composable_paxos import LOWEST, AcceptorState, Message, ProposalID
 from multipaxos.trace import plain, printable
-from multipaxos.trace.text import describe_message
+from multipaxos.trace.words.messages import describe_message
 
 LENGTH_MAX = 300
 

@@ -1,7 +1,7 @@
 """
 Explains a trace: which rule decided each event, and how.
 
-This package runs no protocol, and does not describe events: :mod:`multipaxos.instruments.words`
+This package runs no protocol, and does not describe events: :mod:`multipaxos.trace.words`
 says what happened, and this package adds why. Each module of ``topics`` holds a few rules, beside
 the functions that apply them to an event. ``why`` maps each kind of event to its function.
 

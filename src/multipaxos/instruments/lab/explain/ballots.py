@@ -8,7 +8,7 @@ from typing import Any
 
 from composable_paxos import ProposalID
 from multipaxos.trace import parse_proposal
-from multipaxos.trace.text import NOTHING
+from multipaxos.trace.words.values import NOTHING
 
 BALLOTS_MAX = 1000
 """Maximum proposals kept per link. Only a hostile trace has more."""

@@ -5,8 +5,7 @@ from typing import Any
 from multipaxos.instruments.lab.explain.ballots import Ballot, rank, rank_of
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.state import ClusterState
-from multipaxos.instruments.words.values import acceptance, call, joined, name, number, value
-from multipaxos.trace.text import NOTHING
+from multipaxos.trace.words.values import NOTHING, acceptance, call, joined, name, number, value
 
 FREE, BOUND, NUMBER_ONE, UNKNOWN = "free", "bound", "number one", "unknown"
 BREAKS = "broken"

@@ -7,8 +7,8 @@ from typing import Any, TypeAlias
 from composable_paxos import Quorums
 from multipaxos.instruments.diagram.index import TRIGGERS
 from multipaxos.instruments.lab.explain.state import ClusterState, ServerState
-from multipaxos.instruments.words.values import name
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.words.values import name
 
 OF_OTHERS = frozenset(
     {"trace", "dropped", "duplicated", "wires", "disk", "clock rate", "wiped", "violated", "chosen"}

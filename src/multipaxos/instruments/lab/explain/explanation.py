@@ -15,11 +15,10 @@ from multipaxos.instruments.lab.explain.lens import Decision, Proposal, proposal
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
 from multipaxos.instruments.lab.explain.why import RULES, why
-from multipaxos.instruments.words.events import sentence
-from multipaxos.instruments.words.messages import label
-from multipaxos.instruments.words.values import SENTENCE_LENGTH_MAX, clipped, text
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.text import why_refused
+from multipaxos.trace.words.events import sentence, why_refused
+from multipaxos.trace.words.messages import label
+from multipaxos.trace.words.values import SENTENCE_LENGTH_MAX, clipped, text
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from multipaxos.instruments.lab.explain.state import (
     key_of,
 )
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.text import NOTHING
+from multipaxos.trace.words.values import NOTHING
 
 
 def take(past: ClusterState, event: TraceEvent, place: int) -> None:

@@ -11,8 +11,14 @@ from multipaxos.instruments.lab.explain.ballots import Ballot, Report
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN, say_what_breaks
 from multipaxos.instruments.lab.explain.choice import BREAKS, choice_in_words, choice_of
 from multipaxos.instruments.lab.explain.state import Choice, ClusterState
-from multipaxos.instruments.words.values import PARAGRAPH_LENGTH_MAX, clipped, joined, number, value
-from multipaxos.trace.text import NOTHING
+from multipaxos.trace.words.values import (
+    NOTHING,
+    PARAGRAPH_LENGTH_MAX,
+    clipped,
+    joined,
+    number,
+    value,
+)
 
 
 @dataclass(frozen=True, slots=True)

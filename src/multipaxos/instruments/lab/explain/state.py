@@ -9,7 +9,7 @@ from multipaxos.instruments.lab.explain.ballots import Ballots, rank
 from multipaxos.instruments.lab.explain.bug_rules import bug_of
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.quorums import QuorumsByLink, largest_quorums
-from multipaxos.trace.text import NOTHING
+from multipaxos.trace.words.values import NOTHING
 
 LINKS_KEPT = 4
 """The number of recent links for which a server's votes and counts are kept."""

@@ -34,7 +34,7 @@ from multipaxos.instruments.lab.explain.topics import (
     timers,
     votes,
 )
-from multipaxos.instruments.words.values import PARAGRAPH_LENGTH_MAX, clipped, name, text
+from multipaxos.trace.words.values import PARAGRAPH_LENGTH_MAX, clipped, name, text
 
 RULES = by_id(
     votes.RULES, rounds.RULES, learning.RULES, leases.RULES, members.RULES, processes.RULES

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from multipaxos.trace.text import describe_change
+from multipaxos.trace.words.values import describe_change
 
 VALUES = ("x", "z", "y", "w")
 NAMED_CLIENT = "order"

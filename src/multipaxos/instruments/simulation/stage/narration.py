@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from multipaxos.instruments.words.events import EVENTS
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.text import describe_message
+from multipaxos.trace.words.events import EVENTS
+from multipaxos.trace.words.messages import describe_message
 
 HIDDEN = frozenset(
     {

@@ -14,7 +14,8 @@ from multipaxos.instruments.lab.explain.choice import requests_in
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
-from multipaxos.instruments.words.values import (
+from multipaxos.trace import TraceEvent
+from multipaxos.trace.words.values import (
     call,
     counted,
     joined,
@@ -25,7 +26,6 @@ from multipaxos.instruments.words.values import (
     text,
     value,
 )
-from multipaxos.trace import TraceEvent
 
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"
 

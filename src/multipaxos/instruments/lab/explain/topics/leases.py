@@ -13,7 +13,7 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.words.values import duration, name, request_name
+from multipaxos.trace.words.values import duration, name, request_name
 
 _MASTER = "multipaxos.strategies.master:MasterLease"
 _LEASE = "multipaxos.strategies.lease:LeaseRespect"

@@ -11,7 +11,7 @@ from multipaxos.instruments.invariants.names import (
 )
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.words.values import (
+from multipaxos.trace.words.values import (
     counted,
     founders_in_words,
     joined,

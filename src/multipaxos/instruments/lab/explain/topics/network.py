@@ -7,9 +7,9 @@ from multipaxos.instruments.lab.explain.topics.members import (
     why_asks_to_be_named,
     why_naming_arrived,
 )
-from multipaxos.instruments.words.messages import is_to_be_named, label
-from multipaxos.instruments.words.values import joined, name, number, text
-from multipaxos.instruments.words.wires import PAIRS_MAX
+from multipaxos.trace.words.events import PAIRS_MAX
+from multipaxos.trace.words.messages import is_to_be_named, label
+from multipaxos.trace.words.values import joined, name, number, text
 
 
 def why_dropped(now: EventContext) -> Why:

@@ -11,7 +11,8 @@ from multipaxos.instruments.invariants.names import (
 )
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.words.values import (
+from multipaxos.trace.words.values import (
+    NOTHING,
     call,
     duration,
     name,
@@ -20,7 +21,6 @@ from multipaxos.instruments.words.values import (
     text,
     votes_in_words,
 )
-from multipaxos.trace.text import NOTHING
 
 _DRIVER = "multipaxos.runtime.driver:Driver"
 

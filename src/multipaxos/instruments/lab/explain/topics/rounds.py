@@ -21,7 +21,8 @@ from multipaxos.instruments.lab.explain.choice import (
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.topics.saving import unsaved_promise
-from multipaxos.instruments.words.values import (
+from multipaxos.trace.words.values import (
+    NOTHING,
     acceptance,
     counted,
     duration,
@@ -30,7 +31,6 @@ from multipaxos.instruments.words.values import (
     number,
     value,
 )
-from multipaxos.trace.text import NOTHING
 
 _PROPOSER = "composable_paxos.paxos:Proposer"
 _RESOLVING = "multipaxos.strategies.resolution:Resolving"

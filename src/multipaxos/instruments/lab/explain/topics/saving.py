@@ -7,8 +7,7 @@ from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.lab.explain.ballots import rank
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
-from multipaxos.instruments.words.values import acceptance, joined, name, number
-from multipaxos.trace.text import NOTHING, links_in_words
+from multipaxos.trace.words.values import NOTHING, acceptance, joined, links_in_words, name, number
 
 REVEALING = ("Prepare", "Promise", "Accept", "Accepted")
 """Messages that reveal the sender's state, and so must wait for the save."""

@@ -11,7 +11,7 @@ from multipaxos.instruments.lab.explain.topics.leases import (
     why_lease_timer_set,
 )
 from multipaxos.instruments.lab.explain.topics.rounds import why_backoff_set
-from multipaxos.instruments.words.values import duration, name, number
+from multipaxos.trace.words.values import duration, name, number
 
 _PURPOSES: Mapping[str, tuple[str, str]] = {
     "retransmit": ("retransmission", "to ask again if no quorum has answered by then"),

@@ -12,8 +12,7 @@ from multipaxos.instruments.lab.explain.ballots import proposer_of, rank
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.instruments.words.values import acceptance, joined, name, number, value
-from multipaxos.trace.text import NOTHING
+from multipaxos.trace.words.values import NOTHING, acceptance, joined, name, number, value
 
 _ACCEPTOR = "composable_paxos.paxos:Acceptor"
 _BASE = "multipaxos.chain.replicated_value:BaseReplicatedValue"

@@ -1,42 +1,42 @@
 """
-The table of event descriptions used by scenarios, diagrams and the lab.
+Describes events, for the console, scenarios, diagrams and the lab.
 
 Protocol events carry their own ``text``; the table overrides it only where necessary.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from multipaxos.instruments.words.messages import label, told
-from multipaxos.instruments.words.values import (
+from multipaxos.trace.events import TraceEvent
+from multipaxos.trace.words.messages import describe_message, label, told
+from multipaxos.trace.words.values import (
     NAMES_MAX,
+    NOTHING,
     SENTENCE_LENGTH_MAX,
     brief,
     brief_name,
     call,
     clipped,
     decided,
+    describe_link,
+    describe_result,
     duration,
     joined,
+    links_in_words,
     name,
     number,
+    printable,
     request_name,
     state,
     text,
     value,
 )
-from multipaxos.instruments.words.wires import PAIRS_MAX, wires_in_words
-from multipaxos.trace import TraceEvent, describe_link
-from multipaxos.trace.text import (
-    NOTHING,
-    describe_refusal,
-    describe_result,
-    describe_strange_datagram,
-    how_resolved,
-    links_in_words,
-    why_refused,
-)
+
+REASON_LENGTH_MAX = 200
+PAIRS_MAX = NAMES_MAX * (NAMES_MAX - 1)
+"""The limit on blocked pairs shown, which is enough for NAMES_MAX servers."""
+
 
 Fields: TypeAlias = Mapping[str, Any]
 
@@ -124,6 +124,68 @@ def _disk(fields: Fields) -> str:
 
 
 # -- messages --------------------------------------------------------------------------------------
+
+
+def wires_in_words(blocked: Sequence[Sequence[str]], servers: Collection[str]) -> str:
+    """Describe the *blocked* pairs: as groups if they form a clean partition, else one by one."""
+    # A server's messages to itself do not use the network.
+    pairs = {(sender, receiver) for sender, receiver in blocked if sender != receiver}
+    if not pairs:
+        return "the partition is healed: everybody reaches everybody"
+    groups = _groups(servers, pairs)
+    between = {
+        (one, other) for group in groups for one in group for other in servers if other not in group
+    }
+    if pairs == between:
+        return "partition: " + " | ".join(" ".join(map(brief_name, group)) for group in groups)
+    both = sorted(pair for pair in pairs if pair[0] < pair[1] and pair[::-1] in pairs)
+    one_way = sorted(pair for pair in pairs if pair[::-1] not in pairs)
+    said = [f"{brief_name(one)} and {brief_name(other)} are cut off" for one, other in both]
+    said += [f"{brief_name(one)} does not reach {brief_name(other)}" for one, other in one_way]
+    return ", ".join(said)
+
+
+def _groups(servers: Collection[str], blocked: Collection[tuple[str, str]]) -> list[list[str]]:
+    # The groups are the weakly connected components.
+    left, groups = list(servers), []
+    while left:
+        group = [left.pop(0)]
+        for member in group:
+            near = [
+                uid for uid in left if (member, uid) not in blocked or (uid, member) not in blocked
+            ]
+            group += near
+            left = [uid for uid in left if uid not in near]
+        groups.append([uid for uid in servers if uid in group])
+    return groups
+
+
+def why_refused(fields: Fields) -> str:
+    """Return only the reason from the *fields* of a ``refused`` event."""
+    return printable(str(fields["text"]).partition(": ")[2])
+
+
+def describe_refusal(
+    fields: Fields,
+    describe: Callable[[Mapping[str, Any]], str] = describe_message,
+) -> str:
+    """Describe the ``refused`` event with these *fields*."""
+    message, sender = describe(fields["message"]), printable(str(fields["sender"]))
+    return f"refuses {message} of {sender}: {why_refused(fields)}"
+
+
+def describe_strange_datagram(fields: Fields) -> str:
+    """Describe the ``datagram refused`` event with these *fields*."""
+    reason = printable(str(fields["reason"]), length_max=REASON_LENGTH_MAX)
+    return f"dropped traffic with {printable(str(fields['address']))}: {reason}"
+
+
+def how_resolved(fields: Fields) -> str:
+    """Describe how the server of a ``resolved`` event learned what was chosen."""
+    if fields["acceptors"]:
+        return f"accepted by {', '.join(printable(str(uid)) for uid in fields['acceptors'])}"
+    # A server that is told that the proposal it accepted was chosen counts no votes.
+    return f"told that {name(fields['proposal_id'])} was chosen"
 
 
 def _between(fields: Fields) -> tuple[str, str, str]:

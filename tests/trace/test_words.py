@@ -38,7 +38,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import text_of
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 from multipaxos.trace import describe_link, plain, printable, quoted
-from multipaxos.trace.text import describe_message
+from multipaxos.trace.words.messages import describe_message
 
 TWO_A = ProposalID(2, "A")
 

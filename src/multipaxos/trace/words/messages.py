@@ -1,23 +1,114 @@
 """Describes messages: as a brief label, a full label or a sentence."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
-from multipaxos.instruments.words.values import (
+from multipaxos.trace.words.values import (
+    ARGUMENTS_MAX,
     BRIEF_VALUE_MAX,
+    NOTHING,
+    VALUE_LENGTH_MAX,
     acceptance,
     brief,
     clipped,
     counted,
+    describe_link,
+    describe_result,
+    describe_state,
+    links_in_words,
     name,
     number,
+    printable,
+    quoted,
     request_name,
     value,
 )
-from multipaxos.trace import quoted
-from multipaxos.trace.text import NOTHING, message_content, message_name
 
 LABEL_LENGTH_MAX = 120
+_IN_THE_NAME = ("type", "proposal_id")
+
+
+def describe_message(message: Mapping[str, Any]) -> str:
+    """Return the plain *message* in the words of the paper: ``Accept 2.A  "hello"``."""
+    return "  ".join(filter(None, (message_name(message), message_content(message))))
+
+
+def message_name(message: Mapping[str, Any]) -> str:
+    """Return the name of the plain *message*: ``Accept 2.A``."""
+    name = printable(str(message["type"]))
+    return f"{name} {_number(message['proposal_id'])}" if "proposal_id" in message else name
+
+
+def _number(proposal_id: Any) -> str:
+    return printable(str(proposal_id), length_max=VALUE_LENGTH_MAX)
+
+
+def message_content(  # noqa: C901, PLR0911 - one case per message
+    message: Mapping[str, Any], say: Callable[[Any], str] = describe_link
+) -> str:
+    """Describe the content of the plain *message*, using *say* for links."""
+    match message["type"]:
+        case "Promise" if message["accepted_id"] == NOTHING:
+            return "nothing accepted"
+        case "Promise":
+            return f"accepted {_number(message['accepted_id'])} {say(message['accepted_value'])}"
+        case "Accept" | "Accepted" if message["value"] is not None:
+            return say(message["value"])
+        case "Nack":
+            return f"promised {_number(message['promised_id'])}"
+        case "CatchUp":
+            return f"value {describe_state(message['snapshot']['value'])}"
+        case "Decided":
+            return links_in_words([link["number"] for link in message["links"]])
+        case "SnapshotPart" | "FetchPart":
+            return f"{message['number']} of the state at link {message['at']}"
+        case "Forward":
+            return say({"type": "Updates", "updates": message["updates"]})
+        case "Answered":
+            return f"{_describe_read(message['result'])} as of link {message['link']}"
+        case "IAmAt":
+            return describe_place(message)
+        case "Prepare" | "Accept" | "Accepted" | "Sync" | "WhereAreYou":
+            return ""
+        case _:
+            named = ((name, value) for name, value in message.items() if name not in _IN_THE_NAME)
+            return ", ".join(f"{printable(name)} {_field(value, say)}" for name, value in named)
+
+
+def _field(value: Any, say: Callable[[Any], str]) -> str:
+    """Describe the plain *value* of a field in a message that has no wording of its own."""
+    match value:
+        case {"type": "Updates" | "NewMaster" | "Founding" | "Nothing"}:
+            return say(value)
+        case {"type": "Update"}:
+            return say({"type": "Updates", "updates": [value]})
+        case {"type": "DecidedLink"}:
+            return links_in_words([value["number"]])
+        case {"type": "Snapshot"}:
+            return describe_state(value["value"])
+        case list():
+            shown = [_field(item, say) for item in value[:ARGUMENTS_MAX]]
+            return f"[{', '.join(shown + ['...'] * (len(shown) < len(value)))}]"
+        case _:
+            return printable(str(value), length_max=VALUE_LENGTH_MAX)
+
+
+def _describe_read(result: Any) -> str:
+    # For a read, None is a real result and must be shown.
+    return quoted(result) if result is None or isinstance(result, str) else describe_result(result)
+
+
+def describe_place(message: Mapping[str, Any]) -> str:
+    """Describe the sender's position in an ``IAmAt``, and any vote of the receiver's it reports."""
+    if message["newborn"]:
+        return "new too"
+    if not message.get("release"):
+        return f"may have voted on link {message['may_have_voted_on']}"
+    heard = message["heard"]
+    of_yours = (
+        "" if heard is None else f", heard of your vote {_number(heard[1])} on link {heard[0]}"
+    )
+    return f"at link {message['may_have_voted_on']}{of_yours}"
 
 
 def label(message: Mapping[str, Any]) -> str:

@@ -1,0 +1,300 @@
+"""Formats names, numbers, values and times, with length limits: a trace may hold anything."""
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from multipaxos.machines import pipelines
+
+NAME_LENGTH_MAX = 24
+REQUEST_LENGTH_MAX = 48
+LINK_LENGTH_MAX = 120
+SENTENCE_LENGTH_MAX = 400
+PARAGRAPH_LENGTH_MAX = 1500
+NAMES_MAX = 9
+"""The number of servers listed; the rest are only counted."""
+UPDATES_MAX = 3
+"""The number of a link's updates listed; the rest are only counted."""
+
+BRIEF_NAME_MAX = 16
+BRIEF_VALUE_MAX = 24
+BRIEF_CHAIN_MAX = 8
+"""Length limits for compact output, such as diagrams."""
+
+VALUE_LENGTH_MAX = 40
+"""Longer values are truncated in compact output."""
+ARGUMENTS_MAX = 6
+"""The number of a command's arguments shown in compact output."""
+PIPELINED_MAX = 4
+"""The number of a pipeline's commands shown in compact output."""
+NOTHING = "0."
+"""How a trace writes :data:`composable_paxos.LOWEST`, which means no proposal."""
+
+_BYTE = re.compile(r"\\U0010ff([89a-f][0-9a-f])")
+"""A character that stands for a byte: see :mod:`multipaxos.machines.texts`."""
+
+
+def printable(value: str, *, length_max: int | None = None) -> str:
+    """
+    Return *value* with control and non-printing characters escaped.
+
+    A value longer than *length_max* is truncated, and its full length is shown.
+    """
+    shown = value if length_max is None else value[:length_max]
+    escaped = shown if shown.isprintable() else "".join(map(_escaped, shown))
+    return escaped if len(shown) == len(value) else f"{escaped}... ({len(value)} characters)"
+
+
+def _escaped(character: str) -> str:
+    return character if character.isprintable() else character.encode("unicode_escape").decode()
+
+
+def quoted(value: object, *, length_max: int | None = VALUE_LENGTH_MAX) -> str:
+    """Return *value* escaped and in quotes, or ``no value`` for None."""
+    if value is None:
+        return "no value"
+    shown = _BYTE.sub(r"\\x\1", printable(str(value), length_max=length_max))
+    if length_max is not None and len(str(value)) > length_max:
+        shown, dots, length = shown.rpartition("...")
+        return f'"{shown}"{dots}{length}'
+    return f'"{shown}"'
+
+
+def describe_state(state: Any, *, length_max: int | None = VALUE_LENGTH_MAX) -> str:
+    """Describe a state machine's plain *state*: ``"hello"``, or ``a "1", b "2"``."""
+    match state:
+        case None | str():
+            return quoted(state, length_max=length_max)
+        case dict():
+            held = [
+                f"{printable(key)} {describe_state(state[key], length_max=length_max)}"
+                for key in sorted(state)
+            ]
+            return ", ".join(held) or "no key"
+        case _:
+            return printable(str(state), length_max=length_max)
+
+
+def describe_link(link: Any, *, length_max: int | None = VALUE_LENGTH_MAX) -> str:
+    """Describe the plain *link*: ``"hello"``, or ``A is master for 2 s``."""
+    match link:
+        case {"type": "Updates", "updates": [*updates]}:
+            return ", ".join(_describe_update(update, length_max) for update in updates)
+        case {"type": "NewMaster", "uid": uid, "lease_seconds": seconds}:
+            return f"{printable(str(uid))} is master for {seconds:g} s"
+        case {"type": "Founding", "chain_id": chain_id, "machine_kind": kind}:
+            return f"a new chain: {printable(str(kind))} {printable(str(chain_id))}"
+        case {"type": "Nothing"}:
+            return "nothing"
+        case _:
+            return printable(str(link), length_max=length_max)
+
+
+def _describe_update(update: Any, length_max: int | None) -> str:
+    match update:
+        case {"command": ["PIPELINE" | "READS" | "TRANSACTION", *_] as words}:
+            commands = pipelines.commands_of(tuple(words))
+            told = commands if length_max is None else commands[:PIPELINED_MAX]
+            shown = (_describe_command(each, length_max) for each in told)
+            rest = [f"... ({len(commands)} commands)"] * (len(told) < len(commands))
+            return " | ".join((*shown, *rest))
+        case {"command": [str(), *_] as words}:
+            return _describe_command(words, length_max)
+        case _:
+            return printable(str(update), length_max=length_max)
+
+
+def describe_change(command: Sequence[Any]) -> str | None:
+    """Return how *command* changes a chain's members or rules: ``add D``; None if it does not."""
+    match command:
+        case ["MULTIPAXOS", "MEMBERS", "ADD", _, uid, *_]:
+            said = f"add {uid}"
+        case ["MULTIPAXOS", "MEMBERS", "REPLACE", _, old, uid, *_]:
+            said = f"replace {old} by {uid}"
+        case ["MULTIPAXOS", "MEMBERS", "REMOVE", _, uid]:
+            said = f"remove {uid}"
+        case ["MULTIPAXOS", "NAME", uid, _, before]:
+            said = f"{uid} is a member{' anew' if before else ''}"
+        case ["MULTIPAXOS", "RULES", "SET", _, rule, value]:
+            said = f"the rule {rule} is {value}"
+        case ["MULTIPAXOS", "BEGIN", *words]:
+            uids = [str(word).partition(":")[0] for word in words if "=" not in str(word)]
+            said = f"the members are {', '.join(uids)}"
+        case _:
+            return None
+    return printable(said)
+
+
+def _describe_command(command: Sequence[Any], length_max: int | None) -> str:
+    change = describe_change(command)
+    if change is not None:
+        return change
+    match command:
+        case ["SET", value]:
+            return quoted(value, length_max=length_max)
+        case ["GET"]:
+            return "a read"
+        case [name, *arguments]:
+            told = arguments if length_max is None else arguments[:ARGUMENTS_MAX]
+            shown = (quoted(argument, length_max=length_max) for argument in told)
+            rest = [f"... ({len(arguments)} arguments)"] * (len(told) < len(arguments))
+            return " ".join((printable(str(name)), *shown, *rest))
+        case _:
+            return printable(str(command), length_max=length_max)
+
+
+def links_in_words(numbers: Sequence[Any]) -> str:
+    """Describe the consecutive link *numbers*: ``link 3``, or ``links 3 to 5``."""
+    if not numbers:
+        return "no links"
+    first, last = numbers[0], numbers[-1]
+    return f"link {first}" if first == last else f"links {first} to {last}"
+
+
+def describe_result(result: Any) -> str:
+    """Describe a command's plain *result*; a mere acknowledgement gives an empty string."""
+    match result:
+        case None | True:
+            return ""
+        case False:
+            return "not done"
+        case {"text": text}:
+            return printable(str(text), length_max=VALUE_LENGTH_MAX)
+        case list():
+            items = ("nothing" if item is None else describe_result(item) for item in result)
+            return f"[{', '.join(items)}]"
+        case int():
+            return str(result)
+        case _:
+            return quoted(result)
+
+
+def name(uid: object) -> str:
+    """Return the name of a server, a client or a chain, safe to show."""
+    return printable(str(uid), length_max=NAME_LENGTH_MAX)
+
+
+def brief_name(uid: object) -> str:
+    """Return the compact form of a server's or client's name."""
+    return printable(str(uid), length_max=BRIEF_NAME_MAX)
+
+
+def request_name(request_id: object) -> str:
+    """Return a request id, safe to show and usually long enough to keep its sequence number."""
+    return printable(str(request_id), length_max=REQUEST_LENGTH_MAX)
+
+
+def number(proposal_id: object) -> str:
+    """Return a proposal number, safe to show, or ``nothing`` for the lowest."""
+    return "nothing" if proposal_id == NOTHING else name(proposal_id)
+
+
+def phrase(words: Sequence[str]) -> str:
+    """Return *words* as one phrase: ``A, B and C``."""
+    return words[0] if len(words) == 1 else f"{', '.join(words[:-1])} and {words[-1]}"
+
+
+def joined(uids: Collection[object]) -> str:
+    """Return names as one phrase: ``A, B and C``."""
+    shown = [name(uid) for uid in list(uids)[:NAMES_MAX]]
+    if len(uids) > NAMES_MAX:
+        shown.append(f"{len(uids) - NAMES_MAX} more")
+    return phrase(shown) if shown else "nobody"
+
+
+def value(link: Any) -> str:  # noqa: PLR0911 - one case per kind
+    """Describe a link, or a bare role's value: ``"x"``, ``A as master for 2 s``."""
+    match link:
+        case None:
+            return "an unstated value"
+        case str():
+            return quoted(link, length_max=VALUE_LENGTH_MAX)
+        case {"type": "NewMaster", "uid": uid, "lease_seconds": seconds}:
+            return f"{name(uid)} as master for {seconds:g} s"
+        case {"type": "Nothing"}:
+            return "nothing (a no-op link)"
+        case {"type": "Founding", "chain_id": chain_id}:
+            return f"the founding of chain {name(chain_id)}"
+        case {"type": "Updates", "updates": [*updates]} if len(updates) > UPDATES_MAX:
+            first = describe_link({"type": "Updates", "updates": updates[:UPDATES_MAX]})
+            return clipped(first, LINK_LENGTH_MAX) + f", ... ({len(updates)} updates)"
+        case _:
+            return clipped(describe_link(link, length_max=VALUE_LENGTH_MAX), LINK_LENGTH_MAX)
+
+
+def decided(link: Any) -> str:
+    """Describe a decided link, where ``nothing`` needs no explanation."""
+    return "nothing" if link == {"type": "Nothing"} else value(link)
+
+
+def brief(link: Any) -> str:
+    """Describe a link compactly: ``"x"``, ``master A``."""
+    match link:
+        case {"type": "NewMaster", "uid": uid}:
+            return f"master {brief_name(uid)}"
+        case str():
+            return quoted(link, length_max=BRIEF_VALUE_MAX)
+        case {"type": "Founding", "chain_id": chain_id}:
+            return f"chain {printable(str(chain_id)[:BRIEF_CHAIN_MAX])}"
+        case _:
+            return describe_link(link, length_max=BRIEF_VALUE_MAX)
+
+
+def state(plain_state: Any) -> str:
+    """Return the state of a state machine, shortened."""
+    return clipped(describe_state(plain_state), LINK_LENGTH_MAX)
+
+
+def acceptance(proposal_id: object, link: Any) -> str:
+    """Describe an acceptance: ``2.A with "x"``, or ``nothing``."""
+    if proposal_id == NOTHING:
+        return "nothing"
+    return f"{number(proposal_id)} with {value(link)}"
+
+
+def votes_in_words(saved: Mapping[str, Any], *, none: str) -> str:
+    """Return what a *saved* state has promised and accepted in its link; *none* if nothing."""
+    promised, accepted = saved["promised"], saved["accepted"]
+    if promised == NOTHING:
+        return none
+    return f"promised {number(promised)}, accepted {acceptance(accepted, saved['value'])}"
+
+
+def founders_in_words(fields: Mapping[str, Any]) -> str:
+    """List the founders in the *fields* of a ``founded`` event, without their births."""
+    return joined(
+        [one[0] if isinstance(one, list | tuple) and one else one for one in fields["founders"]]
+    )
+
+
+def call(fields: Mapping[str, Any], *, length_max: int = VALUE_LENGTH_MAX) -> str:
+    """Return what a client asks for: ``set "hello"``."""
+    arguments = list(fields["arguments"])
+    change = describe_change([str(fields["operation"]).upper(), *arguments])
+    if change is not None:
+        return clipped(change, LINK_LENGTH_MAX)
+    shown = [quoted(item, length_max=length_max) for item in arguments[:UPDATES_MAX]]
+    rest = [f"... ({len(arguments)} arguments)"] * (len(arguments) > UPDATES_MAX)
+    return clipped(" ".join([name(fields["operation"]), *shown, *rest]), LINK_LENGTH_MAX)
+
+
+def duration(seconds: float) -> str:
+    """Format a duration: ``5.0 ms``, ``9.80 s``."""
+    if abs(seconds) < 1:
+        return f"{seconds * 1000:.1f} ms"
+    return f"{seconds:.2f} s"
+
+
+def text(said: object, length_max: int = SENTENCE_LENGTH_MAX) -> str:
+    """Return text from a trace, escaped and truncated."""
+    return printable(str(said), length_max=length_max)
+
+
+def counted(count: int, noun: str) -> str:
+    """Return *count* with *noun* in the right number: ``1 link``, ``2 links``."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+
+
+def clipped(said: str, length_max: int) -> str:
+    """Truncate *said* to *length_max* characters."""
+    return said if len(said) <= length_max else f"{said[: length_max - 3]}..."
