@@ -55,6 +55,29 @@ def test_a_failure_is_drawn_saved_and_gone_once_the_program_is_right(tmp_path: P
     assert "breaks no rule now" in mended.output
 
 
+def test_a_few_runs_do_not_pass_a_milestone(tmp_path: Path) -> None:
+    """A teacher's attack has all of them."""
+    result = attack("--milestone 1 --runs 2", solution(tmp_path, "one_value.py"))
+
+    assert result.exit_code == 0
+    assert "passing the milestone takes 1,000 runs" in result.output
+
+
+def test_the_legend_stands_apart_and_long_values_wrap_between_their_items(tmp_path: Path) -> None:
+    """A bare "x lost" above the verdict would read as if the value x were lost."""
+    methods = """
+    def on_propose(self, client, body):
+        self.show(log=["entry"] * 20)
+        self.save("key", 1)
+        self.decided(1, "unproposed")
+    """
+
+    result = attack("--milestone 1", server(tmp_path, methods))
+
+    assert "Legend: # saved\n\nValidity: " in result.output
+    assert result.output.count("entry") == 20
+
+
 def test_a_node_for_maelstrom_runs_in_real_time() -> None:
     """Its init has nothing but Maelstrom's fields."""
     result = attack("--seconds 0.2", script(MAELSTROM_NODE.replace("IS_PROXY", "True")))

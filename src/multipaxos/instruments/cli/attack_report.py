@@ -12,6 +12,7 @@ from multipaxos.instruments.attack.protocol import DETERMINISM, LINEARIZABILITY,
 from multipaxos.instruments.attack.run import Run
 from multipaxos.instruments.attack.shrink import script_of
 from multipaxos.instruments.attack.steps import Action
+from multipaxos.instruments.course.milestones import MILESTONES
 from multipaxos.instruments.diagram.text import draw_text, legend
 from multipaxos.trace import printable
 from multipaxos.trace.colours import GREEN, RED
@@ -30,6 +31,10 @@ def tell_success(console: Console, outcome: Outcome, *, milestone: int | None) -
     if outcome.undecided:
         hard = counted(outcome.undecided, "run")
         console.print(f"Undecided: the history of {hard} was too hard to check.", style="bold")
+        return
+    runs_due = 0 if milestone is None else sum(MILESTONES[milestone - 1].runs.values())
+    if outcome.runs < runs_due:
+        console.print(f"No rule was broken, but passing the milestone takes {runs_due:,} runs.")
         return
     verdict = "No rule was broken." if milestone is None else f"Milestone {milestone} is passed."
     console.print(verdict, style=f"bold {GREEN}", end=" ")
@@ -59,7 +64,9 @@ def tell_failure(console: Console, run: Run) -> None:
             scene = clients_view(scene)
         scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
         console.print(draw_text(scene, width=width))
-        console.print(Text(legend(scene).plain.replace("saved first", "saved"), style="dim"))
+        if marks := legend(scene).plain.replace("saved first", "saved"):
+            console.print(Text(f"Legend: {marks}", style="dim"))
+        console.print()
     if violation.log:
         console.print("Its last lines of standard error:")
         console.print(textwrap.indent("\n".join(violation.log), "  "), end="\n\n")

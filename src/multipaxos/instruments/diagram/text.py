@@ -1,5 +1,6 @@
 """The diagram as text for a terminal."""
 
+import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
@@ -109,6 +110,12 @@ def draw_text(scene: Scene, *, width: int = WIDTH) -> Text:
     return Text("\n").join(pen.lines())
 
 
+class _Wrapper(textwrap.TextWrapper):
+    """Breaks lines at spaces, and between the items of compact JSON."""
+
+    wordsep_re = re.compile(r"(\s+|(?<=,)(?=\D))")
+
+
 class _Pen:
     """
     Draws the rows of a scene.
@@ -190,7 +197,7 @@ class _Pen:
             # It covers other lifelines, on the side with more room.
             rooms = {True: self.layout.width - column - 2, False: column - self.layout.gutter - 1}
             goes_right = rooms[True] >= rooms[False]
-        for number, part in enumerate(textwrap.wrap(words, max(20, rooms[goes_right]))):
+        for number, part in enumerate(_Wrapper(max(20, rooms[goes_right])).wrap(words)):
             row = self._row(note)
             if number == 0 and note.saved:
                 row.write(column, "#", f"bold {style}")
