@@ -20,8 +20,8 @@ from selenium import webdriver
 from tests.browser.plain_server import serving
 from tests.browser.running import running_browser
 
+from multipaxos.instruments.lab.in_browser.building import write_worker
 from multipaxos.instruments.lab.story.site import write_site
-from multipaxos.instruments.lab.wheel.building import write_wheel
 
 OPENINGS = 5
 WAIT_SECONDS = 300
@@ -71,7 +71,7 @@ def main() -> None:
         site = Path(home) / "site"
         site.mkdir()
         began = perf_counter()
-        write_site(site, wheel=write_wheel(site))
+        write_site(site, worker=write_worker(site))
         exported = perf_counter() - began
         with (
             serving(site) as address,
@@ -80,7 +80,7 @@ def main() -> None:
             driver.set_script_timeout(WAIT_SECONDS)
             new = measure(driver, f"{address}runs/3-0.html#at=20", FIRST_FORK)
             pictures = [measure(driver, address, FIRST_PICTURE) for _ in range(OPENINGS)]
-            wheels = [
+            first_changes = [
                 measure(driver, f"{address}runs/3-0.html#at=20", FIRST_FORK)
                 for _ in range(OPENINGS)
             ]
@@ -91,7 +91,7 @@ def main() -> None:
     for what, times in (
         ("story, to the first picture", pictures),
         ("lab, to the first changed run, browser empty", [new]),
-        ("lab, to the first changed run", wheels),
+        ("lab, to the first changed run", first_changes),
     ):
         click.echo(f"| {what} | {statistics.median(times):.2f}, {max(times):.2f} |")
 

@@ -14,12 +14,14 @@ from multipaxos.instruments.attack.picture import scene_of
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import Violation
 from multipaxos.instruments.attack.run import play, replay
-from multipaxos.instruments.attack.steps import Action, Setup, Step
+from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.diagram.steps import Arrow, Tip
 
 needs_node = pytest.mark.skipif(not shutil.which("node"), reason="needs: apt-get install nodejs")
 
-PROPOSE = Step(Action.REQUEST, "n1", "propose", "c1", body={"type": "propose", "value": "x"})
+PROPOSE = ScheduleStep(
+    Action.REQUEST, "n1", "propose", "c1", body={"type": "propose", "value": "x"}
+)
 
 
 def violation_of(command: tuple[str, ...], milestone: int = 1) -> Violation:
@@ -171,7 +173,7 @@ def test_a_crash_loses_memory_and_keeps_what_was_saved_before_it() -> None:
                 say("attack", type="save", key="second", value=2)
             say("attack", type="done")
     """)
-    steps = [msgspec.structs.replace(PROPOSE, cut=1), Step(Action.RESTART, "n1")]
+    steps = [msgspec.structs.replace(PROPOSE, cut=1), ScheduleStep(Action.RESTART, "n1")]
 
     with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay(program, Setup(workload="log", nodes=1), steps, settles=False, watched=True)
@@ -187,7 +189,7 @@ def test_a_timer_never_fires_early_and_a_cancelled_one_not_at_all(tmp_path: Path
         self.set_timer("kept", 0.1), self.set_timer("gone", 0.1), self.cancel_timer("gone")
     def on_timer(self, name): print(name, self.now >= self.due)
     """
-    steps = [Step(Action.TIMER, "n1", name) for name in ("gone", "kept", "kept")]
+    steps = [ScheduleStep(Action.TIMER, "n1", name) for name in ("gone", "kept", "kept")]
 
     with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay(program, Setup(workload="log", nodes=1), steps, settles=False, watched=True)
@@ -208,7 +210,9 @@ def test_a_reply_that_a_retry_follows_is_drawn_as_lost(tmp_path: Path) -> None:
     """
     write = {"type": "write", "key": 0, "value": 0, "msg_id": 1}
     swap = {"type": "cas", "key": 0, "from": 0, "to": 1, "msg_id": 2}
-    steps = [Step(Action.REQUEST, "n1", sender="c1", body=body) for body in (write, swap, swap)]
+    steps = [
+        ScheduleStep(Action.REQUEST, "n1", sender="c1", body=body) for body in (write, swap, swap)
+    ]
 
     with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
         run = replay(program, Setup(workload="lin-kv", faults=("retries",)), steps, settles=False)

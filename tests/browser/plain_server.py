@@ -23,7 +23,7 @@ class Files(SimpleHTTPRequestHandler):
 
     @override
     def end_headers(self) -> None:
-        if "/wheel/" in self.path:
+        if "/python/" in self.path:
             self.send_header("Content-Security-Policy", POLICY)
         super().end_headers()
 

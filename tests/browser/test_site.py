@@ -14,10 +14,10 @@ from selenium.webdriver.support.ui import WebDriverWait
 from tests.browser.page import Page
 from tests.browser.plain_server import serving
 
+from multipaxos.instruments.lab.in_browser.building import write_worker
+from multipaxos.instruments.lab.in_browser.pyodide import PyodideError
 from multipaxos.instruments.lab.story.site import write_site
 from multipaxos.instruments.lab.story.telling import told, touched
-from multipaxos.instruments.lab.wheel.building import write_wheel
-from multipaxos.instruments.lab.wheel.pyodide import WheelError
 from multipaxos.instruments.practice.catalogue import exercises
 
 SECONDS_MAX = 600
@@ -74,7 +74,7 @@ def receive_prepare(acceptor, message):
 
 ASK = """
 const [questions] = arguments;
-const worker = new Worker(document.querySelector("meta[name=wheel]").content, { type: "module" });
+const worker = new Worker(document.querySelector("meta[name=worker]").content, { type: "module" });
 const ask = ([name, body]) => new Promise((resolve) => {
   const { port1, port2 } = new MessageChannel();
   port1.onmessage = ({ data: { status, text } }) => resolve([status, text]);
@@ -95,10 +95,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     root = tmp_path_factory.mktemp("web")
     directory = root / "any" / "path"
     try:
-        wheel = write_wheel(directory)
-    except WheelError as error:
+        worker = write_worker(directory)
+    except PyodideError as error:
         pytest.skip(f"Python for the browser cannot be had: {error}")
-    write_site(directory, wheel=wheel)
+    write_site(directory, worker=worker)
     with serving(root) as address:
         yield f"{address}any/path/"
 
@@ -131,7 +131,7 @@ def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(page: Page, s
 
     page.driver.get(f"{site}#3.5")
     page.one("#picture [data-server]")
-    page.click("#wheel")
+    page.click("#to-lab")
     page.wait_for_run()
     assert page.at == frame["at"]
 

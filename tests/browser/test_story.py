@@ -137,12 +137,12 @@ const isTouched = (shape, gap) => all(".outline").some((line) => {
   return new Set(corners.map((corner) => line.isPointInFill(corner))).size > 1;
 });
 const checks = {
-  "off the screen": () => boxes("#say > *, #next, #back, #wheel, #picture").some((one) =>
+  "off the screen": () => boxes("#say > *, #next, #back, #to-lab, #picture").some((one) =>
     one.left < -1 || one.top < -1 || one.right > innerWidth + 1 || one.bottom > innerHeight + 1),
   "under the buttons": () => boxes("#say > *").some((one) => one.bottom > boxes("#way")[0].top),
   "picture on the words": () =>
     boxes(".outline, .card").some((one) => one.bottom > boxes("#words")[0].top),
-  "small target": () => boxes("button, summary, #wheel, input").some((one) =>
+  "small target": () => boxes("button, summary, #to-lab, input").some((one) =>
     Math.min(one.width, one.height) < 43.5),
   "line through a customer": () => all(".customer > *").some((one) => isTouched(one, 1)),
   "line against a card": () => all(".card").some((one) => isTouched(one, 4)),
@@ -235,7 +235,7 @@ def test_the_lab_opens_at_the_story_s_instant(page: Page) -> None:
     open_story(page, "#3.5")
     frame = next(frame for frame in told(3)["frames"] if frame["name"] == "3.5")
 
-    page.click("#wheel")
+    page.click("#to-lab")
     page.wait_for_run()
 
     assert page.at == frame["at"]
@@ -258,7 +258,7 @@ def test_the_story_can_be_read_from_a_disk(page: Page, tmp_path: Path) -> None:
     assert "it can be looked at, and not changed" in page.text(".words")
     go_to(page, "3.5")
 
-    page.click("#wheel")
+    page.click("#to-lab")
     page.wait_for_run()
 
     assert page.at == next(frame["at"] for frame in told(3)["frames"] if frame["name"] == "3.5")

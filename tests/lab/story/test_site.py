@@ -8,9 +8,9 @@ from click.testing import CliRunner
 from tests.lab.pages import Parsed
 
 from multipaxos.cli import main
+from multipaxos.instruments.lab.in_browser.pyodide import VERSION, PyodideError, fetch_pyodide
 from multipaxos.instruments.lab.story.site import write_site
 from multipaxos.instruments.lab.story.telling import titles, told
-from multipaxos.instruments.lab.wheel.pyodide import VERSION, WheelError, fetch_pyodide
 
 
 def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> None:
@@ -37,7 +37,7 @@ def test_without_npm_the_site_can_be_looked_at(
     result = CliRunner().invoke(main, ["lab", "--export", str(tmp_path)])
 
     assert result.output.endswith("Runs can be looked at, and not changed: there is no npm here.\n")
-    assert 'name="wheel"' not in (tmp_path / "lab.html").read_text(encoding="utf-8")
+    assert 'name="worker"' not in (tmp_path / "lab.html").read_text(encoding="utf-8")
 
 
 def test_a_changed_package_is_not_unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -47,7 +47,7 @@ def test_a_changed_package_is_not_unpacked(tmp_path: Path, monkeypatch: pytest.M
     npm.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
 
-    with pytest.raises(WheelError, match="is not what it was"):
+    with pytest.raises(PyodideError, match="is not what it was"):
         fetch_pyodide(tmp_path)
 
 
@@ -58,5 +58,5 @@ def test_npm_errors_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     npm.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
 
-    with pytest.raises(WheelError, match="npm failed: npm error no network"):
+    with pytest.raises(PyodideError, match="npm failed: npm error no network"):
         fetch_pyodide(tmp_path)

@@ -16,7 +16,7 @@ from multipaxos.instruments.attack.protocol import DETERMINISM, STUCK, Violation
 from multipaxos.instruments.attack.run import Run, play, replay
 from multipaxos.instruments.attack.services import SERVICES
 from multipaxos.instruments.attack.shrink import needs_calm, script_of, shrink
-from multipaxos.instruments.attack.steps import Event, Setup, Step
+from multipaxos.instruments.attack.steps import Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
 
 MARK = b'"multipaxos_attack"'
@@ -156,7 +156,7 @@ class Saved(msgspec.Struct, kw_only=True, omit_defaults=True):
 
     multipaxos_attack: Literal[1]
     setup: Setup
-    steps: tuple[Step, ...] = ()
+    steps: tuple[ScheduleStep, ...] = ()
     events: tuple[Event, ...] | None = None
     rule: str = ""
     sentence: str = ""

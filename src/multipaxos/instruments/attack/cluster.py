@@ -23,7 +23,7 @@ from multipaxos.instruments.attack.protocol import (
     shown,
 )
 from multipaxos.instruments.attack.services import SERVICES, Services
-from multipaxos.instruments.attack.steps import Action, Address, Event, Setup, Step
+from multipaxos.instruments.attack.steps import Action, Address, Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.clock import VirtualTime
 
 CLIENT = re.compile(r"c\d+")
@@ -67,7 +67,7 @@ class Packet:
     sender: str
     receiver: str
     message: Message
-    step: Step
+    step: ScheduleStep
     arrived: bool = False
     lost: bool = False
 
@@ -90,7 +90,7 @@ class Cluster(ABC):
         self.time = VirtualTime()
         self.nodes = {name: Node(name) for name in setup.names}
         self.packets: dict[Address, Packet] = {}
-        self.steps: list[Step] = []
+        self.steps: list[ScheduleStep] = []
         self.events: list[Event] = []
         self.on_send: Callable[[Packet], None] = lambda _: None
         self.on_timer: Callable[[str, str, float], None] = lambda *_: None
@@ -124,7 +124,7 @@ class Cluster(ABC):
         """The names of the nodes that run."""
         return [node.name for node in self.nodes.values() if node.process is not None]
 
-    def take(self, step: Step) -> bool:
+    def take(self, step: ScheduleStep) -> bool:
         """Take *step*, or the one most like it; return False if there is none. Raises Violation."""
         node = self.nodes.get(step.node)
         if node is None:
@@ -135,7 +135,7 @@ class Cluster(ABC):
             return False
         return self._deliver(node, step)
 
-    def _deliver(self, node: Node, step: Step) -> bool:
+    def _deliver(self, node: Node, step: ScheduleStep) -> bool:
         if step.action is Action.REQUEST:
             message = Message(step.sender, node.name, step.body or {})
             if not self.checker.admit(message):
@@ -150,7 +150,7 @@ class Cluster(ABC):
         self._feed(node, message)
         return True
 
-    def _find(self, step: Step) -> Packet | None:
+    def _find(self, step: ScheduleStep) -> Packet | None:
         """
         Return the message that *step* delivers.
 
@@ -168,7 +168,7 @@ class Cluster(ABC):
                 return packet
         return None
 
-    def _lose(self, step: Step) -> bool:
+    def _lose(self, step: ScheduleStep) -> bool:
         packet = self.packets.get(step.address)
         if packet is None or packet.arrived or packet.lost:
             return False
@@ -176,7 +176,7 @@ class Cluster(ABC):
         self._record(step, packet.message)
         return True
 
-    def _record(self, step: Step, message: Message | None = None) -> None:
+    def _record(self, step: ScheduleStep, message: Message | None = None) -> None:
         self.time.now = max(self.time.now, step.at)
         step = replace(step, number=step.number or self._number_max + 1, at=self.time.now)
         self._number_max = max(self._number_max, step.number)
@@ -234,7 +234,9 @@ class Cluster(ABC):
     def _post(self, sender: str, message: Message) -> None:
         sent_in = self.steps[-1].number if self.steps else 0
         route = (sender, message.dest, message.kind, sent_in)
-        step = Step(Action.DELIVER, message.dest, message.kind, sender, sent_in, self._sent[route])
+        step = ScheduleStep(
+            Action.DELIVER, message.dest, message.kind, sender, sent_in, self._sent[route]
+        )
         self._sent[route] += 1
         packet = self.packets[step.address] = Packet(sender, message.dest, message, step)
         self.events.append(Event("output", self.time.now, sender, step, message))

@@ -17,7 +17,7 @@ from multipaxos.instruments.attack.protocol import (
     shown,
 )
 from multipaxos.instruments.attack.scheduler import Scheduler
-from multipaxos.instruments.attack.steps import Action, Setup, Step
+from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.network_model import NONE
 from multipaxos.trace.words.values import phrase
@@ -51,11 +51,11 @@ class Consensus(Workload):
             self._values.insert(self.random.randrange(2), "")
 
     @override
-    def next_request(self, node: str, now: float) -> Step:
+    def next_request(self, node: str, now: float) -> ScheduleStep:
         names = (self._values[i] if i < len(self._values) else f"x{i}" for i in count())
         value = next(name for name in names if canonical(name) not in self.proposed)
         body = {"type": "propose", "msg_id": len(self.proposed) + 1, "value": value}
-        return Step(Action.REQUEST, node, "propose", "c1", body=body)
+        return ScheduleStep(Action.REQUEST, node, "propose", "c1", body=body)
 
     @override
     def admit(self, request: Message) -> bool:

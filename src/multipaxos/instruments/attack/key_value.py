@@ -17,7 +17,7 @@ from multipaxos.instruments.attack.protocol import (
     shown,
 )
 from multipaxos.instruments.attack.scheduler import Scheduler
-from multipaxos.instruments.attack.steps import Action, Setup, Step
+from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.invariants.linearizability import Status, UndecidedError
 
@@ -55,7 +55,7 @@ class KeyValue(Workload):
             self._clients = CLIENTS
 
     @override
-    def next_request(self, node: str, now: float) -> Step | None:
+    def next_request(self, node: str, now: float) -> ScheduleStep | None:
         client = self.random.choice(self._clients)
         call, latest = self._open_call(client), self._latest.get(client)
         if self.retries and latest and (call or self.random.random() < LOST_REPLY_CHANCE):
@@ -170,5 +170,5 @@ def _is_request(body: Body) -> bool:
     return fields is not None and all(type(body.get(name)) is int for name in {*fields, "msg_id"})
 
 
-def _request(client: str, node: str, body: Body) -> Step:
-    return Step(Action.REQUEST, node, body["type"], client, body=body)
+def _request(client: str, node: str, body: Body) -> ScheduleStep:
+    return ScheduleStep(Action.REQUEST, node, body["type"], client, body=body)

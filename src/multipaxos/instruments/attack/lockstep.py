@@ -15,7 +15,7 @@ from multipaxos.instruments.attack.protocol import (
     notice_in,
     shown,
 )
-from multipaxos.instruments.attack.steps import Action, Event, Setup, Step
+from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
 
 CLOCK_OFFSET_SECONDS_MAX = 100
@@ -69,7 +69,7 @@ class LockstepCluster(Cluster):
         return False
 
     @override
-    def take(self, step: Step) -> bool:
+    def take(self, step: ScheduleStep) -> bool:
         node = self.nodes.get(step.node)
         if node is None:
             return False

@@ -7,7 +7,7 @@ from typing import Literal
 from multipaxos.instruments.attack.cluster import Cluster, Packet
 from multipaxos.instruments.attack.protocol import ATTACK, Message
 from multipaxos.instruments.attack.scheduler import Scheduler
-from multipaxos.instruments.attack.steps import Action, Event, Step
+from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep
 from multipaxos.instruments.attack.tactics import draw_tactic, real_time_tactic
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between, draw_fault
@@ -68,12 +68,12 @@ class Nemesis:
         if not cluster.is_lockstep:
             return
         for name in self._names:
-            cluster.take(Step(Action.RESTART, name))
+            cluster.take(ScheduleStep(Action.RESTART, name))
         if "delay" in faults and self._happens(0.5):
             self._deliver_leftovers()
         if "crashes" in faults and self._happens(GONE_CHANCE):
             for name in self._random.sample(self._names, (len(self._names) - 1) // 2):
-                cluster.take(Step(Action.CRASH, name))
+                cluster.take(ScheduleStep(Action.CRASH, name))
 
     def _happens(self, chance: float) -> bool:
         return chance > 0 and self._random.random() < chance
@@ -90,7 +90,7 @@ class Nemesis:
         if outputs and self._happens(tactic.straggler):
             self._send_stragglers(name)
         if outputs and name in self._cluster.up and self._strikes(name, tactic.crash):
-            self._cluster.take(Step(Action.CRASH, name))
+            self._cluster.take(ScheduleStep(Action.CRASH, name))
         if self._cluster.nodes[name].process is None:
             down_seconds = often_short(self._random.random(), tactic.down_seconds)
             self._later(down_seconds, partial(self._restart, name))
@@ -198,6 +198,6 @@ class Nemesis:
         return None
 
     def _restart(self, name: str) -> None:
-        self._cluster.take(Step(Action.RESTART, name))
+        self._cluster.take(ScheduleStep(Action.RESTART, name))
         if self._happens(0.3):
             self._on_restart(name)

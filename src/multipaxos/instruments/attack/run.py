@@ -17,7 +17,7 @@ from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import PROGRESS, Body, Violation
 from multipaxos.instruments.attack.real_time import RealTimeCluster
 from multipaxos.instruments.attack.scheduler import Scheduler
-from multipaxos.instruments.attack.steps import Action, Event, Setup, Step
+from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
 from multipaxos.instruments.attack.tactics import USUAL
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.random_source import RandomSource
@@ -50,7 +50,7 @@ class Run:
 
     setup: Setup
     is_lockstep: bool
-    steps: list[Step] = field(default_factory=list)
+    steps: list[ScheduleStep] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     violation: Violation | None = None
     calm_from: int | None = None
@@ -67,7 +67,12 @@ def play(program: Program, setup: Setup, *, lockstep: bool = True) -> Run:
 
 
 def replay(
-    program: Program, setup: Setup, steps: Iterable[Step], *, settles: bool, watched: bool = False
+    program: Program,
+    setup: Setup,
+    steps: Iterable[ScheduleStep],
+    *,
+    settles: bool,
+    watched: bool = False,
 ) -> Run:
     """Take those of *steps* that are possible, in lockstep; if the run *settles*, calm follows."""
     with _playing(program, setup, lockstep=True, watched=watched) as (run, cluster, workload):
@@ -79,7 +84,7 @@ def replay(
     return run
 
 
-def _with_request(step: Step, workload: Workload) -> Step:
+def _with_request(step: ScheduleStep, workload: Workload) -> ScheduleStep:
     """Let the clients fill in a request that has no body."""
     if step.action is not Action.REQUEST or step.body is not None:
         return step
@@ -160,5 +165,5 @@ def _settle(run: Run, cluster: Cluster, workload: Workload) -> None:
             scheduler.send(packet)
     if len(cluster.up) <= setup.nodes // 2:
         for name in setup.names:
-            cluster.take(Step(Action.RESTART, name))
+            cluster.take(ScheduleStep(Action.RESTART, name))
     workload.settle(scheduler)

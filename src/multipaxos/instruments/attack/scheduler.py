@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from multipaxos.instruments.attack.cluster import Cluster, Packet
 from multipaxos.instruments.attack.protocol import PROGRESS, STUCK, Violation
-from multipaxos.instruments.attack.steps import Action, Step
+from multipaxos.instruments.attack.steps import Action, ScheduleStep
 from multipaxos.instruments.simulation.clock import Gate, VirtualTime
 from multipaxos.instruments.simulation.network import SimulatedNetwork
 from multipaxos.instruments.simulation.network_model import NetworkModel
@@ -84,6 +84,6 @@ class Scheduler:
     def _plan_timer(self, node: str, name: str, due: float) -> None:
         def fire() -> None:
             if self.cluster.nodes[node].timers.get(name) == due:
-                self.cluster.take(Step(Action.TIMER, node, name))
+                self.cluster.take(ScheduleStep(Action.TIMER, node, name))
 
         self.time.call_at(due, partial(self.gates[node].run_timer, fire))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from multipaxos.instruments.attack.process import Program
 from multipaxos.instruments.attack.protocol import PROGRESS, SPEED
 from multipaxos.instruments.attack.run import Run, replay
-from multipaxos.instruments.attack.steps import Action, Setup, Step
+from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.simulation.delta_debugging import leave_out
 
 EFFORT_MAX = 100_000
@@ -22,7 +22,7 @@ START_EFFORT = 200
 NODES_MIN = 3
 HASTY_PATIENCE_SECONDS = 3.0
 
-GROUPINGS: Sequence[Callable[[Step], Hashable]] = (
+GROUPINGS: Sequence[Callable[[ScheduleStep], Hashable]] = (
     attrgetter("node"),
     attrgetter("action", "name"),
     attrgetter("sender", "node"),
@@ -37,7 +37,7 @@ def needs_calm(run: Run) -> bool:
     return is_slow and run.calm_from is not None
 
 
-def script_of(run: Run) -> tuple[Step, ...]:
+def script_of(run: Run) -> tuple[ScheduleStep, ...]:
     """Return the steps that replay the failure of *run*."""
     return tuple(run.steps[: run.calm_from] if needs_calm(run) else run.steps)
 
@@ -67,7 +67,7 @@ class _Shrinking:
         self._settles = needs_calm(run)
 
     @property
-    def script(self) -> tuple[Step, ...]:
+    def script(self) -> tuple[ScheduleStep, ...]:
         return script_of(self.run)
 
     def shortest(self) -> Run:
@@ -83,7 +83,7 @@ class _Shrinking:
             self._finish_events()
         return self.run
 
-    def _accepts(self, steps: Sequence[Step], setup: Setup | None = None) -> bool:
+    def _accepts(self, steps: Sequence[ScheduleStep], setup: Setup | None = None) -> bool:
         if self.effort >= EFFORT_MAX:
             return False
         starts = self._program.starts

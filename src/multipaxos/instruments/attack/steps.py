@@ -58,7 +58,7 @@ class Action(StrEnum):
     RESTART = "restart"
 
 
-class Step(Struct, frozen=True, omit_defaults=True):
+class ScheduleStep(Struct, frozen=True, omit_defaults=True):
     """
     One *action* on one *node*, at the time *at*. Its *number* stays when other steps are left out.
 
@@ -100,6 +100,6 @@ class Event(Struct, frozen=True, omit_defaults=True):
     kind: Literal["step", "output", "cut", "log", "wires", "calm", "pause", "resume"]
     at: float
     node: str = ""
-    step: Step | None = None
+    step: ScheduleStep | None = None
     message: Message | None = None
     text: str = ""

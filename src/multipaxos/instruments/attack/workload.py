@@ -12,7 +12,7 @@ from multipaxos.instruments.attack.protocol import (
     shown,
 )
 from multipaxos.instruments.attack.scheduler import Scheduler
-from multipaxos.instruments.attack.steps import Setup, Step
+from multipaxos.instruments.attack.steps import ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
 
 
@@ -40,7 +40,7 @@ class Workload(ABC):
         self.slots: dict[int, tuple[str, object]] = {}
 
     @abstractmethod
-    def next_request(self, node: str, now: float) -> Step | None:
+    def next_request(self, node: str, now: float) -> ScheduleStep | None:
         """Return a step in which a client asks *node* for something, if a client is ready."""
 
     @abstractmethod

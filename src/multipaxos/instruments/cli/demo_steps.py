@@ -10,7 +10,7 @@ from rich.text import Text
 from multipaxos.instruments.cli.demo_cluster import UIDS, DemoCluster, check, masters
 from multipaxos.instruments.cli.narration import Narrator
 
-Step: TypeAlias = Callable[[DemoCluster, Narrator], None]
+DemoStep: TypeAlias = Callable[[DemoCluster, Narrator], None]
 
 FIRST = "hello"
 SECOND = "two of three are enough"
@@ -192,7 +192,7 @@ def agree_on_everything(cluster: DemoCluster, narrator: Narrator) -> None:
     narrator.found(f"All servers agree on all {len(links)} links of the chain.")
 
 
-STEPS: tuple[tuple[str, Step], ...] = (
+STEPS: tuple[tuple[str, DemoStep], ...] = (
     ("Three servers start and found a chain", found_a_chain),
     ("A value is chosen", choose_a_value),
     ("Two clients compare and set, and one succeeds", let_one_win),

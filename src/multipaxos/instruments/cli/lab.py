@@ -160,22 +160,22 @@ def _save(run: "Run | None", path: Path) -> None:
 
 
 def _export(directory: Path) -> None:
+    from multipaxos.instruments.lab.in_browser.building import write_worker
+    from multipaxos.instruments.lab.in_browser.pyodide import PyodideError
     from multipaxos.instruments.lab.story.site import write_site
-    from multipaxos.instruments.lab.wheel.building import write_wheel
-    from multipaxos.instruments.lab.wheel.pyodide import WheelError
 
-    wheel, why_not = "", ""
+    worker, why_not = "", ""
     try:
         directory.mkdir(parents=True, exist_ok=True)
         try:
-            wheel = write_wheel(directory)
-        except WheelError as error:
+            worker = write_worker(directory)
+        except PyodideError as error:
             why_not = str(error)
-        count = write_site(directory, wheel=wheel)
+        count = write_site(directory, worker=worker)
     except OSError as error:
         raise FailedError(f"{directory} cannot be written: {error.strerror}.") from error
     click.echo(f"Wrote {count} pages: open {directory / 'index.html'} with a browser.")
-    if wheel:
+    if worker:
         click.echo("Runs can be changed where a web server hands them out, also a plain one.")
     else:
         click.echo(f"Runs can be looked at, and not changed: {why_not}.")

@@ -12,7 +12,7 @@ from multipaxos.instruments.attack.picture import compact, label, scene_of
 from multipaxos.instruments.attack.process import CannotStartError, Program
 from multipaxos.instruments.attack.protocol import ATTACK, Message
 from multipaxos.instruments.attack.run import Run, replay
-from multipaxos.instruments.attack.steps import Action, Address, Event, Step
+from multipaxos.instruments.attack.steps import Action, Address, Event, ScheduleStep
 from multipaxos.instruments.diagram.steps import Scene
 from multipaxos.instruments.lab.service import BadRequestError, Body, Service
 from multipaxos.trace.words.values import clipped
@@ -29,7 +29,7 @@ class ViewRequest(msgspec.Struct):
 
     run: int = 0
     step: int | None = None
-    fork: Step | None = None
+    fork: ScheduleStep | None = None
 
 
 class AttackService(Service):
@@ -69,7 +69,7 @@ class AttackService(Service):
             **_moment(run, step),
         }
 
-    def _add_fork(self, run: Run, place: int, step: Step) -> None:
+    def _add_fork(self, run: Run, place: int, step: ScheduleStep) -> None:
         """Take *step* after *place* steps of *run*, and then the rest, where possible."""
         if not run.is_lockstep:
             raise BadRequestError("A run in real time cannot be forked.")
@@ -80,7 +80,7 @@ class AttackService(Service):
         )
         self._runs.append((forked, scene_of(forked)))
 
-    def _replay(self, run: Run, steps: Sequence[Step]) -> Run:
+    def _replay(self, run: Run, steps: Sequence[ScheduleStep]) -> Run:
         try:
             return replay(self._program, run.setup, steps, settles=True, watched=True)
         except CannotStartError as error:
@@ -131,7 +131,7 @@ class _Card:
 def _moment(run: Run, place: int) -> dict[str, Any]:
     """Return the nodes and the messages in flight after *place* steps, and that step itself."""
     cards = {name: _Card(name) for name in run.setup.names}
-    in_flight: dict[Address, tuple[Step, Message]] = {}
+    in_flight: dict[Address, tuple[ScheduleStep, Message]] = {}
     current: Event | None = None
     for event in run.events:
         if event.kind == "step":

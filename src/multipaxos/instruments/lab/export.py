@@ -65,7 +65,7 @@ def frame(name: str = "index.html", *, holds: str = "run", site: str = "") -> Fr
         raise PageError(f"{name} has {len(entries)} modules to begin with, and needs one")
     script = bundle(entries[0])
     page = MODULE.sub("", STYLESHEET.sub("", page))
-    policy = _policy(styles, script, PYTHON_MAY if 'name="wheel"' in site else "")
+    policy = _policy(styles, script, PYTHON_MAY if 'name="worker"' in site else "")
     head = (
         f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n{site}'
         f"<style>{styles}</style>\n"

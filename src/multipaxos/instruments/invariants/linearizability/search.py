@@ -124,7 +124,7 @@ The first definite operation that is not done; a bit for each one from there on 
 each optional one that is; the state.
 """
 
-Step: TypeAlias = tuple[Configuration, tuple[Operation, ...]]
+Successor: TypeAlias = tuple[Configuration, tuple[Operation, ...]]
 """A definite operation, any optional ones before it, and the resulting configuration."""
 
 
@@ -225,10 +225,10 @@ class _Search:
                 earliest_return = min(earliest_return, operation.returned_at)
         return indices, earliest_return
 
-    def _steps(self, here: Configuration, length_max: int | None) -> Iterator[Step]:
+    def _steps(self, here: Configuration, length_max: int | None) -> Iterator[Successor]:
         first, done, used, state = here
         indices, earliest_return = self._open(first, done)
-        direct: list[Step] = []
+        direct: list[Successor] = []
         for index in sorted(indices, key=lambda index: _promising(self.definite[index])):
             self.effort.left -= 1
             operation = self.definite[index]
@@ -246,7 +246,7 @@ class _Search:
         for detour in self.detours.of(state, used, indices, earliest_return, length_max):
             yield self._after(here, detour)
 
-    def _after(self, here: Configuration, detour: Detour) -> Step:
+    def _after(self, here: Configuration, detour: Detour) -> Successor:
         first, done, used, _ = here
         optional = [self.optional[index] for index in detour.taken]
         for index in detour.taken:

@@ -2,15 +2,15 @@
 // server; or nobody: a page that was saved as one file has its run in it.
 
 import { createAskServer } from "./ask-server.js";
-import { createAskWheel, wheelPlace } from "./ask-wheel.js";
+import { createAskWorker, workerPlace } from "./ask-worker.js";
 
 const API_CHECK_SECONDS_MAX = 120; // a solution that does not end is stopped then
 
 export function createApi() {
   const embedded = document.getElementById("run");
   const run = embedded === null ? null : JSON.parse(embedded.textContent);
-  const wheel = wheelPlace();
-  if (wheel !== null) return { ...apiOf(createAskWheel(wheel.content)), holdsRun: true, opened: async () => run };
+  const worker = workerPlace();
+  if (worker !== null) return { ...apiOf(createAskWorker(worker.content)), holdsRun: true, opened: async () => run };
   const isFile = run !== null || document.getElementById("story") !== null;
   return isFile ? apiOfFile(run) : apiOf(createAskServer());
 }

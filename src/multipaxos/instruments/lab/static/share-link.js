@@ -1,6 +1,6 @@
 // Links to runs. The script and the position are in the fragment, which no server sees.
 
-import { wheelPlace } from "./ask-wheel.js";
+import { workerPlace } from "./ask-worker.js";
 import { domCut } from "./dom.js";
 import { pagesAddresses } from "./pages.js";
 
@@ -14,7 +14,7 @@ const SHARE_LAB = "http://127.0.0.1:7800/"; // the default address of `multipaxo
  */
 export function shareLink(script, at) {
   const served = location.protocol === "http:" ? `${location.origin}/` : SHARE_LAB;
-  const lab = wheelPlace() === null ? served : new URL(pagesAddresses().Lab, location.href).href;
+  const lab = workerPlace() === null ? served : new URL(pagesAddresses().Lab, location.href).href;
   return `${lab}#script=${encodeURIComponent(script)}&at=${at}`;
 }
 

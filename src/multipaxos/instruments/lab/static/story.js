@@ -19,7 +19,7 @@ const STORY_MAIN = /^\d+\.\d+$/; // the name of a frame that does not play out a
 function storyKeepFocus(focused) {
   const isUsable = (element) => element.isConnected && !element.hidden && !element.disabled;
   // The group of answers, not the first of them: one Enter too many must not answer the question.
-  const order = storyPart("next").hidden ? ["answers", "wheel"] : ["next"];
+  const order = storyPart("next").hidden ? ["answers", "to-lab"] : ["next"];
   if (!isUsable(focused)) order.map(storyPart).find(isUsable).focus({ preventScroll: true });
 }
 
@@ -87,7 +87,7 @@ class Story {
 
   /** Let the link to the lab open this picture: the frame, or the end of *script*. */
   linkLab(script) {
-    storyPart("wheel").href = this.frames.lab(this.chapter, this.frame, script);
+    storyPart("to-lab").href = this.frames.lab(this.chapter, this.frame, script);
   }
 
   /** Set the buttons, and how far the story is. */
@@ -151,7 +151,7 @@ function storyStart() {
   // Links to runs once led here, and still do.
   if (shareLinkRead() !== null) return location.replace(`${pagesAddresses().Lab}${location.search}${location.hash}`);
   storyPart("pages").append(...pagesLinks("Story"));
-  document.querySelector("[data-page=Lab]").id = "wheel";
+  document.querySelector("[data-page=Lab]").id = "to-lab";
   const story = new Story();
   const ways = {
     forward: () => story.frame && story.forward(),

@@ -18,35 +18,35 @@ from multipaxos.instruments.lab.story.telling import titles, told
 LAB = "lab.html"
 
 
-def write_site(directory: Path, *, wheel: str = "") -> int:
+def write_site(directory: Path, *, worker: str = "") -> int:
     """
     Write the pages into *directory*, and return their number. Raises OSError.
 
-    *wheel* is the relative path of the Python worker, or empty if there is none.
+    *worker* is the relative path of the Python worker, or empty if there is none.
     """
     runs = directory / "runs"
     runs.mkdir(parents=True, exist_ok=True)
     count = 0
-    for name, page in _pages(wheel):
+    for name, page in _pages(worker):
         (directory / name).write_text(page, encoding="utf-8")
         count += 1
     return count
 
 
-def _pages(wheel: str) -> Iterator[tuple[str, str]]:
+def _pages(worker: str) -> Iterator[tuple[str, str]]:
     chapters = [told(number) for number in range(1, len(titles()) + 1)]
-    before, after = frame("story.html", holds="story", site=_elements(wheel, ""))
+    before, after = frame("story.html", holds="story", site=_elements(worker, ""))
     yield "index.html", f"{before}{data_of(chapters)}{after}"
-    before, after = frame(site=_elements(wheel, ""))
+    before, after = frame(site=_elements(worker, ""))
     yield LAB, f"{before}{data_of(run_of(play(scenarios()[0].script)))}{after}"
-    before, after = frame(site=_elements(wheel, "../"))
+    before, after = frame(site=_elements(worker, "../"))
     for chapter in chapters:
         for place, script in enumerate(chapter["runs"]):
             run = data_of(run_of(play(script)))
             yield f"runs/{chapter['number']}-{place}.html", f"{before}{run}{after}"
 
 
-def _elements(wheel: str, root: str) -> str:
+def _elements(worker: str, root: str) -> str:
     """Return the elements that tell a page where the site and its Python are, from *root*."""
     site = f'<meta name="site" content="{root}">\n'
-    return f'{site}<meta name="wheel" content="{root}{wheel}">\n' if wheel else site
+    return f'{site}<meta name="worker" content="{root}{worker}">\n' if worker else site

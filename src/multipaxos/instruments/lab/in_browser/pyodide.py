@@ -27,20 +27,20 @@ SECONDS_MAX = 900
 SAID_LENGTH_MAX = 200
 
 
-class WheelError(MultipaxosError):
+class PyodideError(MultipaxosError):
     """Python for the browser is unavailable; the message says why."""
 
 
 def fetch_pyodide(directory: Path) -> None:
-    """Put Pyodide's files into *directory*. Raises WheelError."""
+    """Put Pyodide's files into *directory*. Raises PyodideError."""
     npm = shutil.which("npm")
     if npm is None:
-        raise WheelError("there is no npm here")
+        raise PyodideError("there is no npm here")
     wanted = f"pyodide@{VERSION}"
     run([npm, "pack", wanted, "--prefer-offline", "--loglevel=error"], directory)
     package = directory / f"pyodide-{VERSION}.tgz"
     if integrity_of(package.read_bytes()) != INTEGRITY:
-        raise WheelError(f"what npm gives as {wanted} is not what it was")
+        raise PyodideError(f"what npm gives as {wanted} is not what it was")
     with tarfile.open(package) as archive:
         for name, ours in FILES.items():
             held = archive.extractfile(f"package/{name}")
@@ -56,7 +56,7 @@ def integrity_of(package: bytes) -> str:
 
 
 def run(command: list[str | Path], directory: Path) -> None:
-    """Run *command* in *directory*. On failure, raise WheelError with its first error line."""
+    """Run *command* in *directory*. On failure, raise PyodideError with its first error line."""
     name = Path(command[0]).name
     try:
         done = subprocess.run(  # noqa: S603 - npm and node, with arguments composed here
@@ -68,10 +68,10 @@ def run(command: list[str | Path], directory: Path) -> None:
             check=False,
         )
     except OSError as error:
-        raise WheelError(f"{name} cannot be started: {error.strerror}") from error
+        raise PyodideError(f"{name} cannot be started: {error.strerror}") from error
     except subprocess.TimeoutExpired as error:
-        raise WheelError(f"{name} took more than {SECONDS_MAX} s") from error
+        raise PyodideError(f"{name} took more than {SECONDS_MAX} s") from error
     if done.returncode != 0:
         said = [line for line in done.stderr.splitlines() if line.strip()]
         why = printable(said[0].strip(), length_max=SAID_LENGTH_MAX) if said else "it says nothing"
-        raise WheelError(f"{name} failed: {why}")
+        raise PyodideError(f"{name} failed: {why}")

@@ -1,4 +1,4 @@
-"""Writes the wheel of a site: Pyodide, and its memory after it has imported the lab."""
+"""Writes the Python worker of a site: Pyodide, and its memory after it has imported the lab."""
 
 import shutil
 import tempfile
@@ -11,20 +11,20 @@ import typing_extensions
 
 import composable_paxos
 import multipaxos
-from multipaxos.instruments.lab.wheel.pyodide import WheelError, fetch_pyodide, run
+from multipaxos.instruments.lab.in_browser.pyodide import PyodideError, fetch_pyodide, run
 
-FOLDER = "wheel"
+FOLDER = "python"
 MEMORY = "memory.bin"
 """This file identifies a folder from an earlier export."""
 NAME_LENGTH = 16
 COMPILED = ("__pycache__", "*.so", "*.pyd")
 
 
-def write_wheel(site: Path) -> str:
+def write_worker(site: Path) -> str:
     """
     Write Python for the browser into *site*, and return the worker's relative path.
 
-    Raises WheelError or OSError.
+    Raises PyodideError or OSError.
     """
     node = shutil.which("node")
     with tempfile.TemporaryDirectory(prefix="multipaxos-") as name:
@@ -32,8 +32,8 @@ def write_wheel(site: Path) -> str:
         built.mkdir()
         fetch_pyodide(built)
         if node is None:
-            raise WheelError("there is npm here, and no node")
-        here = files("multipaxos.instruments.lab.wheel")
+            raise PyodideError("there is npm here, and no node")
+        here = files("multipaxos.instruments.lab.in_browser")
         for script in ("worker.js", "limits.js"):
             (built / script).write_bytes(here.joinpath(script).read_bytes())
         sources = Path(name) / "sources"

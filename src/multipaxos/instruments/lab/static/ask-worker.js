@@ -1,12 +1,12 @@
 // Asks Python in a worker, on a site without a server: it answers as the lab's server would.
 
 /** Return the element that says where the worker is; null if this page has no Python. */
-export function wheelPlace() {
+export function workerPlace() {
   // Browsers start no worker for a page from a disk.
-  return location.protocol === "file:" ? null : document.querySelector("meta[name=wheel]");
+  return location.protocol === "file:" ? null : document.querySelector("meta[name=worker]");
 }
 
-function wheelStart(address) {
+function workerStart(address) {
   const worker = new Worker(address, { type: "module" });
   const python = { worker, isLoading: true };
   python.begun = new Promise((resolve, reject) => {
@@ -20,7 +20,7 @@ function wheelStart(address) {
 }
 
 /** Ask *worker* and wait for its answer, for at most *seconds* if they are given. */
-function wheelAnswer(worker, question, seconds) {
+function workerAnswer(worker, question, seconds) {
   const { port1, port2 } = new MessageChannel();
   return new Promise((resolve) => {
     const late = { status: 500, answer: { error: `This took more than ${seconds} s, and was stopped.` } };
@@ -34,16 +34,16 @@ function wheelAnswer(worker, question, seconds) {
  * Return a function that sends Python the request *name* with a *body*, and waits up to *seconds* for the answer.
  * Python loads at the first request, or when `start` is called.
  */
-export function createAskWheel(address) {
+export function createAskWorker(address) {
   let python = null;
-  const start = () => (python ??= wheelStart(address));
+  const start = () => (python ??= workerStart(address));
   const askNow = async (name, body, seconds) => {
     await start().begun;
-    const { status, answer } = await wheelAnswer(python.worker, { name, body: JSON.stringify(body) }, seconds);
+    const { status, answer } = await workerAnswer(python.worker, { name, body: JSON.stringify(body) }, seconds);
     // A solution that failed may hold all the memory, or have changed the lab's modules.
     if (status === 500 || answer.outcome === "failed") {
       python.worker.terminate();
-      python = wheelStart(address);
+      python = workerStart(address);
     }
     if (status !== 200) throw new Error(answer.error);
     return answer;

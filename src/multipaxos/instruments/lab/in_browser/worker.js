@@ -26,7 +26,7 @@ async function begin() {
       return module;
     },
   });
-  return { answer: python.runPython("seat.answer"), limits: limit(python) };
+  return { answer: python.runPython("entry.answer"), limits: limit(python) };
 }
 
 const begun = begin();

@@ -17,8 +17,8 @@ import gc, sys
 gc.disable()
 sys.dont_write_bytecode = True
 sys.path.append("/lab")
-from multipaxos.instruments.lab.wheel import seat
-seat.remember()
+from multipaxos.instruments.lab.in_browser import entry
+entry.remember()
 gc.collect()
 gc.freeze()
 gc.enable()
