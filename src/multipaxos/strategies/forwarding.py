@@ -32,6 +32,7 @@ class Forwarding(BaseReplicatedValue):
     - *_to_be_forwarded*: the updates to send at the end of this event.
     - *_oldest_waiting*: the head of the queue when the retransmission timer was set.
     - *_relays*: the server that each relayed update came from.
+    - *_is_master_new*: true while this server enters the instance after a change of master.
     """
 
     strategy = Strategy("forwarding")
