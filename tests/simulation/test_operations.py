@@ -7,6 +7,7 @@ from benchmarks.mistakes import MISTAKES
 from typing_extensions import override
 
 from multipaxos.instruments.cli.simulated_storage import real_run
+from multipaxos.instruments.invariants.timing import TimeWatch
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -185,3 +186,14 @@ def test_a_majority_is_one_of_the_newest_members() -> None:
 
     assert can_decide(cluster, "AB")
     assert not can_decide(cluster, "AC")
+
+
+def test_links_chosen_in_one_save_are_checked_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lone server that admits another chooses two at once. I13 would blame the wrong link."""
+    numbers: list[int] = []
+    monkeypatch.setattr(TimeWatch, "chosen", lambda _, number, *__, **___: numbers.append(number))
+
+    real_run(Scripted(seed=1, seconds=10.0, master=True, founded=True)).play()
+
+    assert numbers
+    assert numbers == sorted(numbers)

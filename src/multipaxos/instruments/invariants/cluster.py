@@ -238,8 +238,6 @@ class ServerCheck:
 
     def _count_votes(self, state: DurableState, outbox: Outbox) -> None:
         acceptor = state.acceptor
-        if acceptor.accepted_id.number > 0 and not self._is_counted(state):
-            self._accepted(state.instance, acceptor.accepted_id, acceptor.accepted_value)
         for event in outbox.events:
             # An acceptance that completes a quorum closes its link in the same save, and so do
             # votes that were counted at last: what was promised there is on no disk any more.
@@ -253,6 +251,9 @@ class ServerCheck:
                     self._accepted(link, proposal_id, event.details["value"])
             elif link != state.instance:
                 self._promised(link, proposal_id)
+        # This comes last, so that links that are chosen in one save are reported in order.
+        if acceptor.accepted_id.number > 0 and not self._is_counted(state):
+            self._accepted(state.instance, acceptor.accepted_id, acceptor.accepted_value)
 
     def _promised(self, link: int, proposal_id: ProposalID) -> None:
         votes = self.cluster.votes
