@@ -76,7 +76,8 @@ class RequestQueue(ChainPosition):
         *origin* is the server whose client asked.
         """
         request_id = update.request_id
-        if self.is_outsider:
+        # An update that is queued already may have been forwarded, so it can no longer be refused.
+        if self.is_outsider and request_id not in self.queue:
             members = " or ".join(self.voters)
             reason = f"{self.uid} is not a member of the cluster: ask {members}"
             self.answer(request_id, Refused(reason=reason))
