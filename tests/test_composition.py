@@ -31,7 +31,7 @@ def test_a_server_without_mastership_neither_seeks_nor_uses_it() -> None:
     """It respects the leases of others all the same."""
     names = strategy_names(master=False)
 
-    assert set(USUAL) - set(names) == set(MASTER_ONLY)
+    assert set(USUAL) - set(names) == set(MASTER_ONLY) - set(ON_REQUEST)
     assert "lease" in names
 
 

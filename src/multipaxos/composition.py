@@ -25,6 +25,7 @@ from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
 from multipaxos.speed.parts import ChunkedSnapshots
+from multipaxos.speed.pipelining import Pipelining
 from multipaxos.speed.replay import Replaying
 from multipaxos.strategies.comparison import Comparison
 from multipaxos.strategies.detours import Detouring
@@ -48,6 +49,7 @@ from multipaxos.strategies.vouching import Vouching
 ORDER: tuple[type[BaseReplicatedValue], ...] = (
     FixedOrder,
     FlexibleQuorums,
+    Pipelining,
     Express,
     Expiring,
     Vouching,

@@ -51,7 +51,7 @@ def test_some_engine_finds_each_bug(bug: Bug) -> None:
 @pytest.mark.parametrize("bug", ALL)
 def test_a_bug_changes_only_its_own_part(bug: Bug) -> None:
     """All strategies are there as ever; the bug's mixin comes outermost."""
-    names = strategy_names(master=bug.master)
+    names = strategy_names(master=bug.master, extra=bug.needs)
     right, wrong = compose(names), compose_with(names, bug.name)
 
     woven = {wrong, wrong.__mro__[1], wrong.__mro__[2]} - {*right.__mro__}

@@ -152,7 +152,7 @@ def test_a_later_vote_shows_that_the_state_is_an_older_copy(heard: tuple[int, Pr
     assert not hand.value.may_propose()
 
 
-@pytest.mark.parametrize("link", [5, 200 - UNSAVED_LINKS], ids=["its last Accept", "its position"])
+@pytest.mark.parametrize("link", [6, 200 - UNSAVED_LINKS], ids=["its last Accept", "its position"])
 @pytest.mark.parametrize("has_reported", [True, False])
 def test_votes_inferred_from_its_own_messages_are_no_evidence(
     link: int, has_reported: bool
@@ -164,9 +164,21 @@ def test_votes_inferred_from_its_own_messages_are_no_evidence(
     if has_reported:
         hand.timeout(Timer.VOUCH)
 
-    tell(hand, "B", (link, ProposalID(3, "A")))
+    tell(hand, "B", (link, ProposalID(1, "A")))
 
     assert hand.value.is_member is has_reported
+
+
+def test_a_forgotten_round_of_its_own_is_evidence_even_after_a_catch_up() -> None:
+    """An ordinary number is saved before it is sent, so no peer has merely inferred it."""
+    hand = Hand(compose(("vouching", "rejoin", "sync")), state=restarted().state)
+    hand.start()
+    hand.catch_up(200, Snapshot(charter=CHARTER))
+    hand.timeout(Timer.VOUCH)
+
+    tell(hand, "B", (5, ProposalID(3, "A")))
+
+    assert not hand.value.is_member
 
 
 def test_peer_that_knows_the_chain_cannot_vouch_for_a_founder_that_does_not() -> None:

@@ -14,6 +14,7 @@ class EventKind(StrEnum):
     REFUSED = "refused"
     PROMISED = "promised"
     ACCEPTED = "accepted"
+    ACCEPTED_EARLY = "accepted early"
     RESOLVED = "resolved"
     LEARNED = "learned"
     CAUGHT_UP = "caught up"
@@ -70,6 +71,7 @@ class Reason(StrEnum):
     OTHER_FOUNDING = "other founding"  # A catch-up tells of another link 0 (chain).
     TOO_FAR = "too far"  # A catch-up skips more links than is plausible (links).
     BEHIND = "behind"  # The message asks about a link that is closed here (asked).
+    CONDITION = "condition"  # An early request names another link than the one decided before it.
     AHEAD = "ahead"  # The message asks about a link that is still to come here (asked).
 
 

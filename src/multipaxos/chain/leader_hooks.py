@@ -8,6 +8,7 @@ from composable_paxos import (
 from multipaxos.chain.effects import LocalRead, Timer
 from multipaxos.chain.links import (
     Chosen,
+    Link,
 )
 from multipaxos.chain.messages import (
     Answered,
@@ -18,6 +19,7 @@ from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.machines.charter import (
     named_by,
 )
+from multipaxos.machines.state_machine import Command
 
 
 class LeaderHooks(RequestQueue):
@@ -94,6 +96,13 @@ class LeaderHooks(RequestQueue):
     def foreign_lease_ended(self) -> None:
         """Handle the end of another server's lease: propose what waits, by default."""
         self.propose_next()
+
+    def voted_early(self, link: Link) -> None:
+        """Handle this server's early vote for *link*, which may be its own proposal."""
+
+    def last_link_ahead_of(self, read: Command) -> int:  # noqa: ARG002 - for strategies
+        """Return the last link that a master must have learned before it answers *read*."""
+        return self.instance - 1 if self.is_untouched else self.instance
 
     def time_to_read_at(self) -> int:
         """Return the chain's time for a read made now: by default that of the newest link."""

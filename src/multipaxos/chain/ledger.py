@@ -146,6 +146,7 @@ def _apply_updates(
         charter=charter,
         digest=0 if charter is None else digest_after(snapshot.digest, value, done, machine),
         time=time,
+        tag=link.tag,
     )
     if charter is not None and charter is not snapshot.charter:
         after = _amended(after, charter, machine.version, newest)

@@ -1,12 +1,12 @@
 """What the chain holds, from a client's request to what a server must remember across a crash."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 
 from typing_extensions import override
 
-from composable_paxos import LOWEST, AcceptorState, PeerID
+from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.state_machine import Command, Result, State
 
@@ -117,11 +117,13 @@ class Updates:
     Commands for the state machine, applied in this order.
 
     *passed* is a lower bound for the microseconds since the last such link was proposed, whatever
-    the proposer's clock. It is 0 if the state machine keeps no time.
+    the proposer's clock. It is 0 if the state machine keeps no time. *tag* is a unique name by
+    which an :class:`EarlyVote` refers to this link; it is empty unless the master is pipelining.
     """
 
     updates: tuple[Update, ...]
     passed: int = 0
+    tag: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,6 +147,13 @@ class Nothing:
 Link: TypeAlias = Founding | Updates | NewMaster | Nothing
 
 
+def tag_of(link: Link) -> str:
+    """Return the name that *link* has and no other, for one link number; empty if it has none."""
+    if isinstance(link, Updates):
+        return link.tag
+    return link.bid if isinstance(link, NewMaster) else ""
+
+
 # -- what the links lead to, and what a server must remember ---------------------------------------
 
 
@@ -166,7 +175,8 @@ class Snapshot:
     least recently used first, and is never changed in place; requests in links below
     *forgotten_before* may be missing. *master* is the newest NewMaster link. The *charter* is None
     in a chain of an older version that does not know its members yet. *digest* is a checksum of all
-    changes, which servers compare. *time* is the chain's own, in microseconds.
+    changes, which servers compare. *time* is the chain's own, in microseconds. *tag* is that of the
+    newest updates.
     """
 
     value: State = None
@@ -176,6 +186,42 @@ class Snapshot:
     charter: Charter | None = None
     digest: int = 0
     time: int = 0
+    tag: str = ""
+
+    def follows(self, tag: str) -> bool:
+        """Tell whether the newest updates, or the newest bid, have this *tag*."""
+        return tag == self.tag or (self.master is not None and tag == self.master.bid)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EarlyVote:
+    """
+    An acceptance of *value* on a *link* that the voter has not reached, under the master's number.
+
+    It takes effect only if the link before has the tag *after*. See
+    :mod:`multipaxos.speed.pipelining`.
+    """
+
+    link: int
+    after: str
+    proposal_id: ProposalID
+    value: Link
+
+    @property
+    def acceptance(self) -> AcceptorState:
+        """The acceptor's state once the vote has taken effect."""
+        number = self.proposal_id
+        return AcceptorState(promised_id=number, accepted_id=number, accepted_value=self.value)
+
+
+def acceptor_on_entering(
+    instance: int, snapshot: Snapshot, early_votes: Iterable[EarlyVote]
+) -> AcceptorState:
+    """Return the votes with which a server begins *instance*: an early one that holds, or none."""
+    for vote in early_votes:
+        if vote.link == instance and snapshot.follows(vote.after):
+            return vote.acceptance
+    return AcceptorState()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,8 +249,8 @@ class DurableState:
     A server that lost its disk may have forgotten votes, so it counts as a new member. Each life
     has a random name, its *birth*, and does not vote below *votes_from*, the first link on which it
     is a member (0 for a founder). *founding* is link 0, once known; *instance* is the link in
-    progress, and *acceptor* this server's votes on it. *founders* matter to chains of an older
-    version only.
+    progress, and *acceptor* this server's votes on it; *early_votes* are on later links.
+    *founders* matter to chains of an older version only.
     """
 
     birth: str
@@ -214,6 +260,7 @@ class DurableState:
     votes_from: int = 0
     acceptor: AcceptorState = field(default_factory=AcceptorState)
     snapshot: Snapshot = field(default_factory=Snapshot)
+    early_votes: tuple[EarlyVote, ...] = ()
 
     @property
     def is_blank(self) -> bool:

@@ -54,7 +54,8 @@ class ChainPosition:
     One server's place in the chain, and the outbox of the event in progress.
 
     Durable state, which is saved whenever it changes (see :class:`DurableState`): *birth*,
-    *founders*, *founding*, *instance*, *votes_from*, *snapshot*, and the acceptor in *paxos*.
+    *founders*, *founding*, *instance*, *votes_from*, *snapshot*, *early_votes*, and the acceptor in
+    *paxos*.
 
     Derived from that:
 
@@ -99,6 +100,7 @@ class ChainPosition:
         self.instance = state.instance
         self.votes_from = state.votes_from
         self.snapshot = state.snapshot
+        self.early_votes = state.early_votes
         self._take_place()
         self.paxos = self._new_paxos(state.acceptor)
         self.is_watched = True
@@ -117,6 +119,7 @@ class ChainPosition:
             self.instance != last.instance
             or (self.paxos.state, self.snapshot) != (last.acceptor, last.snapshot)
             or (self.birth, self.votes_from) != (last.birth, last.votes_from)
+            or self.early_votes != last.early_votes
             or (self.founding, self.founders) != (last.founding, last.founders)
         ):
             self._durable = DurableState(
@@ -127,6 +130,7 @@ class ChainPosition:
                 votes_from=self.votes_from,
                 acceptor=self.paxos.state,
                 snapshot=self.snapshot,
+                early_votes=self.early_votes,
             )
         return self._durable
 
@@ -176,6 +180,7 @@ class ChainPosition:
         self.birth = self.draw_name()
         self.votes_from = 0
         self.founders = ()
+        self.early_votes = ()
         self._take_place()
         self.paxos = self._new_paxos(AcceptorState())
 

@@ -36,6 +36,7 @@ from multipaxos.chain.links import (
     Link,
     Snapshot,
     Updates,
+    acceptor_on_entering,
 )
 from multipaxos.chain.messages import (
     Answered,
@@ -161,7 +162,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
 
     def next_link(self) -> Link | None:
         """Return the link to propose: the oldest update, None if none waits."""
-        for update in self.queue.values():
+        for update in self.waiting_updates():
             return Updates(updates=(update,))
         return None
 
@@ -352,10 +353,26 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         self.instance, self.snapshot = instance, snapshot
         if is_first or is_amended:
             self._take_place()
-        self.paxos = self._new_paxos(AcceptorState())
+        self.paxos = self._new_paxos(self.promote_early_vote(learned=learned))
         if is_amended:
             self.charter_changed()
         self.instance_began(learned=learned)
+
+    def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:  # noqa: ARG002 - for bugs
+        """
+        Return the acceptor for the instance that begins, and forget the early votes up to it.
+
+        Every server does this, because it may have been restarted without ``pipelining``.
+        """
+        if not self.early_votes:
+            return AcceptorState()
+        acceptor = acceptor_on_entering(self.instance, self.snapshot, self.early_votes)
+        self.early_votes = tuple(vote for vote in self.early_votes if vote.link > self.instance)
+        if acceptor.accepted_value is not None:
+            number, value = acceptor.accepted_id, acceptor.accepted_value
+            text = "accepted {proposal_id}: the condition of its early vote holds"
+            self.note(EventKind.ACCEPTED, text, proposal_id=number, value=value, was_early=True)
+        return acceptor
 
     def charter_changed(self) -> None:
         """Handle new members or rules of the chain."""

@@ -1,7 +1,7 @@
 """Clients' requests, from their arrival until they are in the chain."""
 
 from abc import abstractmethod
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 
 from composable_paxos import (
@@ -13,6 +13,7 @@ from multipaxos.chain.links import (
     LINK_BYTES_MAX,
     NOT_PROPOSED,
     UPDATE_BYTES_MAX,
+    Link,
     Refused,
     RequestID,
     Snapshot,
@@ -61,10 +62,17 @@ class RequestQueue(ChainPosition):
     def withdraw_update(self, request_id: RequestID) -> None:
         """Stop proposing an update whose client is gone, unless it is proposed already."""
         self._waiting.discard(request_id)
-        link = self.paxos.wish
-        proposed = link.updates if isinstance(link, Updates) else ()
-        if all(update.request_id != request_id for update in proposed):
+        links = (link for link in self.links_in_flight() if isinstance(link, Updates))
+        if all(update.request_id != request_id for link in links for update in link.updates):
             self.queue.pop(request_id, None)
+
+    def links_in_flight(self) -> Sequence[Link]:
+        """Return this server's proposals from this instance on: at most one, by default."""
+        return () if self.paxos.wish is None else (self.paxos.wish,)
+
+    def waiting_updates(self) -> Iterable[Update]:
+        """Return the updates that the next link may hold, oldest first: all, by default."""
+        return self.queue.values()
 
     def prepare_to_stop(self) -> None:
         """Propose what a stop would lose. The server runs on briefly if that is not done."""

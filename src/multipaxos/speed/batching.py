@@ -48,7 +48,7 @@ class Batching(BaseReplicatedValue):
         link = super().next_link()
         if not isinstance(link, Updates):
             return link
-        batch = tuple(self._first_that_fit(self.queue.values()))
+        batch = tuple(self._first_that_fit(self.waiting_updates()))
         return replace(link, updates=batch) if len(self.queue) > len(link.updates) else link
 
     def _first_that_fit(self, updates: Iterable[Update]) -> Iterator[Update]:

@@ -26,13 +26,13 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.speed.batching import Batching
 from multipaxos.speed.brevity import DistinguishedLearner
 from multipaxos.speed.courtesy import PlainFallback
 from multipaxos.speed.group_commit import GroupCommit
 from multipaxos.speed.parts import ChunkedSnapshots
+from multipaxos.speed.pipelining import Pipelining
 from multipaxos.speed.replay import Replaying
 from multipaxos.strategies.comparison import Comparison
 from multipaxos.strategies.detours import Detouring
@@ -83,6 +83,7 @@ class Express(
     Handles the common case under a stable master on a fast path.
 
     It replaces exactly its base classes. If one is left out or another is added, it is not used.
+    The exception is pipelining, for which it steps aside only while the window is open.
 
     State:
 
@@ -280,9 +281,12 @@ class Express(
         now, first_end = self.snapshot.time + self._passed(), self._first_end()
         if first_end is not None and first_end <= now:
             return {}  # A link must remove that key first.
-        if not self.is_untouched:
+        if self.early_votes:
+            ahead_of = self.last_link_ahead_of
+            reads = {key: read for key, read in reads.items() if ahead_of(read) < self.instance}
+        elif not self.is_untouched:
             changing = self._keys_in_flight()
-            reads = {key: read for key, read in reads.items() if self._avoids(read, changing)}
+            reads = {key: read for key, read in reads.items() if self.avoids(read, changing)}
         _, results = machine.at(now).apply_all(self.snapshot.value, reads.values())
         return dict(zip(reads, results, strict=True))
 
@@ -291,17 +295,11 @@ class Express(
         paxos = self.paxos
         updates = paxos.wish.updates if isinstance(paxos.wish, Updates) else ()
         is_own = paxos.state.promised_id == paxos.proposal_id == (MASTERS_NUMBER, self.uid)
-        if not (is_own and self.machine.is_keyed and _keep_charter(updates)):
+        if not (is_own and self.machine.is_keyed):
             return None
         if self._in_flight[0] is not updates:
-            keys = self.machine.keys_of_all(update.command for update in updates)
-            self._in_flight = updates, None if keys is None else frozenset(keys)
+            self._in_flight = updates, self.keys_changed_by(updates)
         return self._in_flight[1]
-
-    def _avoids(self, read: Command, changing: frozenset[str] | None) -> bool:
-        """Return whether *read* avoids the *changing* keys; one without keys reads them all."""
-        keys = [self.machine.keys(command) for command in commands_of(read)] or [()]
-        return changing is not None and all(keys) and all(map(changing.isdisjoint, keys))
 
     # -- the three steps ---------------------------------------------------------------------------
 
@@ -369,9 +367,13 @@ class Express(
     # -- what they have in common ------------------------------------------------------------------
 
     def _is_first(self) -> bool:
-        """Return whether this begins an event; if not, the strategies complete the event."""
+        """
+        Return whether this begins an event; if not, the strategies complete the event.
+
+        They also handle all events while several links may be in flight.
+        """
         is_first, self._has_begun, self._complete = not self._has_begun, True, None
-        return is_first
+        return is_first and not (self.has_open_window or self.early_votes)
 
     def _is_new_write(self, update: Update) -> bool:
         snapshot = self.snapshot
@@ -476,6 +478,6 @@ def _is_covered(server: type) -> bool:
     return all(
         name in HARMLESS or name in vars(Express) or not isinstance(method, FunctionType)
         for layer in server.__mro__
-        if layer not in Express.__mro__
+        if layer not in (*Express.__mro__, Pipelining)
         for name, method in vars(layer).items()
     )

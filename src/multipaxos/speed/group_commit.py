@@ -20,7 +20,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, AcceptorState, Message, ProposalID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import DurableState, Link, Snapshot
+from multipaxos.chain.links import DurableState, Link, Snapshot, acceptor_on_entering
 from multipaxos.chain.messages import ChainMessage
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
@@ -95,7 +95,11 @@ class GroupCommit(SpeedHooks):
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # A vote that was cast in this very event leaves memory here, and has not been saved.
         saved, left = self.saved, self.instance
-        if saved is None or self.paxos.state != _acceptor_at(saved, left):
+        if (
+            saved is None
+            or self.paxos.state != _acceptor_at(saved, left, self.snapshot)
+            or any(v.link <= instance and v not in saved.early_votes for v in self.early_votes)
+        ):
             self.has_unsaved_vote = True
         super().advance_instance(instance, snapshot, learned=learned)
 
@@ -108,14 +112,15 @@ class GroupCommit(SpeedHooks):
         """Return whether no later life of this server can use *proposal_id* in this instance."""
         return proposal_id.number == MASTERS_NUMBER or (
             self.saved is not None
-            and proposal_id <= _acceptor_at(self.saved, self.instance).promised_id
+            and proposal_id <= _acceptor_at(self.saved, self.instance, self.snapshot).promised_id
         )
 
 
 def _votes_alike(saved: DurableState, state: DurableState) -> bool:
     """Return whether going back from *state* to *saved* takes no vote back."""
     return (
-        state.acceptor == _acceptor_at(saved, state.instance)
+        state.acceptor == _acceptor_at(saved, state.instance, state.snapshot)
+        and all(vote in saved.early_votes for vote in state.early_votes)
         and state.votes_from == saved.votes_from
         and state.founding == saved.founding
         and state.founders == saved.founders
@@ -123,6 +128,8 @@ def _votes_alike(saved: DurableState, state: DurableState) -> bool:
     )
 
 
-def _acceptor_at(saved: DurableState, instance: int) -> AcceptorState:
-    """Return the votes on *instance* in *saved*; none if it is at another link."""
-    return saved.acceptor if saved.instance == instance else AcceptorState()
+def _acceptor_at(saved: DurableState, instance: int, snapshot: Snapshot) -> AcceptorState:
+    """Return the votes in *saved* on *instance*, which begins with *snapshot*."""
+    if saved.instance == instance:
+        return saved.acceptor
+    return acceptor_on_entering(instance, snapshot, saved.early_votes)

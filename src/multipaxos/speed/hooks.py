@@ -1,14 +1,18 @@
 """The hooks that only the speed strategies need, beyond the textbook."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from typing_extensions import override
 
 from composable_paxos import Accept, Message, PeerID
 from multipaxos.chain.effects import Outbox, Save
-from multipaxos.chain.links import DurableState
+from multipaxos.chain.links import DurableState, Update
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.state_machine import Command
 from multipaxos.speed.transfer import OutgoingSnapshot
 
 
@@ -19,12 +23,14 @@ class SpeedHooks(BaseReplicatedValue):
     By itself it changes nothing.
 
     *outgoing*: the snapshot that is being sent in parts; None if there is none.
+    *has_open_window*: true while this server, as master, may have several links in flight.
     """
 
     def __init__(self, **arguments: Any) -> None:
         """Begin without a transfer."""
         super().__init__(**arguments)
         self.outgoing: OutgoingSnapshot | None = None
+        self.has_open_window = False
 
     # -- saving ------------------------------------------------------------------------------------
 
@@ -69,6 +75,21 @@ class SpeedHooks(BaseReplicatedValue):
     def speaks_plainly(self, uid: PeerID) -> bool:  # noqa: ARG002 - for strategies
         """Return whether *uid* needs textbook messages. False by default."""
         return False
+
+    # -- reads that need not wait ------------------------------------------------------------------
+
+    def keys_changed_by(self, updates: Sequence[Update]) -> frozenset[str] | None:
+        """Return the keys that *updates* may change; None if they may change anything."""
+        commands = [update.command for update in updates]
+        if not self.machine.is_keyed or any(command[0] == MULTIPAXOS for command in commands):
+            return None
+        keys = self.machine.keys_of_all(commands)
+        return None if keys is None else frozenset(keys)
+
+    def avoids(self, read: Command, changing: frozenset[str] | None) -> bool:
+        """Return whether *read* avoids the *changing* keys; one without keys reads them all."""
+        keys = [self.machine.keys(command) for command in commands_of(read)] or [()]
+        return changing is not None and all(keys) and all(map(changing.isdisjoint, keys))
 
     # -- helping -----------------------------------------------------------------------------------
 

@@ -75,21 +75,24 @@ class Expiring(BaseReplicatedValue):
 
     # -- the chain's time --------------------------------------------------------------------------
 
-    def _passed(self) -> int:
-        """Return a lower bound for the microseconds since the last updates."""
-        seconds = (self.now - self._last_at) / (1 + self.settings.clock_rate_error)
+    def _passed(self, since: float | None = None) -> int:
+        """Return a lower bound for the microseconds since the last updates, or *since* then."""
+        seconds = (self.now - (self._last_at if since is None else since)) / (
+            1 + self.settings.clock_rate_error
+        )
         return max(0, int(seconds * SECOND))
 
     @override
     def next_link(self) -> Link | None:
         link = super().next_link()
-        if link is not None:
-            self._proposed_at = self.now
+        if not isinstance(link, Updates):
+            return link
+        follows_updates = any(isinstance(before, Updates) for before in self.links_in_flight())
+        passed = self._passed(self._proposed_at if follows_updates else None)
+        self._proposed_at = self.now
         # Servers of the first release, which know no charter, know no time either.
         knows_time = self.machine.keeps_time and self.snapshot.charter is not None
-        if knows_time and isinstance(link, Updates):
-            return replace(link, passed=self._passed())
-        return link
+        return replace(link, passed=passed) if knows_time else link
 
     @override
     def receive_accept(self, message: Accept) -> None:
@@ -101,7 +104,7 @@ class Expiring(BaseReplicatedValue):
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         # instance_began comes too late: new members may make this server propose before it.
         if learned is None:
-            self._last_at = self.now
+            self._last_at = self._proposed_at = self.now
         elif isinstance(learned, Updates):
             # Counting from a later instant is safe: it only loses time.
             if learned == self.paxos.wish:
@@ -110,6 +113,8 @@ class Expiring(BaseReplicatedValue):
                 self._last_at = self._accepted_at
             else:
                 self._last_at = self.now
+        if self.early_votes:
+            self._accepted_at = self.now  # One of them may become an acceptance.
         super().advance_instance(instance, snapshot, learned=learned)
 
     @override

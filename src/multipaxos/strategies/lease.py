@@ -87,9 +87,17 @@ class LeaseRespect(BaseReplicatedValue):
     @override
     def receive_accept(self, message: Accept) -> None:
         super().receive_accept(message)
-        bid = self.paxos.state.accepted_value
-        is_renewal = isinstance(bid, NewMaster) and bid.uid == self.master
-        if is_renewal and self.respected and bid != self.counts_for:
+        self._count_from_vote(self.paxos.state.accepted_value)
+
+    @override
+    def voted_early(self, link: Link) -> None:
+        super().voted_early(link)
+        self._count_from_vote(link)
+
+    def _count_from_vote(self, bid: Link | None) -> None:
+        """Respect the lease anew if this server has just voted for a renewal."""
+        is_new = self.respected and bid != self.counts_for
+        if is_new and isinstance(bid, NewMaster) and bid.uid == self.master:
             self._count_for(bid)
 
     def timeout_foreign_lease(self) -> None:

@@ -64,8 +64,9 @@ class MasterLease(BaseReplicatedValue):
     def next_link(self) -> Link | None:
         # If a link takes longer than a renewal's head start, the next renewal is always due. A
         # master that only renewed would keep its lease and answer no client.
-        updates = super().next_link() if self._is_clients_turn or not self.wanted else None
-        if updates is not None or not self.wanted:
+        is_due = self.wanted and self.bid not in self.links_in_flight()
+        updates = super().next_link() if self._is_clients_turn or not is_due else None
+        if updates is not None or not is_due:
             return updates
         self.wanted = False
         # The bid's name distinguishes this proposal from one made before a crash, whose timer
@@ -101,7 +102,17 @@ class MasterLease(BaseReplicatedValue):
         if self.lease is not None and self._deposes_us(accept.value):
             # Servers that learn this link stop respecting the lease, perhaps before we learn it.
             self._end_lease()
-        if accept.value == self.bid and self._bid_timer is None:
+        self._time_bid(accept.value)
+        super().send_accept(accept)
+
+    @override
+    def voted_early(self, link: Link) -> None:
+        super().voted_early(link)
+        self._time_bid(link)
+
+    def _time_bid(self, link: Link) -> None:
+        """Start to measure the lease if *link*, which is about to be sent, is the new bid."""
+        if link == self.bid and self._bid_timer is None:
             # The others learn of the bid's success later, and respect the lease from then on, so
             # ours ends first. Retransmission does not restart the timer.
             left, right = OWN_LEASE_TIMERS
@@ -109,7 +120,6 @@ class MasterLease(BaseReplicatedValue):
             held_seconds = self.settings.held_lease_seconds
             self.set_timer(self._bid_timer, held_seconds)
             self.set_timer(Timer.RENEWAL, held_seconds - self.settings.renewal_head_start_seconds)
-        super().send_accept(accept)
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
@@ -118,7 +128,8 @@ class MasterLease(BaseReplicatedValue):
         if learned is not None and learned == self.bid:
             self._elected()
         else:
-            self._drop_bid()
+            if self.bid not in self.links_in_flight():
+                self._drop_bid()
             if may_name_master:
                 self._named()
         super().instance_began(learned=learned)

@@ -10,7 +10,7 @@ from multipaxos.chain.links import Chosen, Link, Refused, RequestID, Update
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.sizes import fits_message
-from multipaxos.machines.state_machine import apply_safely
+from multipaxos.machines.state_machine import StateMachine, apply_safely
 
 
 class LocalReads(BaseReplicatedValue):
@@ -21,7 +21,8 @@ class LocalReads(BaseReplicatedValue):
     what another client has seen, so it waits for that link. Without a lease a read goes through the
     chain like an update.
 
-    *reads*: the reads that wait, by request and by the server that each came from.
+    *reads*: the reads that wait, by request and by the server that each came from. Each has the
+    link that it waits for.
 
     Invariant (Linearizable, I11): at some instant between the read's call and its answer, the value
     was the newest chosen one. That instant is when the driver finds the lease running.
@@ -32,7 +33,7 @@ class LocalReads(BaseReplicatedValue):
     def __init__(self, **arguments: Any) -> None:
         """Begin with no read waiting."""
         super().__init__(**arguments)
-        self.reads: dict[tuple[RequestID, PeerID], Update] = {}
+        self.reads: dict[tuple[RequestID, PeerID], tuple[Update, int]] = {}
 
     @override
     def take_update(self, update: Update, *, origin: PeerID) -> None:
@@ -44,10 +45,10 @@ class LocalReads(BaseReplicatedValue):
         elif len(self.reads) >= self.settings.queue_max:
             reason = f"busy: {len(self.reads)} reads wait already"
             self.answer(update.request_id, Refused(reason=reason))
+        elif (awaited := self.last_link_ahead_of(update.command)) < self.instance:
+            self._read(update, origin, self.machine.at(self.time_to_read_at()))
         else:
-            self.reads[update.request_id, origin] = update
-            if self.is_untouched:
-                self._read_all()
+            self.reads[update.request_id, origin] = update, awaited
 
     @override
     def release_read(self, read: LocalRead) -> None:
@@ -66,6 +67,7 @@ class LocalReads(BaseReplicatedValue):
         if self.lease is None:
             self._requeue_reads()
         else:
+            self._take_back_reads()
             self._read_all()
 
     @override
@@ -74,22 +76,29 @@ class LocalReads(BaseReplicatedValue):
         if self.lease is None:
             self._requeue_reads()
 
+    def _take_back_reads(self) -> None:
+        """Read again what this event read under the last lease: its timer may soon time a bid."""
+        if self.outbox.reads and self.outbox.reads[0].lease is not self.lease:
+            for read in self.outbox.reads:
+                self.reads[read.update.request_id, read.origin] = read.update, self.instance - 1
+            self.outbox.reads = ()
+
     def _read_all(self) -> None:
+        """Answer all reads whose link is decided."""
+        due = [key for key, (_, awaited) in self.reads.items() if awaited < self.instance]
+        machine = self.machine.at(self.time_to_read_at()) if due else self.machine
+        for request_id, origin in due:
+            self._read(self.reads.pop((request_id, origin))[0], origin, machine)
+
+    def _read(self, update: Update, origin: PeerID, machine: StateMachine) -> None:
         assert self.lease is not None, "only a master reads alone"
-        reads, self.reads = self.reads, {}
-        machine = self.machine.at(self.time_to_read_at()) if reads else self.machine
-        for (_, origin), update in reads.items():
-            _, result = apply_safely(machine, self.snapshot.value, update.command)
-            self.read_locally(
-                LocalRead(
-                    update=update,
-                    origin=origin,
-                    outcome=Chosen(link=self.instance - 1, result=result),
-                    lease=self.lease,
-                )
-            )
+        _, result = apply_safely(machine, self.snapshot.value, update.command)
+        outcome = Chosen(link=self.instance - 1, result=result)
+        self.read_locally(
+            LocalRead(update=update, origin=origin, outcome=outcome, lease=self.lease)
+        )
 
     def _requeue_reads(self) -> None:
         reads, self.reads = self.reads, {}
-        for (_, origin), update in reads.items():
+        for (_, origin), (update, _) in reads.items():
             self.take_update(update, origin=origin)

@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import Founding, Link, Nothing, Updates
+from multipaxos.chain.links import Founding, Link, Nothing, Updates, tag_of
 from multipaxos.chain.messages import Envelope, OtherChain
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
@@ -24,6 +24,7 @@ class Recovering(BaseReplicatedValue):
     - *_other_chains*: the foreign chain that each peer last named. If a quorum names the same one,
       this server halts.
     - *_is_checking_chain*: true while it asks its peers whether its own chain continues.
+    - *_rescued*: the updates that it had voted for early, until it proposes them in the new chain.
     """
 
     strategy = Strategy("recovery", is_plain=False, is_explored=False)
@@ -32,6 +33,7 @@ class Recovering(BaseReplicatedValue):
         super().__init__(**arguments)
         self._other_chains: dict[PeerID, str] = {}
         self._is_checking_chain = False
+        self._rescued: list[Link] = []
 
     @override
     def go_on_alone(self) -> None:
@@ -45,6 +47,7 @@ class Recovering(BaseReplicatedValue):
         super().go_on_alone()
         assert self.founding is not None, "recovery needs a chain"
         before, others, votes = self.snapshot.charter, self.peers, self.paxos.state
+        rescued, self.early_votes = self._updates_ahead(), ()
         rules = self.first_rules() if before is None else before.rules
         rules = replace(rules, promise_size=0, accept_size=0)
         self.birth = self.draw_name()
@@ -65,10 +68,25 @@ class Recovering(BaseReplicatedValue):
         if isinstance(votes.accepted_value, Updates):
             self.paxos = self._new_paxos(votes)
             self.paxos.propose_value(Nothing())
+        self._rescued = rescued
         for uid in others:
             # A peer that is alive after all halts, unless it still has a quorum.
             self.send(uid, OtherChain())
         self.propose_next()
+
+    def _updates_ahead(self) -> list[Link]:
+        """Return the updates in the early votes that follow the accepted value without a gap."""
+        links: list[Link] = [self.paxos.state.accepted_value]
+        for vote in sorted(self.early_votes, key=lambda vote: vote.link):
+            if (vote.link, vote.after) == (self.instance + len(links), tag_of(links[-1])):
+                links.append(vote.value)
+        return [link for link in links[1:] if isinstance(link, Updates)]
+
+    @override
+    def propose_next(self) -> None:
+        if self._rescued and self.paxos.wish is None:
+            self.paxos.propose_value(self._rescued.pop(0))
+        super().propose_next()
 
     def timeout_doubt(self) -> None:
         """Evaluate the peers' replies."""

@@ -63,6 +63,7 @@ class Resolving(BaseReplicatedValue):
         self.driving = False
         self.backoff_seconds = self.settings.backoff_seconds_min
         super().advance_instance(instance, snapshot, learned=learned)
+        self._watch_for_silence()  # An early vote may have become an acceptance.
 
     def _begin_round(self) -> None:
         # It may have lost the right to propose since the last round.

@@ -41,6 +41,7 @@ class Vouching(BaseReplicatedValue):
     - *waits*: true until this server trusts its state. *vouched*: the peers that have confirmed it.
     - *_has_waited*: true once a quorum of replies is enough.
     - *_remembered*: the newest vote in its state at the start.
+    - *_remembered_early*: the early votes in that state.
     - *_reported*: the newest link that it has told a peer of while it waited.
     """
 
@@ -57,6 +58,7 @@ class Vouching(BaseReplicatedValue):
         self.waits = not self.memoryless and not is_old_chain
         self._has_waited = False
         self._remembered = (self.instance, self.paxos.state.promised_id)
+        self._remembered_early = {(vote.link, vote.proposal_id) for vote in self.early_votes}
         self._reported = self.instance
         self._evidence: dict[PeerID, tuple[int, ProposalID]] = {}
         self._admitted = -1
@@ -176,22 +178,26 @@ class Vouching(BaseReplicatedValue):
             self._reported = self.instance
         super().send(receiver, message)
 
+    def _is_forgotten(self, heard: tuple[int, ProposalID]) -> bool:
+        return heard > self._remembered and heard not in self._remembered_early
+
     def _is_own_echo(self, heard: tuple[int, ProposalID]) -> bool:
         """
         Tell whether a peer may have concluded *heard* from this server's messages since its start.
 
         A server goes on catching up while it waits, and peers infer votes from its position. Such a
-        vote proves nothing, and it could do no harm: its link is closed here.
+        vote proves nothing, and it could do no harm: its link is closed here. Only the master's
+        number is inferred like that; any other was saved before it was sent.
         """
         link, proposal_id = heard
-        return proposal_id.uid == self.uid and link < self._reported
+        return proposal_id == (MASTERS_NUMBER, self.uid) and link < self._reported
 
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
         is_other_chain = bool(self.chain_id) and envelope.chain_id != self.chain_id
         if self.waits and message.asked_in == self.birth and not is_other_chain:
             heard = message.heard
-            if heard is not None and heard > self._remembered and not self._is_own_echo(heard):
+            if heard is not None and self._is_forgotten(heard) and not self._is_own_echo(heard):
                 self._evidence[envelope.sender] = heard
                 self._judge_evidence()
             if message.founding == self.founding:

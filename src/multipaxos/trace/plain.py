@@ -9,7 +9,7 @@ from typing import Final
 from immutables import Map
 
 from composable_paxos import ProposalID
-from multipaxos.chain.links import RequestID
+from multipaxos.chain.links import RequestID, Snapshot, Updates
 
 PLAIN_ALREADY: Final = frozenset({str, int, float, bool, type(None)})
 """The most common types in a message, checked first as a fast path."""
@@ -33,6 +33,8 @@ def plain(value: object) -> object:
         for name in names:
             item = getattr(value, name)
             named[name] = item if type(item) in PLAIN_ALREADY else plain(item)
+        if kind in (Updates, Snapshot) and not named["tag"]:
+            del named["tag"]  # Only a pipelining master sets it.
         return named
     if isinstance(value, list | tuple):
         return [plain(item) for item in value]

@@ -75,7 +75,8 @@ KINDS: Mapping[str, Mapping[str, str]] = {
     },
     # Protocol events.
     "promised": {**_SAID, "proposal_id": "proposal", "accepted_id": "proposal"},
-    "accepted": {**_SAID, "proposal_id": "proposal", "value": "value"},
+    "accepted": {**_SAID, "proposal_id": "proposal", "value": "value", "was_early?": "boolean"},
+    "accepted early": {**_SAID, "proposal_id": "proposal", "after": "text", "value": "value"},
     "refused": {
         **_SAID,
         "sender": "uid",

@@ -62,6 +62,12 @@ class Bug:
     shortest: tuple[Counterexample, ...] = ()
 
     @property
+    def needs(self) -> tuple[str, ...]:
+        """The strategies that it needs beyond the usual ones."""
+        extra = self.plan.get("extra", ())
+        return extra if isinstance(extra, tuple) else ()
+
+    @property
     def summary(self) -> str:
         """The bug in one line: what the server does."""
         return self._paragraphs()[0]

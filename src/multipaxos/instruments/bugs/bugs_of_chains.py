@@ -1,7 +1,17 @@
 """The bugs of a chain and its servers: memory, masters, leases, reads, requests, progress."""
 
+from collections.abc import Mapping
+
 from multipaxos.instruments.bugs.bug import Bug, Counterexample
 from multipaxos.instruments.bugs.catching_up import SendsPartsOfAnotherSnapshot
+from multipaxos.instruments.bugs.early_votes import (
+    AcceptsLateRequestsDespitePromise,
+    AcceptsLateRequestsUnchecked,
+    CountsVotesWithoutTheirCondition,
+    ForgetsEarlyVotes,
+    ForgetsEarlyVotesInCatchUp,
+    KeepsVoidVotes,
+)
 from multipaxos.instruments.bugs.expiry import CountsSecondsTwice
 from multipaxos.instruments.bugs.leases import (
     CountsFromAsking,
@@ -58,6 +68,15 @@ _NOTHING_COMES = (
 )
 _NO_PARTS = "the explored state fits in one message; multipaxos simulate can make it larger."
 _NO_TIME = "no time passes while states are explored; multipaxos simulate has clocks."
+_TOO_DEEP = "it takes three servers, a rival and a window, which is too many states."
+_WINDOWS: Mapping[str, int | float | str | tuple[str, ...]] = {
+    "extra": ("pipelining",),
+    "focus": "windows",
+    "founded": True,
+    "seconds": 1.5,
+    "rate": 80.0,
+    "clients": 6,
+}
 _QUICK = ("brevity", "group-commit")
 """These add many states, but no new way to win or lose a lease."""
 
@@ -331,6 +350,60 @@ BUGS_OF_CHAINS = (
             "seconds": 8.0,
         },
         not_explored=_NO_PARTS,
+    ),
+    Bug(
+        name="early-vote-counted",
+        culprit=CountsVotesWithoutTheirCondition,
+        mixin=CountsVotesWithoutTheirCondition,
+        breaks=(_SAVED, _RESOLVED, _ONE_VALUE, _AGREEMENT),
+        master=True,
+        plan=_WINDOWS,
+        not_explored=_TOO_DEEP,
+    ),
+    Bug(
+        name="early-vote-forgotten",
+        culprit=ForgetsEarlyVotes,
+        mixin=ForgetsEarlyVotes,
+        breaks=(_SAFE, _AGREEMENT, _ONE_VALUE),
+        master=True,
+        plan=_WINDOWS,
+        not_explored=_TOO_DEEP,
+    ),
+    Bug(
+        name="early-vote-skipped",
+        culprit=ForgetsEarlyVotesInCatchUp,
+        mixin=ForgetsEarlyVotesInCatchUp,
+        breaks=(_SAFE, _AGREEMENT),
+        master=True,
+        plan={**_WINDOWS, "without": ("replay",)},
+        not_explored=_TOO_DEEP,
+    ),
+    Bug(
+        name="void-vote-kept",
+        culprit=KeepsVoidVotes,
+        mixin=KeepsVoidVotes,
+        breaks=(_ONE_VALUE, _AGREEMENT, _EARLY),
+        master=True,
+        plan=_WINDOWS,
+        not_explored=_TOO_DEEP,
+    ),
+    Bug(
+        name="late-request-unchecked",
+        culprit=AcceptsLateRequestsUnchecked,
+        mixin=AcceptsLateRequestsUnchecked,
+        breaks=(_ONE_VALUE, _AGREEMENT, _EARLY),
+        master=True,
+        plan=_WINDOWS,
+        not_explored=_TOO_DEEP,
+    ),
+    Bug(
+        name="late-request-wins",
+        culprit=AcceptsLateRequestsDespitePromise,
+        mixin=AcceptsLateRequestsDespitePromise,
+        breaks=(_PROMISE, _AGREEMENT),
+        master=True,
+        plan=_WINDOWS,
+        not_explored=_TOO_DEEP,
     ),
     Bug(
         name="seconds-counted-twice",

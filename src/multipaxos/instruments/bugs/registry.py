@@ -30,10 +30,10 @@ def compose_with(strategies: Sequence[str], bug: str | None) -> type[BaseReplica
     The bug's mixin comes outermost; its roles and quorums replace the correct ones. Raises
     UnknownBugError, and what :func:`multipaxos.composition.compose` raises.
     """
-    right = compose(strategies)
     if bug is None:
-        return right
+        return compose(strategies)
     found = find_bug(bug)
+    right = compose((*strategies, *found.needs))
     changed: dict[str, object] = {}
     if found.roles is not None:
         changed["roles"] = found.roles

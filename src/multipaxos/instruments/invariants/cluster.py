@@ -7,13 +7,14 @@ protocol's own logic. The same checkers serve the simulator and the traces of a 
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Protocol
+from typing import Protocol, cast
 
 from composable_paxos import LOWEST, Accept, Accepted, PeerID, Promise, ProposalID, Quorums
 from multipaxos.chain.effects import Answer, Outbox, Save
 from multipaxos.chain.events import EventKind
-from multipaxos.chain.links import DurableState, Link, Outcome, Snapshot
+from multipaxos.chain.links import DurableState, EarlyVote, Link, Outcome, Snapshot, tag_of
 from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.invariants.answers import Answers
 from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.instruments.invariants.durability import check_saved
@@ -32,7 +33,7 @@ __all__ = ["UNSEEN_SNAPSHOT", "ChosenLink", "Disk", "Invariants", "ServerCheck"]
 UNSEEN_SNAPSHOT = Snapshot()
 """The placeholder for an unknown snapshot; traces contain none."""
 
-VOTES = (EventKind.ACCEPTED, EventKind.PROMISED)
+VOTES = (EventKind.ACCEPTED, EventKind.ACCEPTED_EARLY, EventKind.PROMISED)
 """The kinds of outbox event that are checked."""
 
 
@@ -154,6 +155,8 @@ class ServerCheck:
         state, before = outbox.save.state, self.before
         # Several votes may have been cast before one save: an acceptance first.
         self._count_votes(state, outbox)
+        for vote in state.early_votes:
+            self.cluster.votes.accepted_early(vote, self.uid, life=self.disk.life)
         self._check_position(state)
         if outbox.save.decided or before is None or before.snapshot is not state.snapshot:
             self.cluster.run_check(partial(self._check_applied, outbox.save, before))
@@ -232,7 +235,11 @@ class ServerCheck:
         self._check_forward(state)
         if self._is_counted(state):
             return
-        if acceptor.promised_id.number > 0:
+        # An early vote that takes effect is not cast anew.
+        is_promoted = promised_id.number == MASTERS_NUMBER and (
+            (self.uid, tag_of(acceptor.accepted_value)) in votes.record(link).early
+        )
+        if promised_id.number > 0 and not is_promoted:
             votes.voted(link, acceptor.promised_id, self.uid, life=self.disk.life)
         votes.promised(link, acceptor.promised_id, self.uid, life=self.disk.life)
 
@@ -246,7 +253,11 @@ class ServerCheck:
             link, proposal_id = event.details["instance"], event.details["proposal_id"]
             assert isinstance(link, int)
             assert isinstance(proposal_id, ProposalID)
-            if event.kind is EventKind.ACCEPTED:
+            if event.kind is EventKind.ACCEPTED_EARLY:
+                after, value = str(event.details["after"]), cast("Link", event.details["value"])
+                vote = EarlyVote(link=link, after=after, proposal_id=proposal_id, value=value)
+                self.cluster.votes.accepted_early(vote, self.uid, life=self.disk.life)
+            elif event.kind is EventKind.ACCEPTED:
                 if link != state.instance or proposal_id != acceptor.accepted_id:
                     self._accepted(link, proposal_id, event.details["value"])
             elif link != state.instance:

@@ -24,6 +24,7 @@ from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
 from multipaxos.instruments.invariants.shown import no_more_than
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.invariants.votes import Votes
+from multipaxos.speed.pipelining import AcceptedEarly
 
 
 def check_saved(envelope: Envelope, state: DurableState | None, votes: Votes, uid: PeerID) -> None:
@@ -32,6 +33,12 @@ def check_saved(envelope: Envelope, state: DurableState | None, votes: Votes, ui
     reveals_vote = isinstance(message, (Prepare, Promise, Accepted)) or (
         isinstance(message, Accept) and message.proposal_id.number > MASTERS_NUMBER
     )
+    if isinstance(message, AcceptedEarly):
+        if (uid, message.tag) not in votes.record(message.link).early:
+            raise _violation(uid, envelope, f"its disk has no such vote on link {message.link}")
+    elif isinstance(message, Accepted) and votes.record(link).early:
+        # An early vote is on the disk before its server gets to the link.
+        reveals_vote = not _was_accepted(link, message, votes, uid)
     if state is None or state.instance < link:
         if link > 0 and (reveals_vote or not _is_decided(link - 1, votes)):
             at = "nothing" if state is None else f"link {state.instance} in progress"

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from composable_paxos import PeerID, ProposalID
-from multipaxos.chain.links import Link
+from multipaxos.chain.links import EarlyVote, Link
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,13 +42,15 @@ class LinkRecord:
 
     *ballots* holds its ballots by number. *promised* holds each server's highest promise, and
     *voted* the life of the disk that it voted on. *unseen* is the set of servers that may have
-    voted in a gap of a trace.
+    voted in a gap of a trace. *early* holds the early votes by voter and tag, each with the life of
+    the voter's disk.
     """
 
     ballots: dict[ProposalID, Ballot] = field(default_factory=dict)
     promised: dict[PeerID, ProposalID] = field(default_factory=dict)
     voted: dict[PeerID, int] = field(default_factory=dict)
     unseen: int = 0
+    early: dict[tuple[PeerID, str], tuple[EarlyVote, int]] = field(default_factory=dict)
 
     def ballot(self, proposal_id: ProposalID) -> Ballot:
         """Return what is known of *proposal_id*."""

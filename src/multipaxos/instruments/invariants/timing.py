@@ -16,7 +16,8 @@ class TimeWatch:
 
     A link is proposed after the event began in which the one before it was chosen, and before it is
     chosen itself. So from a key's link to any later one, the chain's time may grow by as much as
-    true time between these two instants.
+    true time between these two instants. For a link that was proposed early, the first instant is
+    the start of the event that proposed it.
 
     State: the chain's *time*; the start of the event that chose the last link; and the largest lag
     of the chain's time behind true time.
@@ -28,12 +29,19 @@ class TimeWatch:
         self._last_began = 0.0
         self._furthest_behind = inf
 
-    def chosen(self, number: int, link: Link, *, began: float, now: float) -> None:
-        """Check *link*, the chain's *number*-th, chosen *now* in an event that *began* then."""
+    def chosen(
+        self, number: int, link: Link, *, began: float, now: float, seen: float = inf
+    ) -> None:
+        """
+        Check *link*, the chain's *number*-th, chosen *now* in an event that *began* then.
+
+        *seen* is the start of the event that first showed it, if it has a tag.
+        """
         if isinstance(link, Updates):
             self.time += link.passed / SECOND
             gained = self.time - now - self._furthest_behind
-            self._furthest_behind = min(self._furthest_behind, self.time - self._last_began)
+            earliest = min(self._last_began, seen)
+            self._furthest_behind = min(self._furthest_behind, self.time - earliest)
             if gained > ROUNDING_SECONDS:
                 raise InvariantViolation(
                     NOTHING_ENDS_EARLY,

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from composable_paxos import LOWEST, Accepted, PeerID, ProposalID
-from multipaxos.chain.links import Founding, Link
+from multipaxos.chain.links import EarlyVote, Founding, Link, tag_of
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     ONE_VALUE_PER_NUMBER,
@@ -94,6 +94,7 @@ class Votes:
                 value=value,
                 acceptors=tuple(ballot.acceptors),
             )
+            self._count_early_votes(link + 1)
         return True
 
     def _suffice(self, link: int, ballot: Ballot, acceptors: int) -> bool:
@@ -130,6 +131,24 @@ class Votes:
         ballot.acceptors.append(uid)
         if not was_chosen and suffices[ballot.accepted_by]:
             self._choose(link, proposal_id, ballot)
+
+    def accepted_early(self, vote: EarlyVote, uid: PeerID, *, life: int) -> None:
+        """Note a durable early *vote*, which counts once its condition is chosen."""
+        early = self.record(vote.link).early
+        if (uid, tag_of(vote.value)) not in early:
+            early[uid, tag_of(vote.value)] = vote, life
+            self._count_if_condition_holds(vote, uid, life)
+
+    def _count_if_condition_holds(self, vote: EarlyVote, uid: PeerID, life: int) -> None:
+        before = self.chosen.get(vote.link - 1)
+        if before is not None and tag_of(before.value) == vote.after:
+            self.voted(vote.link, vote.proposal_id, uid, life=life)
+            self.accepted(vote.link, vote.proposal_id, vote.value, uid, life=life)
+
+    def _count_early_votes(self, link: int) -> None:
+        """Count the early votes on *link*, now that the link before it is known."""
+        for (uid, _), (vote, life) in self.records.get(link, _NOTHING).early.items():
+            self._count_if_condition_holds(vote, uid, life)
 
     def travelled(self, link: int, proposal_id: ProposalID, value: Link) -> Ballot:
         """I2: under one number travels one value; number 1 has one owner."""
@@ -192,6 +211,7 @@ class Votes:
         if before is None:
             self.chosen[link] = now
             self.on_chosen(now)
+            self._count_early_votes(link + 1)
         elif before.value != now.value:
             self.on_chosen(now)
             self._run_check(partial(check_agreement, before, now))

@@ -34,6 +34,10 @@ The size of the cache of encoded links.
 A link is sent to several servers and saved on each, always with the same encoding. Two entries per
 server are enough, one in flight and one just decided; a process may host a few servers.
 """
+TAGGED_LINKS_MAX = 64
+"""Its size while links have tags, and so a whole window of them may be in flight ..."""
+TAGGED_BYTES_MAX = 128 * 1024
+"""... unless they are longer than this."""
 LONG_BYTES = 8 * 2**20
 """A longer link displaces all others from the cache."""
 
@@ -114,6 +118,8 @@ def decode_link(written: bytes) -> links.Link:
 def _remember(link: links.Link, written: bytes) -> None:
     _newest[id(link)] = (link, written)
     kept_max = LINKS_MAX if len(written) <= LONG_BYTES else 1
+    if len(written) <= TAGGED_BYTES_MAX and links.tag_of(link):
+        kept_max = TAGGED_LINKS_MAX
     while len(_newest) > kept_max:
         _newest.popitem(last=False)
 
@@ -128,7 +134,7 @@ def link_to_wire(link: links.Link) -> wire.Link:
             return founding_to_wire(link)
         case links.Updates():
             return wire.Updates(
-                updates=tuple(map(update_to_wire, link.updates)), passed=link.passed
+                updates=tuple(map(update_to_wire, link.updates)), passed=link.passed, tag=link.tag
             )
         case links.NewMaster():
             return _new_master_to_wire(link)
@@ -146,7 +152,7 @@ def link_from_wire(link: wire.Link) -> links.Link:
             return founding_from_wire(link)
         case wire.Updates():
             return links.Updates(
-                updates=tuple(map(update_from_wire, link.updates)), passed=link.passed
+                updates=tuple(map(update_from_wire, link.updates)), passed=link.passed, tag=link.tag
             )
         case wire.NewMaster():
             return _new_master_from_wire(link)
@@ -275,6 +281,7 @@ def snapshot_to_wire(snapshot: links.Snapshot) -> wire.Snapshot:
         charter=None if snapshot.charter is None else _charter_to_wire(snapshot.charter),
         digest=snapshot.digest,
         time=snapshot.time,
+        tag=snapshot.tag,
     )
 
 
@@ -292,6 +299,7 @@ def snapshot_from_wire(snapshot: wire.Snapshot) -> links.Snapshot:
         charter=None if snapshot.charter is None else _charter_from_wire(snapshot.charter),
         digest=snapshot.digest,
         time=snapshot.time,
+        tag=snapshot.tag,
     )
 
 
@@ -308,6 +316,7 @@ def votes_to_wire(state: DurableState) -> wire.Votes:
         promised=proposal_or_none_to_wire(acceptor.promised_id),
         accepted=accepted,
         value=value,
+        early=tuple(map(early_vote_to_wire, state.early_votes)),
     )
 
 
@@ -325,6 +334,23 @@ def state_from_wire(votes: wire.Votes, snapshot: links.Snapshot) -> DurableState
             promised_id=promised_id, accepted_id=accepted_id, accepted_value=value
         ),
         snapshot=snapshot,
+        early_votes=tuple(map(early_vote_from_wire, votes.early)),
+    )
+
+
+def early_vote_to_wire(vote: links.EarlyVote) -> wire.EarlyVote:
+    """Convert *vote* to its wire form."""
+    value = msgspec.Raw(encode_link(vote.value))
+    return wire.EarlyVote(link=vote.link, after=vote.after, proposal=vote.proposal_id, value=value)
+
+
+def early_vote_from_wire(vote: wire.EarlyVote) -> links.EarlyVote:
+    """Convert *vote* from its wire form."""
+    return links.EarlyVote(
+        link=vote.link,
+        after=vote.after,
+        proposal_id=ProposalID(*vote.proposal),
+        value=decode_link(bytes(vote.value)),
     )
 
 

@@ -88,10 +88,11 @@ class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):
 
 
 class Updates(Part, tag_field="kind", tag="updates", omit_defaults=True):
-    """``{"kind":"updates","updates":[…],"passed":1500}``; ``passed`` is omitted if zero."""
+    """``{"kind":"updates","updates":[…],"passed":1500}``; a zero or empty field is omitted."""
 
     updates: tuple[Update, ...]
     passed: Integer = 0
+    tag: ChainId = ""
 
 
 class NewMaster(Part, tag_field="kind", tag="master"):
@@ -144,9 +145,19 @@ class Snapshot(Part, omit_defaults=True):
     charter: Charter | None = None
     digest: Digest = 0
     time: Integer = 0
+    tag: ChainId = ""
 
 
-class Votes(Part):
+class EarlyVote(Part):
+    """``{"link":7,"after":"…","proposal":[1,"A"],"value":{…}}``; the link is decoded separately."""
+
+    link: Integer
+    after: Name
+    proposal: Proposal
+    value: Raw
+
+
+class Votes(Part, omit_defaults=True):
     """The durable state without its snapshot: what changes with every vote. Not sent."""
 
     birth: Name
@@ -157,6 +168,7 @@ class Votes(Part):
     promised: Proposal | None
     accepted: Proposal | None
     value: Link | None
+    early: tuple[EarlyVote, ...] = ()
 
 
 # ---------------------------------------------------------------------------------------- datagrams

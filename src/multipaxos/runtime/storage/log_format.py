@@ -16,7 +16,7 @@ from msgspec import Raw
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.history import replay
-from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
+from multipaxos.chain.links import DecidedLink, DurableState, EarlyVote, Link, Snapshot, tag_of
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.runtime.codec import (
     decode,
@@ -26,7 +26,9 @@ from multipaxos.runtime.codec import (
     encode_link,
     encode_snapshot,
     encode_votes,
+    wire,
 )
+from multipaxos.runtime.codec.parts import early_vote_from_wire, early_vote_to_wire
 from multipaxos.runtime.storage.base import (
     Contents,
     DamagedError,
@@ -71,6 +73,8 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     ``{"promised":[1,"A"],"accepted":[1,"A"],"decided":[null],"value":{…}}``.
 
     The votes are on the link after the *decided* ones. *life* is there only if it has changed.
+    *early* has the new early votes, or all of them in a record with *life*. An early vote lasts
+    until its link is reached, and until then its tag stands for its value in later records.
     """
 
     promised: tuple[int, str]
@@ -78,6 +82,7 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     decided: list[Raw]
     value: Raw = _NONE
     life: Raw = _NONE
+    early: tuple[wire.EarlyVote, ...] = ()
 
 
 _encode = msgspec.json.Encoder().encode
@@ -89,18 +94,28 @@ _saves = msgspec.json.Decoder(_Save)
 # ------------------------------------------------------------------------------------------ writing
 
 
-def save_text(state: DurableState, before: DurableState | None, decided: Sequence[bytes]) -> bytes:
+def save_text(state: DurableState, before: DurableState | None, decided: Sequence[Link]) -> bytes:
     """Return the record that leads from *before* to *state*, by the *decided* links."""
-    acceptor, known = state.acceptor, None
-    if before is not None and before.acceptor.accepted_id != LOWEST:
-        known = encode_link(before.acceptor.accepted_value)
-    links = [_AS_ACCEPTED if text == known else Raw(text) for text in decided]
-    record = _Save(acceptor.promised_id, acceptor.accepted_id, links)
+    acceptor, saved_early = state.acceptor, () if before is None else before.early_votes
+    known = None if before is None else before.acceptor.accepted_value
+    early = {tag_of(vote.value): vote.value for vote in saved_early}
+
+    def written(link: Link) -> Raw:
+        if link is known or link == known:
+            return _AS_ACCEPTED
+        if early and early.get(tag_of(link)) == link:
+            return Raw(_encode(tag_of(link)))
+        return Raw(encode_link(link))
+
+    record = _Save(acceptor.promised_id, acceptor.accepted_id, list(map(written, decided)))
     if acceptor.accepted_id != LOWEST:
-        text = encode_link(acceptor.accepted_value)
-        record.value = _AS_ACCEPTED if text == known else Raw(text)
+        record.value = written(acceptor.accepted_value)
     if before is None or life_of(before) != life_of(state):
-        record.life = Raw(encode_votes(replace(state, instance=0, acceptor=AcceptorState())))
+        life = replace(state, instance=0, acceptor=AcceptorState(), early_votes=())
+        record.life, saved_early = Raw(encode_votes(life)), ()
+    if state.early_votes:
+        new = (vote for vote in state.early_votes if vote not in saved_early)
+        record.early = tuple(map(early_vote_to_wire, new))
     return _encode(record)
 
 
@@ -165,12 +180,13 @@ def read_log(
         snapshot = _read_checkpoint(records, header, history)
     link, saves, last = header.link, header.saves, None
     life = known = b""
+    early: list[EarlyVote] = []
     for kind, text in records:
         if kind != SAVE:
             raise DamagedError("a part of the checkpoint lies among the saves")
         last = decode(text, _saves)
         for raw in last.decided:
-            written = known if raw == _AS_ACCEPTED else bytes(raw)
+            written = _link_in(raw, known, early)
             history.add(link, written)
             # Another machine's links would mean nothing to ours. The caller refuses that state.
             if header.machine == machine.kind:
@@ -179,7 +195,9 @@ def read_log(
                     snapshot, decided, machine=machine, sessions_max=header.sessions_max
                 )
             link += 1
-        known = known if last.value == _AS_ACCEPTED else bytes(last.value)
+        known = _link_in(last.value, known, early)
+        early = [] if last.life else [vote for vote in early if vote.link > link]
+        early += map(early_vote_from_wire, last.early)
         life = bytes(last.life) or life
         saves += 1
     if last is None:
@@ -192,7 +210,18 @@ def read_log(
         file=header.file,
     )
     state = replace(decode_votes(life, snapshot), instance=link, acceptor=_votes_in(last, known))
-    return Contents(identity=identity, saves=saves, state=state)
+    return Contents(identity=identity, saves=saves, state=replace(state, early_votes=tuple(early)))
+
+
+def _link_in(raw: Raw, accepted: bytes, early: Sequence[EarlyVote]) -> bytes:
+    """Return the text of the link in *raw*, which may refer to an earlier record's vote."""
+    text = bytes(raw)
+    if not text.startswith(b'"'):
+        return accepted if raw == _AS_ACCEPTED else text
+    for vote in early:
+        if _encode(tag_of(vote.value)) == text:
+            return encode_link(vote.value)
+    raise DamagedError("it refers to an early vote that is missing")
 
 
 def _read_checkpoint(records: Iterator[Record], header: Header, history: KeptLinks) -> Snapshot:

@@ -146,9 +146,8 @@ class LogStorage(FileStorage):
 
     @override
     def _write(self, save: Save, before: DurableState | None, saves: int) -> None:
-        decided = [encode_link(each.link) for each in save.decided]
-        for each, text in zip(save.decided, decided, strict=True):
-            self._history.add(each.number, text)
+        for each in save.decided:
+            self._history.add(each.number, encode_link(each.link))
             if isinstance(each.link, Updates):
                 for update in each.link.updates:
                     self._words += len(update.command)
@@ -157,7 +156,7 @@ class LogStorage(FileStorage):
         if writer is None or before is None or is_outdated or not _is_replayable(save, before):
             self._write_whole(save.state, saves)
             return
-        text = save_text(save.state, before, decided)
+        text = save_text(save.state, before, [each.link for each in save.decided])
         writer.append(SAVE, text, reserves=True)
         writer.file.sync()
         self._words += WORDS_OF_A_SAVE

@@ -181,7 +181,7 @@ class SqliteStorage(FileStorage):
                 promised_id=promised_id, accepted_id=accepted_id, accepted_value=value
             ),
         )
-        self._life = life_of(state)
+        self._life = _life_row_of(state)
         return Contents(identity=identity, saves=saves, state=state)
 
     def _read_snapshot(self, database: sqlite3.Connection, until: int) -> Snapshot:
@@ -275,7 +275,7 @@ class SqliteStorage(FileStorage):
             if self._format != self.identity.format:
                 self._format = self.identity.format
                 database.execute("UPDATE identity SET format = ?", (self._format,))
-            if self._life != life_of(state):
+            if self._life != _life_row_of(state):
                 self._put_life(database, state)
             votes = (saves, state.instance, *acceptor.promised_id, *acceptor.accepted_id)
             database.execute(
@@ -284,7 +284,7 @@ class SqliteStorage(FileStorage):
             )
 
     def _put_life(self, database: sqlite3.Connection, state: DurableState) -> None:
-        self._life = life_of(state)
+        self._life = _life_row_of(state)
         text = encode_votes(replace(state, instance=0, acceptor=AcceptorState()))
         self._life_checksum = seal(("life",), text)
         database.execute(
@@ -344,6 +344,11 @@ class SqliteStorage(FileStorage):
         if database is not None:
             with suppress(sqlite3.Error):  # What was committed is safe, closed or not.
                 database.close()
+
+
+def _life_row_of(state: DurableState) -> tuple[object, ...]:
+    """Return what the table ``life`` holds of *state*."""
+    return life_of(state), state.early_votes
 
 
 def _connect(path: Path) -> sqlite3.Connection:

@@ -240,6 +240,14 @@ def _accepted(server: str, fields: Fields) -> str:
     return f"{server} accepts {value(fields['value'])} under {under} in link {fields['instance']}."
 
 
+def _accepted_early(server: str, fields: Fields) -> str:
+    link = fields["instance"]
+    return (
+        f"{server} votes early for {value(fields['value'])} in link {link}, on the condition that "
+        f"link {link - 1} is the master's proposal."
+    )
+
+
 def choice(fields: Fields, say: Callable[[Any], str] = decided, *, again: bool = False) -> str:
     """Describe what was chosen and by whom; *again* means that another value was chosen before."""
     has = "has" if len(fields["acceptors"]) == 1 else "have"
@@ -374,6 +382,12 @@ EVENTS: Mapping[str, Words] = {
     "accepted": Words(
         note=lambda fields: f"accepts {number(fields['proposal_id'])} {brief(fields['value'])}",
         sentence=_accepted,
+    ),
+    "accepted early": Words(
+        note=lambda fields: (
+            f"votes early for {brief(fields['value'])} in link {fields['instance']}"
+        ),
+        sentence=_accepted_early,
     ),
     "chosen": Words(line=choice, sentence=lambda _, fields: _capital(choice(fields))),
     "resolved": Words(line=_resolved, note=_brief_link),

@@ -43,7 +43,7 @@ def _number(proposal_id: Any) -> str:
     return printable(str(proposal_id), length_max=VALUE_LENGTH_MAX)
 
 
-def message_content(  # noqa: C901, PLR0911 - one case per message
+def message_content(  # noqa: C901, PLR0911, PLR0912 - one case per message
     message: Mapping[str, Any], say: Callable[[Any], str] = describe_link
 ) -> str:
     """Describe the content of the plain *message*, using *say* for links."""
@@ -54,6 +54,10 @@ def message_content(  # noqa: C901, PLR0911 - one case per message
             return f"accepted {_number(message['accepted_id'])} {say(message['accepted_value'])}"
         case "Accept" | "Accepted" if message["value"] is not None:
             return say(message["value"])
+        case "AcceptEarly":
+            return f"{say(message['value'])} in link {message['link']}"
+        case "AcceptedEarly":
+            return f"link {message['link']}"
         case "Nack":
             return f"promised {_number(message['promised_id'])}"
         case "CatchUp":
@@ -68,7 +72,7 @@ def message_content(  # noqa: C901, PLR0911 - one case per message
             return f"{_describe_read(message['result'])} as of link {message['link']}"
         case "IAmAt":
             return describe_place(message)
-        case "Prepare" | "Accept" | "Accepted" | "Sync" | "WhereAreYou":
+        case "Prepare" | "Accept" | "Accepted" | "Sync" | "WhereAreYou" | "Probe" | "Probed":
             return ""
         case _:
             named = ((name, value) for name, value in message.items() if name not in _IN_THE_NAME)
@@ -167,6 +171,10 @@ def _predicate(message: Mapping[str, Any], to: str, link: int) -> str:  # noqa: 
         case "Accepted":
             what = "" if message["value"] is None else f" with {value(message['value'])}"
             return f"tells {to} that it has accepted {proposal}{what} {for_link}"
+        case "AcceptEarly":
+            return f"asks {to} to vote early for {message_content(message, value)}"
+        case "AcceptedEarly":
+            return f"tells {to} that it has voted early in link {message['link']}"
         case "Nack":
             promised = number(message["promised_id"])
             return f"tells {to} that it refuses {proposal} {for_link}: it has promised {promised}"

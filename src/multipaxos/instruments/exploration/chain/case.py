@@ -11,6 +11,7 @@ from multipaxos.instruments.exploration.chain.model import Action, ChainModel, S
 from multipaxos.instruments.exploration.chain.replay import ChainReplay
 from multipaxos.instruments.exploration.result import Broken, Case, Exploration
 from multipaxos.machines.register import Register
+from multipaxos.speed.pipelining import Pipelining
 from multipaxos.trace import TraceEvent
 
 REGISTER = Register.kind
@@ -103,6 +104,17 @@ def chain_case(
     )
 
 
+def _with_open_window(right: type[Pipelining], links: int) -> type[Pipelining]:
+    """Return *right* with a window that is always open, and ends at the last of the *links*."""
+
+    def may_propose_early(self: Pipelining) -> bool:
+        is_within = self.instance + len(self.links_in_flight()) <= links
+        return is_within and right.may_propose_early(self)
+
+    changed = {"sends_probes": False, "may_propose_early": may_propose_early}
+    return type("ExploredReplicatedValue", (right,), changed)
+
+
 def _in_words(without: Sequence[str], extra: Sequence[str]) -> str:
     """Describe the added and removed strategies, as in `` with thrifty``."""
     words = [f" with {name}" for name in extra] + [f" without {name}" for name in without]
@@ -144,7 +156,10 @@ class _Builder:
         needless -= {needed for name in whole if name not in needless for needed in needs_of(name)}
         strategies = [name for name in whole if name not in needless]
         name = None if self.bug is None else self.bug.name
-        return ChainModel(self.bounds, compose_with(strategies, name))
+        replica_class = compose_with(strategies, name)
+        if issubclass(replica_class, Pipelining):
+            replica_class = _with_open_window(replica_class, self.bounds.links)
+        return ChainModel(self.bounds, replica_class)
 
     def tell(self, exploration: Exploration[State, Action]) -> Sequence[TraceEvent]:
         """Return the trace of the path that was found."""

@@ -13,7 +13,15 @@ from typing import TypeAlias
 
 from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox
-from multipaxos.chain.links import DurableState, Founding, Link, Outcome, RequestID
+from multipaxos.chain.links import (
+    DurableState,
+    EarlyVote,
+    Founding,
+    Link,
+    Outcome,
+    RequestID,
+    tag_of,
+)
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.instruments.exploration.chain.states import Transition
@@ -21,6 +29,7 @@ from multipaxos.instruments.invariants.cluster import VOTES, Invariants, ServerC
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.records import ChosenLink
 from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.speed.pipelining import AcceptedEarly
 
 
 @dataclass(slots=True)
@@ -66,7 +75,22 @@ class WasAsked:
     value: Link
 
 
-Fact: TypeAlias = HasAccepted | HasPromised | WasAsked
+@dataclass(frozen=True, slots=True)
+class HasAcceptedEarly:
+    """
+    Server *uid* voted early for the value with *tag* on *link*, in that *life* of its disk.
+
+    *vote* is None if the message carries only the tag.
+    """
+
+    link: int
+    tag: str
+    vote: EarlyVote | None
+    uid: PeerID
+    life: int
+
+
+Fact: TypeAlias = HasAccepted | HasAcceptedEarly | HasPromised | WasAsked
 
 
 def facts_on(disk: DurableState, uid: PeerID, life: int) -> Iterator[Fact]:
@@ -75,6 +99,8 @@ def facts_on(disk: DurableState, uid: PeerID, life: int) -> Iterator[Fact]:
     yield HasPromised(disk.instance, acceptor.promised_id, uid, life)
     if acceptor.accepted_id > LOWEST:
         yield HasAccepted(disk.instance, acceptor.accepted_id, acceptor.accepted_value, uid, life)
+    for vote in disk.early_votes:
+        yield HasAcceptedEarly(vote.link, tag_of(vote.value), vote, uid, life)
 
 
 def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
@@ -90,6 +116,8 @@ def facts_in(envelope: Envelope, life: int) -> Iterator[Fact]:
         case Accepted(acceptor=peer, proposal_id=proposal_id, value=value):
             yield HasAccepted(link, proposal_id, value, peer, life)
             yield HasPromised(link, proposal_id, peer, life)
+        case AcceptedEarly(link=later, tag=tag):
+            yield HasAcceptedEarly(later, tag, None, envelope.sender, life)
         case _:
             pass
 
@@ -142,6 +170,11 @@ class TransitionChecker:
         known.update((vote.proposal_id, vote.value) for vote in accepted if vote.value is not None)
         for proposal_id, value in sorted((*asked, *known.items()), key=itemgetter(0)):
             votes.travelled(link, proposal_id, value)
+        early = [fact for fact in facts if isinstance(fact, HasAcceptedEarly)]
+        by_tag = {fact.tag: fact.vote for fact in early if fact.vote is not None}
+        for fact in sorted(early, key=attrgetter("tag", "uid")):
+            if fact.tag in by_tag:
+                votes.accepted_early(by_tag[fact.tag], fact.uid, life=fact.life)
         for vote in sorted(accepted, key=attrgetter("proposal_id", "uid")):
             if vote.proposal_id in known:
                 votes.accepted(link, vote.proposal_id, vote.value, vote.uid, life=vote.life)

@@ -41,6 +41,7 @@ from multipaxos.instruments.exploration.chain.states import (
 from multipaxos.instruments.exploration.roles.network import single_bits
 from multipaxos.instruments.invariants.names import NAMES
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Pipelining
 
 PAXOS = (Prepare, Promise, Accept, Accepted, Nack)
 
@@ -229,6 +230,9 @@ class ChainServer:
         if isinstance(event, Fire | Look) and last > max(first, self.bounds.links + 1):
             # A sole member decides without messages, and would renew its lease for ever.
             return None
+        if isinstance(before.replica, Pipelining):
+            # One vote may make the early votes behind it count.
+            last = max(last, self.bounds.links)
         return Outcome(event, step, tuple(range(first, last + 1)), needs_timer)
 
     def _step_of(self, played: Played) -> Transition | None:
@@ -257,6 +261,7 @@ class ChainServer:
             votes=first.snapshot is not last.snapshot
             or first.instance != last.instance
             or first.acceptor.accepted_id != last.acceptor.accepted_id
+            or first.early_votes != last.early_votes
             or any(isinstance(e.message, Accept | Accepted) for e in sent),
             losses=played.process.losses,
         )
@@ -322,7 +327,7 @@ class ChainServer:
         # The receiver of these two ignores which link the sender was at.
         anywhere = isinstance(envelope.message, Forward | Answered)
         same = self.contents.of(replace(envelope, instance=0) if anywhere else envelope)
-        key = (same, losses) if isinstance(envelope.message, PAXOS) else same
+        key = (same, losses) if isinstance(envelope.message, (*PAXOS, AcceptedEarly)) else same
         bit = self._mail_bits.get(key)
         if bit is None:
             bit = self._mail_bits[key] = 1 << len(self.mail)
@@ -342,6 +347,8 @@ class ChainServer:
         """
         if isinstance(envelope.message, PAXOS):
             return envelope.instance >= instance
+        if isinstance(envelope.message, AcceptEarly | AcceptedEarly):
+            return envelope.message.link >= instance
         is_help = isinstance(envelope.message, CatchUp | Decided)
         return not is_help or envelope.instance > instance
 

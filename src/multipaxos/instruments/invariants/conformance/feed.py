@@ -12,6 +12,7 @@ from multipaxos.chain.effects import Answer, Outbox, Save
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import Chosen, DecidedLink, DurableState
 from multipaxos.chain.messages import Envelope
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.invariants.cluster import UNSEEN_SNAPSHOT, Invariants, ServerCheck
 from multipaxos.instruments.invariants.conformance.calls import Calls, command_of, outcome_of
 from multipaxos.instruments.invariants.conformance.gaps import Gaps
@@ -45,8 +46,10 @@ def _vote_of(kind: str, fields: Any) -> Event:
         "instance": fields["instance"],
         "proposal_id": parse_proposal(fields["proposal_id"]),
     }
-    if kind == "accepted":
+    if kind != "promised":
         details["value"] = parse_link(fields["value"])
+    if kind == "accepted early":
+        details["after"] = fields["after"]
     return Event(kind=EventKind(kind), template="", details=details)
 
 
@@ -102,7 +105,7 @@ class TracedServer:
                 self._lose_disk()
             case "saved":
                 self.saved = line
-            case "promised" | "accepted" if self.saved is not None:
+            case "promised" | "accepted" | "accepted early" if self.saved is not None:
                 self._votes.append(_vote_of(kind, fields))
             case "promised" | "accepted":
                 self._take_unsaved(line)
@@ -127,6 +130,9 @@ class TracedServer:
             saved = state.acceptor.accepted_id if is_acceptance else state.acceptor.promised_id
             if link < state.instance or number <= saved:
                 return
+        voters = (uid for uid, _ in self.invariants.votes.record(link).early)
+        if is_acceptance and number.number == MASTERS_NUMBER and self.uid in voters:
+            return  # An early vote, which was saved, has taken effect.
         if not self.may_hold_more:
             self.unbacked = self.unbacked or line
         if is_acceptance:

@@ -56,6 +56,12 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "newest-client-lost": ("request", "answer"),
     "seconds-counted-twice": ("answer",),
     "mixed-snapshots": ("help", "caught-up"),
+    "early-vote-counted": ("propose-early", "resolved-by-counting"),
+    "early-vote-forgotten": ("promote", "free-choice"),
+    "early-vote-skipped": ("promote", "caught-up", "free-choice"),
+    "void-vote-kept": ("promote", "bound-choice"),
+    "late-request-unchecked": ("accept",),
+    "late-request-wins": ("accept",),
     "no-retransmission": ("retransmission", "network"),
     "backoff-in-step": ("backoff",),
 }

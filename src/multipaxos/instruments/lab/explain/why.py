@@ -28,6 +28,7 @@ from multipaxos.instruments.lab.explain.topics import (
     leases,
     members,
     network,
+    pipelining,
     processes,
     rounds,
     saving,
@@ -37,7 +38,13 @@ from multipaxos.instruments.lab.explain.topics import (
 from multipaxos.trace.words.values import PARAGRAPH_LENGTH_MAX, clipped, name, text
 
 RULES = by_id(
-    votes.RULES, rounds.RULES, learning.RULES, leases.RULES, members.RULES, processes.RULES
+    votes.RULES,
+    rounds.RULES,
+    learning.RULES,
+    leases.RULES,
+    members.RULES,
+    processes.RULES,
+    pipelining.RULES,
 )
 """Every rule that can explain an event, by id."""
 
@@ -128,6 +135,10 @@ _SENT: Mapping[str, Explainer] = {
     "Promise": saving.why_vote_sent,
     "Accepted": saving.why_vote_sent,
     "Nack": saving.why_nack_sent,
+    "AcceptEarly": pipelining.why_proposed_early,
+    "AcceptedEarly": pipelining.why_early_vote_sent,
+    "Probe": pipelining.why_probe,
+    "Probed": pipelining.why_probe,
     "Sync": network.why_greeting,
     "CatchUp": network.why_help,
     "Decided": network.why_help,
@@ -155,6 +166,10 @@ _DELIVERED: Mapping[str, Explainer] = {
     "Promise": rounds.why_promise_arrived,
     "Accepted": rounds.why_acceptance_arrived,
     "Nack": rounds.why_nack_arrived,
+    "AcceptEarly": pipelining.why_proposed_early,
+    "AcceptedEarly": pipelining.why_early_vote_sent,
+    "Probe": pipelining.why_probe,
+    "Probed": pipelining.why_probe,
     "Sync": network.why_greeting_arrived,
 }
 """Default explanations of arrivals that have no visible effect; see Causes."""
@@ -168,6 +183,7 @@ _BY_KIND: Mapping[str, Explainer] = {
     "datagram refused": _why_datagram,
     "promised": votes.why_promised,
     "accepted": votes.why_accepted,
+    "accepted early": pipelining.why_accepted_early,
     "refused": votes.why_refused,
     "saved": saving.why_saved,
     "chosen": learning.why_chosen,

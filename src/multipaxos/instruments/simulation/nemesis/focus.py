@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from composable_paxos import Accepted, Nack, PeerID, Promise
+from composable_paxos import Accept, Accepted, Nack, PeerID, Promise
 from multipaxos.chain.messages import Forward
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, draw_fault
@@ -19,6 +19,7 @@ from multipaxos.instruments.simulation.nemesis.triggers import Aim, Trigger
 from multipaxos.instruments.simulation.network_model import Hindrance
 from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.speed.parts import FetchPart, SnapshotPart
+from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +32,8 @@ class Focus:
     of a dictionary's keys, which every write changes. *messages* are the kinds that are hindered,
     for up to *delay_seconds*. *triggers* are the events at which faults may strike repeatedly, and
     *aimed* is the share of them that do; *faults* and *outages* hold the kinds and lengths to draw
-    from. *plan* holds the arguments with which a campaign runs it.
+    from. *plan* holds the arguments with which a campaign runs it. The servers are *distance*
+    seconds apart.
     """
 
     settings: Mapping[str, float]
@@ -41,6 +43,7 @@ class Focus:
     entries: int = 0
     messages: tuple[type, ...]
     delay_seconds: float
+    distance: float = 0.0
     aimed: float = 1.0
     triggers: tuple[Trigger, ...]
     faults: tuple[FaultKind, ...]
@@ -92,6 +95,27 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         outages=(0.001, 0.005, 0.05),
         plan={"seconds": 1.0, "rate": 20.0, "clients": 3},
     ),
+    "windows": Focus(
+        settings={
+            "lease_seconds": 0.2,
+            "renewal_head_start_seconds": 0.1,
+            "retransmit_seconds": 0.1,
+            "takeover_seconds": 0.1,
+            "election_seconds_max": 0.01,
+            "catch_up_seconds": 0.05,
+            "rejoin_seconds": 0.05,
+        },
+        limits={"kept_links_max": 1},
+        strategies=("pipelining",),
+        messages=(Accept, AcceptEarly, AcceptedEarly),
+        delay_seconds=0.3,
+        distance=0.003,
+        aimed=0.6,
+        triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.BIDS, Trigger.IS_MASTER),
+        faults=(FaultKind.CRASH_IN_SAVE, FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.PAUSE),
+        outages=(0.01, 0.3, 0.3),
+        plan={"seconds": 1.5, "rate": 80.0, "clients": 6},
+    ),
 }
 """The focuses by name."""
 
@@ -129,7 +153,8 @@ def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConf
         churns=focus.entries > 0,
         patience=PATIENCE,
         are_loyal=True,
-        distance=0.0,
+        distance=focus.distance,
+        are_hasty=False,
         tempo=1,
     )
 

@@ -97,10 +97,11 @@ class StaleDisks(ClusterObserver):
         if not all(map(_is_sound, others)):
             return False
         newest = (copy.instance, copy.acceptor.promised_id)
+        early = {(vote.link, vote.proposal_id) for vote in copy.early_votes}
         unaware = [uid]
         for server in others:
             heard = server.replica.newest_vote_of(uid)
-            if heard is None or heard <= newest:
+            if heard is None or heard <= newest or heard in early:
                 unaware.append(server.uid)
         return not self._cluster.invariants.quorums.of(copy.snapshot.charter).can_decide(unaware)
 

@@ -17,6 +17,7 @@ from multipaxos.chain.links import NewMaster
 from multipaxos.chain.messages import CatchUp, Decided, Envelope, Forward
 from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.speed.parts import FetchPart, SnapshotPart
+from multipaxos.speed.pipelining import AcceptEarly
 
 
 class Trigger(StrEnum):
@@ -52,6 +53,7 @@ _OF_EVENTS = {
 _OF_MESSAGES: dict[type[object], Trigger] = {
     Prepare: Trigger.ASKS_FOR_PROMISES,
     Accept: Trigger.ASKS_TO_ACCEPT,
+    AcceptEarly: Trigger.ASKS_TO_ACCEPT,
     Decided: Trigger.HELPS,
     CatchUp: Trigger.CATCHES_UP,
     SnapshotPart: Trigger.SENDS_PART,
@@ -119,7 +121,7 @@ class TriggerWatcher(ClusterObserver):
         if message is self._newest:
             return
         self._newest = message
-        is_bid = isinstance(message, Accept) and isinstance(message.value, NewMaster)
+        is_bid = isinstance(message, Accept | AcceptEarly) and isinstance(message.value, NewMaster)
         trigger = Trigger.BIDS if is_bid else _OF_MESSAGES.get(type(message))
         if trigger in self._counts and envelope.instance > 0:
             self._count(trigger, envelope.sender)

@@ -101,6 +101,7 @@ class ClusterAssembly(ABC):
         self.rng = Random(f"{seed}/cluster")
         self.trace = TraceList()
         self.traced = traced
+        self.tags_first_seen: dict[str, float] = {}
         self.disks = disks
         self.observers = tuple(observers)
         self._on_dropped = together_with_two(calls_of("dropped", self.observers))

@@ -6,12 +6,15 @@ from typing import Any
 
 from typing_extensions import override
 
+from composable_paxos import Accept
 from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.links import Link, tag_of
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.invariants.cluster import ServerCheck
 from multipaxos.instruments.simulation.disks.disk import Disk
 from multipaxos.instruments.simulation.observation import calls_of
 from multipaxos.runtime.monitoring.observers import Call, together, together_with_two
+from multipaxos.speed.pipelining import AcceptEarly
 from multipaxos.trace import TraceEvent, TraceObserver
 from multipaxos.trace.file import format_line
 
@@ -50,6 +53,30 @@ class ServerObserver:
         self.happened: Call = together(calls_of("happened", watching))
         self.answered: Call = together(calls_of("answered", watching))
         self.halted: Call = together(calls_of("halted", watching))
+
+
+class TagWatch:
+    """Records in *first_seen* when the event *began* in which a server first showed each tag."""
+
+    def __init__(self, first_seen: dict[str, float], began: Callable[[], float]) -> None:
+        self._first_seen = first_seen
+        self._began = began
+
+    def sent(self, envelope: Envelope) -> None:
+        """Note the link in a request."""
+        if isinstance(envelope.message, Accept | AcceptEarly):
+            self._note(envelope.message.value)
+
+    def saved(self, outbox: Outbox) -> None:
+        """Note the links in the votes."""
+        assert outbox.save is not None
+        state = outbox.save.state
+        for link in (state.acceptor.accepted_value, *(vote.value for vote in state.early_votes)):
+            self._note(link)
+
+    def _note(self, link: Link) -> None:
+        if (tag := tag_of(link)) and tag not in self._first_seen:
+            self._first_seen[tag] = self._began()
 
 
 class Transmissions:

@@ -1,6 +1,7 @@
 """The servers of a simulated cluster, as processes: they start, take events, stall, and end."""
 
 from functools import partial
+from math import inf
 from random import Random
 from typing import Any
 
@@ -8,6 +9,7 @@ from typing_extensions import override
 
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
+from multipaxos.chain.links import tag_of
 from multipaxos.chain.messages import SHARED, Envelope
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
@@ -21,9 +23,11 @@ from multipaxos.instruments.simulation.servers.audit import Audit
 from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import (
     ServerObserver,
+    TagWatch,
 )
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
 from multipaxos.runtime.ports import StorageError
+from multipaxos.speed.pipelining import Pipelining
 from multipaxos.strategies.vouching import Vouching
 
 
@@ -226,8 +230,11 @@ class Processes(ClusterAssembly):
             # A vote in this very save may have founded the chain.
             on_disk(uid, state)
 
+        others = self.observers
+        if issubclass(self.class_of(uid), Pipelining):
+            others = (*others, TagWatch(self.tags_first_seen, partial(self._event_began, server)))
         return ServerObserver(
-            check, server.trace, server.note_timer, server.disk, self.observers, check_saved
+            check, server.trace, server.note_timer, server.disk, others, check_saved
         )
 
     def _expect_stray_chain(self, uid: PeerID) -> None:
@@ -372,16 +379,18 @@ class Processes(ClusterAssembly):
             self.servers[uid].trace.returned(answer.request_id, call.command, answer.outcome)
             call.on_return()
 
+    def _event_began(self, server: SimulatedServer) -> float:
+        """Return the true time at which the current event of *server* began."""
+        if server.driver is None:
+            return self.time.now
+        return server.clock.true_time(server.event_began)
+
     @override
     def _chosen(self, chain: Chain, chosen: ChosenLink) -> None:
-        chooser, began = self.servers[self.acting], self.time.now
-        if chooser.driver is not None:
-            began = chooser.clock.true_time(chooser.event_began)
-        chain.invariants.run_check(
-            partial(
-                chain.time_watch.chosen, chosen.link, chosen.value, began=began, now=self.time.now
-            )
-        )
+        began = self._event_began(self.servers[self.acting])
+        seen = self.tags_first_seen.get(tag_of(chosen.value), inf)
+        check = partial(chain.time_watch.chosen, began=began, now=self.time.now, seen=seen)
+        chain.invariants.run_check(partial(check, chosen.link, chosen.value))
         if self.traced:
             self.servers[chosen.acceptors[-1]].trace.record(
                 "chosen",

@@ -26,7 +26,7 @@ RULES = (
         "won, and respect the lease from then on, so the master's own time ends first.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
-        function=f"{_MASTER}.send_accept",
+        function=f"{_MASTER}._time_bid",
         mark="self.settings.held_lease_seconds",
     ),
     Rule(
@@ -89,7 +89,7 @@ RULES = (
         "read and no link is in flight.",
         invariant=LINEARIZABLE,
         paper="Paxos Made Live, 5.2",
-        function="multipaxos.strategies.reads:LocalReads._read_all",
+        function="multipaxos.strategies.reads:LocalReads._read",
         mark="LocalRead(",
     ),
     Rule(
@@ -101,7 +101,7 @@ RULES = (
         invariant=NOTHING_ENDS_EARLY,
         paper="Leases (Gray and Cheriton), 2",
         function="multipaxos.strategies.expiry:Expiring.next_link",
-        mark="return replace(link, passed=self._passed())",
+        mark="passed = self._passed",
     ),
 )
 

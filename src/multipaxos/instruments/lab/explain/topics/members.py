@@ -74,7 +74,7 @@ RULES = (
         "they have seen. If one knows of a later vote, its state is as good as lost.",
         invariant=PROMISE_KEPT,
         function=f"{_VOUCHING}.receive_i_am_at",
-        mark="heard > self._remembered",
+        mark="self._is_forgotten",
     ),
     Rule(
         id="differs",

@@ -12,6 +12,10 @@ from multipaxos.instruments.lab.explain.ballots import proposer_of, rank
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
+from multipaxos.instruments.lab.explain.topics.pipelining import (
+    why_condition_is_false,
+    why_promoted,
+)
 from multipaxos.trace.words.values import NOTHING, acceptance, joined, name, number, value
 
 _ACCEPTOR = "composable_paxos.paxos:Acceptor"
@@ -244,6 +248,8 @@ def why_accepted(now: EventContext) -> Why:
     """Explain an acceptance: what was promised, and how many have accepted now."""
     proposal_id, link = now.fields["proposal_id"], now.fields["instance"]
     vote = now.server.vote(link)
+    if now.fields.get("was_early"):
+        return why_promoted(now)
     if vote.accepted == proposal_id:
         return "accept", (
             f"{now.who} has accepted {number(proposal_id)} already. It is asked again, because the "
@@ -317,7 +323,7 @@ def why_refused(now: EventContext) -> Why | None:
 
 def _asked(now: EventContext) -> str:
     message = now.fields["message"]
-    what = "accept" if message["type"] == "Accept" else "promise"
+    what = "accept" if message["type"] in ("Accept", "AcceptEarly") else "promise"
     under = f" {number(message['proposal_id'])}" if "proposal_id" in message else ""
     return f"{name(now.fields['sender'])} asks {now.who} to {what}{under}"
 
@@ -467,6 +473,7 @@ _REFUSALS = {
     "other chain": _other_chain,
     "other founding": _other_founding,
     "too far": _too_far,
+    "condition": why_condition_is_false,
     "behind": _behind,
     "ahead": _ahead,
 }

@@ -1,0 +1,125 @@
+"""Pipelining that is wrong on purpose: each class drops one rule of conditional votes."""
+
+from dataclasses import replace
+
+from typing_extensions import override
+
+from composable_paxos import LOWEST, Accept, AcceptorState, ProposalID
+from multipaxos.chain.events import Reason, Refusal
+from multipaxos.chain.links import EarlyVote, Link, Snapshot
+from multipaxos.speed.pipelining import AcceptEarly, Pipelining
+
+
+class CountsVotesWithoutTheirCondition(Pipelining):
+    """
+    Counts early votes whatever was decided before.
+
+    Mistake: a quorum has voted for the next link, so the master takes it as decided. But another
+    value won the link before it, and the voters have dropped their votes.
+
+    Rule: an early vote counts only once the link before it is decided as its condition says.
+
+    Met: where a deposed leader commits entries that it sent before it lost a slot to a rival.
+    """
+
+    @override
+    def window_holds(self, first: EarlyVote, snapshot: Snapshot) -> bool:
+        """Keep the window, without super()'s look at the condition."""
+        return True
+
+
+class ForgetsEarlyVotes(Pipelining):
+    """
+    Begins every link without a vote.
+
+    Mistake: a new instance gets a new acceptor, as it always did. The master has counted the early
+    vote, but the next proposer hears nothing of it, and proposes another value.
+
+    Rule: a promise reports the acceptor's last vote (Paxos Made Simple, 2.2). So an early vote
+    whose condition holds becomes an acceptance before the server answers anything in that link.
+
+    Met: where entries that came out of order wait in a buffer that an election does not read.
+    """
+
+    @override
+    def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:
+        super().promote_early_vote(learned=learned)
+        return AcceptorState()
+
+
+class ForgetsEarlyVotesInCatchUp(Pipelining):
+    """
+    Drops its early vote when it takes a snapshot.
+
+    Mistake: a snapshot replaces everything, so the server begins the next link without a vote. But
+    the vote was for that very link, and the master may have counted it.
+
+    Rule: an early vote takes effect however its server gets to the link. That is why a snapshot
+    tells the tag of its last link.
+
+    Met: where installing a snapshot truncates the whole log, including the entries behind it.
+    """
+
+    @override
+    def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:
+        acceptor = super().promote_early_vote(learned=learned)
+        return AcceptorState() if learned is None else acceptor
+
+
+class KeepsVoidVotes(Pipelining):
+    """
+    Keeps an early vote whose condition is false.
+
+    Mistake: a vote is a vote. But another value won the link before, so number 1 may have another
+    owner by now, or the same owner may use it for another value.
+
+    Rule: one number stands for one value (Paxos Made Simple, 2.2). An early vote whose condition
+    is false was never cast.
+
+    Met: where a follower keeps the entries behind one that a new leader has overwritten.
+    """
+
+    @override
+    def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:
+        votes = [vote for vote in self.early_votes if vote.link == self.instance]
+        acceptor = super().promote_early_vote(learned=learned)
+        return votes[0].acceptance if votes else acceptor
+
+
+class AcceptsLateRequestsUnchecked(Pipelining):
+    """
+    Ignores the condition of a late request.
+
+    Mistake: the request is for the link in progress, so it is an ordinary Accept. But it was made
+    for another history, and the master may since have used its number for another value.
+
+    Rule: one number stands for one value (Paxos Made Simple, 2.2). A request with a false
+    condition is void, whenever it arrives.
+
+    Met: where a follower checks an entry's index, but not the term of the entry before it.
+    """
+
+    @override
+    def early_refusal(self, proposal_id: ProposalID, message: AcceptEarly) -> Refusal | None:
+        refusal = super().early_refusal(proposal_id, message)
+        is_about_condition = refusal is not None and refusal.reason is Reason.CONDITION
+        return self.vote_refusal(proposal_id) if is_about_condition else refusal
+
+
+class AcceptsLateRequestsDespitePromise(Pipelining):
+    """
+    Accepts a late request despite a promise.
+
+    Mistake: an early vote needs no look at promises, because there are none in a link to come. But
+    this request came late, and a rival has been promised a higher number in the meantime.
+
+    Rule: an acceptor accepts nothing below its promise (Paxos Made Simple, 2.2, P1a).
+
+    Met: where a fast path for the leader's entries skips the check of the slow path.
+    """
+
+    @override
+    def receive_late(self, message: Accept) -> None:
+        if self.paxos.state.accepted_id == LOWEST:
+            self.paxos.state = replace(self.paxos.state, promised_id=LOWEST)
+        super().receive_late(message)

@@ -1,0 +1,118 @@
+"""The rules of early votes, and why a server cast, kept or refused one."""
+
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    ONE_VALUE_PER_NUMBER,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
+from multipaxos.instruments.lab.explain.context import EventContext, Why
+from multipaxos.instruments.lab.explain.rules import Rule
+from multipaxos.trace.words.values import name, number, value
+
+_PIPELINING = "multipaxos.speed.pipelining:Pipelining"
+
+RULES = (
+    Rule(
+        id="propose-early",
+        title="A distant master does not wait for the link in flight",
+        text="It asks for votes on the next link at once, on the condition that the link before is "
+        "the one that it proposed. It counts these votes only when that turns out to be true.",
+        invariant=AGREEMENT,
+        paper="Paxos Made Simple, 3: a leader can get ahead",
+        function=f"{_PIPELINING}.window_holds",
+        mark="snapshot.follows",
+    ),
+    Rule(
+        id="vote-early",
+        title="An early vote is saved, and takes effect later",
+        text="A server has promised nothing in a link that it has not reached, so it can vote "
+        "there. It saves the vote with its condition before it answers.",
+        invariant=SAVED_BEFORE_SENT,
+        function=f"{_PIPELINING}.receive_accept_early",
+        mark="self._vote_early",
+    ),
+    Rule(
+        id="promote",
+        title="An early vote becomes an acceptance if its condition holds",
+        text="This happens when the server enters the link, before it answers anything there. So "
+        "every later proposer hears of the vote. A vote whose condition is false is dropped.",
+        invariant=VALUE_IS_SAFE,
+        function="multipaxos.chain.replicated_value:BaseReplicatedValue.promote_early_vote",
+        mark="acceptor_on_entering",
+    ),
+    Rule(
+        id="refuse-condition",
+        title="A request whose condition is false gets no vote",
+        text="Another value won the link before it. Number 1 may have another owner now, or stand "
+        "for another value.",
+        invariant=ONE_VALUE_PER_NUMBER,
+        function=f"{_PIPELINING}.early_refusal",
+        mark="Reason.CONDITION",
+    ),
+    Rule(
+        id="probe",
+        title="The window opens if the other servers are far away",
+        text="With each renewal, the master measures the round trip to the servers that can vote "
+        "early. If they make a quorum and are distant, it keeps several links in flight.",
+        function=f"{_PIPELINING}._adjust_window",
+        mark="DISTANT_SECONDS",
+    ),
+)
+
+
+def why_proposed_early(now: EventContext) -> Why:
+    """Explain an AcceptEarly."""
+    message = now.fields["message"]
+    link = message["link"]
+    return "propose-early", (
+        f"{name(now.fields['sender'])} is still at link {now.fields['instance']}, and asks for "
+        f"{value(message['value'])} in link {link} already. The request holds only if link "
+        f"{link - 1} turns out to be its own proposal."
+    )
+
+
+def why_early_vote_sent(now: EventContext) -> Why:
+    """Explain an AcceptedEarly."""
+    link = now.fields["message"]["link"]
+    return "vote-early", (
+        f"{name(now.fields['sender'])} has its early vote for link {link} on disk. "
+        f"{name(now.fields['receiver'])} counts it once link {link - 1} is decided as it proposed."
+    )
+
+
+def why_accepted_early(now: EventContext) -> Why:
+    """Explain an early vote."""
+    link = now.fields["instance"]
+    return "vote-early", (
+        f"{now.who} has not reached link {link}, so it has promised nothing there. It votes for "
+        f"{value(now.fields['value'])} on the condition that link {link - 1} is the master's "
+        "proposal, and keeps the vote on disk until it knows."
+    )
+
+
+def why_promoted(now: EventContext) -> Why:
+    """Explain an acceptance that was an early vote."""
+    link = now.fields["instance"]
+    return "promote", (
+        f"Link {link - 1} is what the master proposed, so the early vote of {now.who} takes "
+        f"effect: it has accepted {value(now.fields['value'])} under "
+        f"{number(now.fields['proposal_id'])}, and reports that to any proposer in link {link}."
+    )
+
+
+def why_condition_is_false(now: EventContext) -> Why:
+    """Explain the refusal of a request that was made for another history."""
+    link = now.fields["instance"]
+    return "refuse-condition", (
+        f"{name(now.fields['sender'])} asked for this vote on the condition that link {link - 1} "
+        f"is its own proposal. {now.who} knows that another value was decided there."
+    )
+
+
+def why_probe(_: EventContext) -> Why:
+    """Explain a Probe, or its answer."""
+    return "probe", (
+        "A probe and its answer tell the master that this peer can vote early, and how far away "
+        "it is."
+    )

@@ -1,0 +1,400 @@
+"""
+Pipelining: a distant master keeps several links in flight (Paxos Made Simple, 3).
+
+Members, leases and recovery rest on one fact: a server that votes on a link knows all links below
+it. So a vote on a later link is cast *early, on a condition*, and takes effect only when the voter
+gets there. The condition names the tag of the link that the master proposed just before.
+
+1. An early vote counts only once the link before it is decided as the condition says.
+2. On entering the link, by learning or by a catch-up, the voter makes the vote its acceptance if
+   the condition holds, and drops it otherwise. Only servers at a link answer a Prepare for it, so
+   every later proposer hears of the vote. The base class does this: see ``promote_early_vote``.
+3. At a server that has reached the link, the request is an ordinary Accept, if its condition holds.
+4. Nothing is proposed behind a change of members or of the master. So a true condition implies the
+   same voters, and the same owner of number 1.
+
+docs/explanation/pipelining.md has the whole argument.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from itertools import takewhile
+from typing import Any, ClassVar
+
+from typing_extensions import override
+
+from composable_paxos import LOWEST, Accept, Accepted, Message, PeerID, ProposalID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.events import EventKind, Reason, Refusal
+from multipaxos.chain.fields import Natural
+from multipaxos.chain.links import EarlyVote, Link, NewMaster, Snapshot, Update, Updates, tag_of
+from multipaxos.chain.messages import ChainMessage, Envelope, Sync, WhereAreYou
+from multipaxos.chain.replicated_value import MASTERS_NUMBER
+from multipaxos.chain.strategy import Strategy
+from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
+from multipaxos.machines.state_machine import Command
+from multipaxos.speed.hooks import SpeedHooks
+
+DISTANT_SECONDS = 0.001
+"""A shorter round trip takes no longer than the work for a link, so larger batches pay more."""
+LINKS_PER_ROUND_TRIP = 16
+"""A write waits for at most this fraction of a round trip before its link leaves."""
+WINDOW_LINKS_MAX = 32
+"""The most links in flight."""
+WINDOW_CHARACTERS_MAX = 2 * 2**20
+"""No updates are added to links in flight of this size, because a renewal waits behind them."""
+PROBES_KEPT = 60
+"""A peer's round trip is the shortest of this many, since a busy server answers late."""
+
+PACE = Timer("pace")
+
+_TAG = re.compile(r"[A-Za-z0-9_.:-]{1,32}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AcceptEarly:
+    """
+    Master to acceptors: accept *value* for a later *link*, if the link before has the tag *after*.
+
+    *members_since* is the link that made the present members.
+    """
+
+    link: Natural
+    after: str
+    value: Link
+    members_since: Natural
+
+    def __post_init__(self) -> None:
+        """Refuse what could not be saved as an early vote."""
+        if not (_TAG.fullmatch(self.after) and tag_of(self.value)):
+            raise ValueError("an early link and its condition need a tag each")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AcceptedEarly:
+    """Acceptor to the master: I have saved an early vote for the value with *tag* on *link*."""
+
+    link: Natural
+    tag: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Probe:
+    """Master to its peers: do you vote early? The master's clock shows *sent_at*."""
+
+    sent_at: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Probed:
+    """Reply to the :class:`Probe` that was *sent at* this time."""
+
+    sent_at: float
+
+
+class Pipelining(SpeedHooks):
+    """
+    Keeps several links in flight if the other servers are far away.
+
+    With each renewal the master probes its peers. The window opens if those that answer make a
+    quorum, and are distant. Any other peer gets an ordinary Accept when the master reaches a link.
+
+    State of a master: the *window*, which holds its early proposals from this instance on; for each
+    of them, the peers that were asked and whether they have voted; each peer's recent round trips
+    and the time of its last answer; whether it pauses between two links; and the keys that the
+    links in flight name.
+    """
+
+    strategy = Strategy("pipelining", needs=("master", "brevity"), is_usual=False, for_masters=True)
+
+    sends_probes: ClassVar = True
+    """If false, the window is always open. The explorer has no clock to time a probe with."""
+
+    def __init__(self, **arguments: Any) -> None:
+        super().__init__(**arguments)
+        self.window: list[EarlyVote] = []
+        self.has_open_window = not self.sends_probes
+        self._early_voters: dict[int, dict[PeerID, bool]] = {}
+        self._round_trips: dict[PeerID, tuple[float, ...]] = {}
+        self._probed_at: dict[PeerID, float] = {}
+        self._pause_seconds = 0.0
+        self._is_pausing = False
+        self._keys_by_link: dict[int, frozenset[str] | None] = {}
+
+    # -- proposing early ---------------------------------------------------------------------------
+
+    @override
+    def propose_next(self) -> None:
+        if self.window and self.paxos.wish is None and not self.is_replaying:
+            self.paxos.propose_value(self.window[0].value)
+        super().propose_next()
+        while self.may_propose_early() and (link := self.next_link()) is not None and tag_of(link):
+            self._propose_early(link)
+
+    def may_propose_early(self) -> bool:
+        """Tell whether a link may follow those in flight: there is room, and the last has a tag."""
+        if not self.has_open_window or self.is_handing_over or not self._is_in_masters_round():
+            return False
+        links = self.links_in_flight()
+        return len(links) < WINDOW_LINKS_MAX and bool(tag_of(links[-1]))
+
+    @override
+    def links_in_flight(self) -> Sequence[Link]:
+        early = [vote.value for vote in self.window]
+        return early if self._is_early_link() else [*super().links_in_flight(), *early]
+
+    @override
+    def waiting_updates(self) -> Iterable[Update]:
+        """Leave out the updates in flight. A change of members waits until the window is empty."""
+        waiting, links = super().waiting_updates(), self.links_in_flight()
+        if not links:
+            return waiting
+        if self._is_pausing:
+            return ()
+        in_flight = [update for link in links for update in _updates_in(link)]
+        if sum(update.characters for update in in_flight) >= WINDOW_CHARACTERS_MAX:
+            return ()
+        proposed = {update.request_id for update in in_flight}
+        rest = (update for update in waiting if update.request_id not in proposed)
+        return takewhile(_keeps_members, rest)
+
+    @override
+    def next_link(self) -> Link | None:
+        """Tag a link of ordinary updates, so that another can follow it."""
+        link = super().next_link()
+        if not (self.has_open_window and isinstance(link, Updates)):
+            return link
+        if self._pause_seconds:
+            self._is_pausing = True
+            self.set_timer(PACE, self._pause_seconds)
+        may_be_followed = all(map(_keeps_members, link.updates))
+        return replace(link, tag=self.draw_name()) if may_be_followed else link
+
+    def timeout_pace(self) -> None:
+        """Propose the updates that have gathered since the last link."""
+        self._is_pausing = False
+        self.propose_next()
+
+    @override
+    def timeout(self, timer: Timer) -> None:
+        super().timeout(timer)
+        if timer is Timer.RETRANSMIT:
+            for vote in self.window:
+                if vote.link > self.instance:
+                    self._ask_early(vote)
+
+    @override
+    def may_overtake_save(self, message: Message | ChainMessage) -> bool:
+        """Treat an early request like the Accept that it stands for."""
+        if not isinstance(message, AcceptEarly):
+            return super().may_overtake_save(message)
+        # Peers infer from a message's position that its sender has saved nearly as far.
+        is_near = self.saved is not None and self.instance - self.saved.instance <= WINDOW_LINKS_MAX
+        accept = Accept(proposal_id=ProposalID(MASTERS_NUMBER, self.uid), value=message.value)
+        return is_near and super().may_overtake_save(accept)
+
+    def _propose_early(self, link: Link) -> None:
+        links = self.links_in_flight()
+        vote = EarlyVote(
+            link=self.instance + len(links),
+            after=tag_of(links[-1]),
+            proposal_id=self.paxos.proposal_id,
+            value=link,
+        )
+        self.window.append(vote)
+        asked = self._probed_at if self.sends_probes else self.peers
+        self._early_voters[vote.link] = dict.fromkeys(asked, False)
+        self._vote_early(vote)
+        self._ask_early(vote)
+
+    def _ask_early(self, vote: EarlyVote) -> None:
+        request = AcceptEarly(
+            link=vote.link, after=vote.after, value=vote.value, members_since=self._members_since()
+        )
+        for uid, has_voted in self._early_voters[vote.link].items():
+            if not has_voted:
+                self.send(uid, request)
+
+    def _is_in_masters_round(self) -> bool:
+        """Tell whether this server proposes under number 1 here, and has promised nothing above."""
+        own = (MASTERS_NUMBER, self.uid)
+        return self.paxos.proposal_id == own and self.paxos.state.promised_id <= own
+
+    def _is_early_link(self) -> bool:
+        """Tell whether this server proposed the link in progress early."""
+        return bool(self.window) and self.window[0].link == self.instance
+
+    def _members_since(self) -> int:
+        return 0 if self.snapshot.charter is None else self.snapshot.charter.since
+
+    # -- voting early ------------------------------------------------------------------------------
+
+    def receive_accept_early(self, envelope: Envelope, message: AcceptEarly) -> None:
+        """Vote early, as acceptor; or as usual, if this server has reached the link."""
+        proposal_id = ProposalID(MASTERS_NUMBER, envelope.sender)
+        refusal = self.early_refusal(proposal_id, message)
+        if refusal is not None:
+            self.note_refusal(message, refusal, sender=envelope.sender)
+        elif message.link == self.instance:
+            self.receive_late(Accept(proposal_id=proposal_id, value=message.value))
+        else:
+            link, after, value = message.link, message.after, message.value
+            self._vote_early(
+                EarlyVote(link=link, after=after, proposal_id=proposal_id, value=value)
+            )
+            self.send(envelope.sender, AcceptedEarly(link=link, tag=tag_of(value)))
+        if envelope.instance > self.instance:
+            self.ask_for_help(envelope.sender)
+
+    def early_refusal(self, proposal_id: ProposalID, message: AcceptEarly) -> Refusal | None:
+        """Return why this server does not vote on *message*; None if it votes."""
+        link = message.link
+        if link < self.instance:
+            return Refusal(Reason.BEHIND, f"link {link} is closed here", {"asked": link})
+        if link == self.instance and not self.snapshot.follows(message.after):
+            return Refusal(Reason.CONDITION, f"link {link - 1} is not the one that it names")
+        # A server that has missed a change of members cannot know whether it still is one.
+        is_far = link > self.instance + 2 * WINDOW_LINKS_MAX
+        if is_far or message.members_since != self._members_since():
+            return Refusal(Reason.AHEAD, f"link {link} is too far ahead here", {"asked": link})
+        return self.vote_refusal(proposal_id)
+
+    def receive_late(self, message: Accept) -> None:
+        """Handle an early request that came late like any Accept: a higher promise forbids it."""
+        self.receive_accept(message)
+
+    def _vote_early(self, vote: EarlyVote) -> None:
+        if vote not in self.early_votes:
+            self.early_votes += (vote,)
+            self.note(
+                EventKind.ACCEPTED_EARLY,
+                "accepted {proposal_id} early, for link {instance}",
+                instance=vote.link,
+                proposal_id=vote.proposal_id,
+                after=vote.after,
+                value=vote.value,
+            )
+            self.voted_early(vote.value)
+
+    # -- counting early votes ----------------------------------------------------------------------
+
+    def receive_accepted_early(self, envelope: Envelope, message: AcceptedEarly) -> None:
+        """Keep an early vote until this server reaches its link, as learner."""
+        for vote in self.window:
+            if vote.link == message.link and tag_of(vote.value) == message.tag:
+                self._early_voters[vote.link][envelope.sender] = True
+                if vote.link == self.instance:
+                    self._count_early(envelope.sender, vote)
+
+    @override
+    def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
+        # The sender has restarted, perhaps with an old copy of its state. Vouching would reveal
+        # only the votes that were counted, so it must cast the others again.
+        for voters in self._early_voters.values():
+            voters.pop(envelope.sender, None)
+        super().receive_where_are_you(envelope, message)
+
+    @override
+    def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
+        # The updates of a void window are still queued, and are proposed again.
+        window = [vote for vote in self.window if vote.link >= instance]
+        self.window = window if window and self.window_holds(window[0], snapshot) else []
+        self._early_voters = {vote.link: self._early_voters[vote.link] for vote in self.window}
+        known = self._keys_by_link
+        self._keys_by_link = {v.link: known[v.link] for v in self.window if v.link in known}
+        super().advance_instance(instance, snapshot, learned=learned)
+
+    def window_holds(self, first: EarlyVote, snapshot: Snapshot) -> bool:
+        """Tell whether the *first* proposal's condition is true. If not, all behind it are void."""
+        return snapshot.follows(first.after)
+
+    @override
+    def start_round(self) -> None:
+        """Go on with the round that began early, if there is one; otherwise call super()."""
+        if not self._is_early_link() or self.paxos.proposal_id != LOWEST:
+            super().start_round()
+            return
+        vote, voters = self.window[0], self._early_voters[self.instance]
+        accept = self.paxos.skip_prepare(vote.proposal_id, vote.value)
+        for uid in self.peers:
+            # Those that have the value need only learn that the link before it is decided.
+            self.send(uid, Sync(votes_from=self.votes_from) if uid in voters else accept)
+        own = Accepted(acceptor=self.uid, proposal_id=vote.proposal_id, value=vote.value)
+        self.tell_acceptance(own)
+        for uid, has_voted in voters.items():
+            if has_voted:
+                self._count_early(uid, vote)
+
+    def _count_early(self, uid: PeerID, vote: EarlyVote) -> None:
+        self.take_later(Accepted(acceptor=uid, proposal_id=vote.proposal_id, value=vote.value))
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    @override
+    def last_link_ahead_of(self, read: Command) -> int:
+        """Return the last link in flight that names a key of *read*, if all are this master's."""
+        links = self.links_in_flight()
+        last = self.instance + len(links) - 1
+        if not self._is_in_masters_round():
+            return max(last, super().last_link_ahead_of(read))
+        for link in reversed(links):
+            if isinstance(link, Updates) and not self.avoids(read, self._keys_in(last, link)):
+                break
+            last -= 1
+        return last
+
+    def _keys_in(self, number: int, link: Updates) -> frozenset[str] | None:
+        if number not in self._keys_by_link:
+            self._keys_by_link[number] = self.keys_changed_by(link.updates)
+        return self._keys_by_link[number]
+
+    # -- opening the window ------------------------------------------------------------------------
+
+    @override
+    def instance_began(self, *, learned: Link | None) -> None:
+        if self.sends_probes and (self.has_open_window or isinstance(learned, NewMaster)):
+            self._forget_silent_peers()
+            # Only servers that know of tags and early votes can follow a chain with a quota.
+            is_known = quota_mib_of(self.snapshot.charter) > 0
+            if isinstance(learned, NewMaster) and self.master == self.uid and is_known:
+                for uid in self.peers:
+                    self.send(uid, Probe(sent_at=self.now))
+        super().instance_began(learned=learned)
+
+    def receive_probe(self, envelope: Envelope, message: Probe) -> None:
+        """Answer at once."""
+        self.send(envelope.sender, Probed(sent_at=message.sent_at))
+
+    def receive_probed(self, envelope: Envelope, message: Probed) -> None:
+        """Note the peer's round trip, unless the probe is from before a reboot."""
+        uid, seconds = envelope.sender, self.now - message.sent_at
+        if seconds >= 0 and uid in self.peers and self.master == self.uid:
+            self._round_trips[uid] = (*self._round_trips.get(uid, ()), seconds)[-PROBES_KEPT:]
+            self._probed_at[uid] = self.now
+            self._adjust_window()
+
+    def _forget_silent_peers(self) -> None:
+        since = self.now - 2 * self.settings.lease_seconds
+        peers = self.peers if self.master == self.uid else ()
+        heard = {uid: at for uid, at in self._probed_at.items() if at >= since and uid in peers}
+        if len(heard) < len(self._probed_at):
+            self._probed_at = heard
+            self._round_trips = {uid: self._round_trips[uid] for uid in heard}
+            self._adjust_window()
+
+    def _adjust_window(self) -> None:
+        """Open or close the window, by the round trip to the nearest quorum that votes early."""
+        nearest = sorted([0.0, *map(min, self._round_trips.values())])
+        needed = self.quorums.accept_size
+        seconds = nearest[needed - 1] if needed <= len(nearest) else 0.0
+        self.has_open_window = seconds >= DISTANT_SECONDS
+        self._pause_seconds = max(seconds / LINKS_PER_ROUND_TRIP, DISTANT_SECONDS)
+
+
+def _updates_in(link: Link) -> tuple[Update, ...]:
+    return link.updates if isinstance(link, Updates) else ()
+
+
+def _keeps_members(update: Update) -> bool:
+    return update.command[0] != MULTIPAXOS

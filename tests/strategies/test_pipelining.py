@@ -1,0 +1,444 @@
+"""Pipelining: a distant master keeps several links in flight, by votes that are cast early."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from tests.chain.support import (
+    CHARTER,
+    MASTER_B,
+    Hand,
+    link_of,
+    refusals,
+    request,
+    sent,
+    stored,
+    write,
+)
+from tests.strategies.support import (
+    MASTER,
+    link_of_call,
+    master_of,
+    messages,
+    others,
+    result_of,
+    traced,
+)
+
+from composable_paxos import Accepted, AcceptorState, Nack, PeerID, Prepare, Promise, ProposalID
+from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import EarlyVote, Link, Nothing, Snapshot
+from multipaxos.chain.messages import Envelope
+from multipaxos.chain.settings import Settings
+from multipaxos.composition import SHORTCUTS, compose, strategy_names
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.network_model import ROUGH, NetworkModel
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.server import Equipment
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Probed
+
+PIPELINING = strategy_names(master=True, extra=("pipelining",))
+ROUND_TRIP = 0.04
+
+# -- an acceptor -----------------------------------------------------------------------------------
+
+B1, C2 = ProposalID(1, "B"), ProposalID(2, "C")
+X = replace(link_of(write("x", client="x")), tag="x")
+Y = replace(link_of(write("y", client="y")), tag="y")
+UNDER_B = Snapshot(master=MASTER_B, charter=CHARTER)
+Y_AFTER_X = AcceptEarly(link=2, after="x", value=Y, members_since=0)
+VOTE = EarlyVote(link=2, after="x", proposal_id=B1, value=Y)
+
+
+def follower(*strategies: str, early_votes: tuple[EarlyVote, ...] = ()) -> Hand:
+    """Return server A at link 1 under master B, whose lease it has waited out."""
+    state = replace(stored(snapshot=UNDER_B), early_votes=early_votes)
+    hand = Hand(compose(("sync", "resolution", "lease", *strategies)), state=state)
+    hand.start()
+    hand.timeout(Timer.FOREIGN_LEASE)
+    return hand
+
+
+def reported(hand: Hand) -> object:
+    """Return the value that *hand* reports to a rival in the link in progress."""
+    ((_, promise),) = sent(hand.receive(Prepare(proposal_id=C2), sender="C"), Promise)
+    assert isinstance(promise, Promise)
+    return promise.accepted_value
+
+
+def test_an_early_vote_is_saved_before_it_is_sent_and_promises_nothing_yet() -> None:
+    """Asking again changes nothing, and gets the same answer."""
+    hand = follower("pipelining", "group-commit")
+
+    first, again = hand.receive(Y_AFTER_X), hand.receive(Y_AFTER_X)
+
+    assert first.early is None
+    assert first.save is not None
+    assert (first.save.state.early_votes, first.save.state.acceptor) == ((VOTE,), AcceptorState())
+    assert sent(first) == sent(again) == [("B", AcceptedEarly(link=2, tag="y"))]
+    assert again.save is None
+
+
+@pytest.mark.parametrize("decided, kept", [(X, Y), (Nothing(), None), (replace(X, tag="z"), None)])
+def test_an_early_vote_takes_effect_only_if_its_condition_holds(decided: Any, kept: Any) -> None:
+    """A server that was restarted without the strategy does the same."""
+    hand = follower(early_votes=(VOTE,))
+
+    hand.decide(decided, proposal_id=C2)
+
+    assert reported(hand) == kept
+    assert hand.state.early_votes == ()
+
+
+@pytest.mark.parametrize("tag, kept", [("x", Y), ("z", None)])
+def test_a_snapshot_tells_whether_the_condition_holds(tag: str, kept: Any) -> None:
+    """The server never sees the link that the condition names."""
+    hand = follower(early_votes=(VOTE,))
+
+    hand.catch_up(2, replace(UNDER_B, tag=tag))
+    hand.timeout(Timer.FOREIGN_LEASE)
+
+    assert reported(hand) == kept
+
+
+def test_a_vote_that_took_effect_is_rescued_from_a_silent_master() -> None:
+    """It may be chosen, so its holder takes the link over like any other."""
+    hand = follower(early_votes=(VOTE,))
+    assert hand.decide(X, proposal_id=B1).timers[Timer.TAKEOVER]
+
+    assert sent(hand.timeout(Timer.TAKEOVER), Prepare)
+
+
+def test_a_late_request_is_an_ordinary_accept_if_its_condition_holds() -> None:
+    """It is refused if another link was decided, or a higher number is promised."""
+    hands = [follower("pipelining") for _ in range(3)]
+    links: tuple[Link, ...] = (X, Nothing(), X)
+    for hand, decided in zip(hands, links, strict=True):
+        hand.decide(decided, proposal_id=C2)
+    reported(hands[2])
+
+    true, false, outbid = (hand.receive(Y_AFTER_X, instance=1) for hand in hands)
+
+    assert ("B", Accepted(acceptor="A", proposal_id=B1, value=Y)) in sent(true)
+    assert (sent(false), refusals(false)) == ([], ["link 1 is not the one that it names"])
+    assert sent(outbid) == [("B", Nack(acceptor="A", proposal_id=B1, promised_id=C2))]
+
+
+@pytest.mark.parametrize(
+    "request_, sender",
+    [
+        (replace(Y_AFTER_X, link=0), "B"),
+        (replace(Y_AFTER_X, link=1000), "B"),
+        (replace(Y_AFTER_X, members_since=5), "B"),
+        (Y_AFTER_X, "C"),
+    ],
+    ids=["closed", "far ahead", "other members", "not the master"],
+)
+def test_some_early_requests_get_no_vote(request_: AcceptEarly, sender: PeerID) -> None:
+    """Only a member that is close behind its master votes early."""
+    hand = follower("pipelining")
+
+    outbox = hand.receive(request_, sender=sender, instance=2)
+
+    assert len(refusals(outbox)) == 1
+    assert (sent(outbox, AcceptedEarly), hand.state.early_votes) == ([], ())
+
+
+@pytest.mark.parametrize("wrong", [{"after": ""}, {"after": "a b"}, {"value": Nothing()}])
+def test_an_early_request_without_tags_is_malformed(wrong: dict[str, Any]) -> None:
+    """An empty condition would hold after any link that has no tag."""
+    with pytest.raises(ValueError, match="need a tag each"):
+        replace(Y_AFTER_X, **wrong)
+
+
+def test_an_answer_to_a_probe_opens_no_window_at_a_follower() -> None:
+    """It may be meant for this server's earlier time as master."""
+    hand = follower("pipelining")
+
+    hand.receive(Probed(sent_at=-1.0))
+
+    assert not vars(hand.value)["has_open_window"]
+
+
+# -- a cluster -------------------------------------------------------------------------------------
+
+
+def distant(
+    round_trip: float = ROUND_TRIP, servers: str = "ABC", **arguments: Any
+) -> tuple[SimulatedCluster, PeerID]:
+    """Return a cluster with this *round trip*, and its master A, which has probed the others."""
+    delay = round_trip / 2
+    arguments.setdefault("weather", NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay))
+    cluster = SimulatedCluster(
+        tuple(servers),
+        strategies=PIPELINING,
+        founded=True,
+        machine=Dictionary(),
+        settings=Settings(election_seconds_max=1000),
+        **arguments,
+    )
+    cluster.start()
+    cluster.run_for(1)
+    cluster.hurry("A", Timer.ELECTION)
+    cluster.run_for(2)
+    return cluster, master_of(cluster)
+
+
+def stream(
+    cluster: SimulatedCluster, uid: PeerID, count: int, *, every: float = 0.007
+) -> list[ClientCall]:
+    """Have *count* clients increment one key at *uid*, one after the other."""
+    calls = []
+    for _ in range(count):
+        calls.append(cluster.submit(uid, ("INCR", "n")))
+        cluster.run_for(every)
+    return calls
+
+
+def slowest(calls: list[ClientCall]) -> float:
+    """Return the longest time that one of *calls* took."""
+    return max((call.returned_at or 1e9) - call.called_at for call in calls)
+
+
+@pytest.mark.parametrize("round_trip", [0.004, 0.04, 0.2])
+def test_every_write_takes_one_round_trip_and_a_little(round_trip: float) -> None:
+    """Neither the link before it nor a renewal holds it up, and the default lease never lapses."""
+    cluster, master = distant(round_trip)
+
+    calls = stream(cluster, master, 80)
+    cluster.run_for(1)
+
+    assert slowest(calls) < 1.07 * round_trip + 0.001
+    assert [result_of(call) for call in calls] == list(range(1, 81))
+    assert not traced(cluster, "lease ended")
+
+
+def test_the_window_stays_closed_between_close_servers() -> None:
+    """There, larger batches pay more."""
+    cluster, master = distant(0.0004)
+
+    stream(cluster, master, 20, every=0.0001)
+    cluster.run_for(0.1)
+
+    assert not cluster.unanswered
+    assert "AcceptEarly" not in messages(cluster)
+
+
+def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
+    """Until it is upgraded, one of its servers may not know them."""
+    strategies = strategy_names(master=True, without=("upgrade",), extra=("pipelining",))
+    cluster = SimulatedCluster(strategies=strategies, founded=True, inherited=True)
+    cluster.start()
+    cluster.run_for(2)
+
+    for text in "xyz":
+        cluster.submit(master_of(cluster), ("SET", text))
+    cluster.run_for(1)
+
+    assert not cluster.unanswered
+    assert not messages(cluster).keys() & {"Probe", "AcceptEarly"}
+
+
+def test_a_follower_reads_in_one_round_trip_and_writes_in_two() -> None:
+    """A read waits only for links in flight that name its key."""
+    cluster, master = distant()
+    stream(cluster, master, 10)
+
+    here, there = cluster.submit(master, ("GET", "k")), cluster.submit("B", ("GET", "k"))
+    contested, written = (
+        cluster.submit(master, ("GET", "n")),
+        cluster.submit("B", ("SET", "j", "v")),
+    )
+    stream(cluster, master, 20)
+
+    assert slowest([here]) == 0
+    assert slowest([there]) == pytest.approx(ROUND_TRIP)
+    assert slowest([written]) < 2.1 * ROUND_TRIP
+    assert slowest([contested]) < ROUND_TRIP
+    assert result_of(contested) == "10"
+
+
+@pytest.mark.parametrize(
+    "strategies",
+    [MASTER, strategy_names(master=True, without=(SHORTCUTS,))],
+    ids=["usual", "plain"],
+)
+def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str, ...]) -> None:
+    """It gets ordinary requests, and decides with the master when the other follower dies."""
+    equipment = {"C": Equipment(compose(strategies), Settings(election_seconds_max=1000))}
+    cluster, master = distant(equipment=equipment)
+    quick = stream(cluster, master, 30)
+    cluster.run_for(0.1)
+
+    cluster.crash("B")
+    stream(cluster, master, 30, every=0.1)
+    cluster.run_for(2)
+    began = cluster.time.now
+    last = stream(cluster, master, 10)
+    cluster.run_for(1)
+
+    assert slowest(quick) < 1.1 * ROUND_TRIP
+    assert result_of(last[-1]) == 70
+    assert "AcceptEarly" not in messages(cluster, since=began)
+
+
+def test_a_read_is_made_again_if_its_event_also_renews_the_lease() -> None:
+    """The old lease's timer says nothing any more, and may already measure the next bid."""
+    cluster, master = distant()
+    cluster.run_for(0.1)
+    cluster.partition([master], others(cluster, master))
+    cluster.hurry(master, Timer.RENEWAL)
+    cluster.run_for(0.001)
+    replica = cluster.servers[master].replica
+    old = replica.lease
+    vote = Accepted(acceptor="B", proposal_id=ProposalID(1, master), value=replica.paxos.wish)
+    heading: dict[str, Any] = {"cluster": "", "sender": "B", "receiver": master}
+
+    replica.propose_update(request(), ("GET", "k"))
+    replica.receive(
+        Envelope(**heading, chain_id=replica.chain_id, instance=replica.instance, message=vote)
+    )
+
+    assert replica.lease is not old
+    assert [read.lease for read in replica.take_outbox().reads] == [replica.lease]
+
+
+def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> None:
+    """Requests and votes also arrive twice, and long after their link."""
+    cluster, master = distant(weather=replace(ROUGH, loss=0.0, detour_seconds_max=ROUND_TRIP))
+
+    calls = stream(cluster, master, 60, every=0.001)
+    cluster.run_for(2)
+
+    assert [result_of(call) for call in calls] == list(range(1, 61))
+
+
+def test_a_follower_that_restarts_must_cast_its_uncounted_votes_again() -> None:
+    """It may have come back with an older copy of its disk, and nobody could tell."""
+    cluster, master = distant(servers="AB")
+    cluster.run_for(0.1)
+    cluster.block(master, "B")
+    (first,) = stream(cluster, master, 1)
+    cluster.heal()
+    (second,) = stream(cluster, master, 1, every=1.1 * ROUND_TRIP)
+    cluster.crash("B")
+    cluster.start("B")
+    cluster.run_for(1.1 * ROUND_TRIP)
+
+    cluster.hurry(master, Timer.RETRANSMIT)
+    cluster.run_for(3 * ROUND_TRIP)
+
+    assert second.returned_at == pytest.approx((first.returned_at or 0) + ROUND_TRIP)
+
+
+def test_a_window_without_probes_is_always_open() -> None:
+    """That is how the explorer runs it. Its links leave without a pause."""
+    always = type("Always", (compose(PIPELINING),), {"sends_probes": False})
+    cluster, master = distant(replica_class=always)
+
+    calls = stream(cluster, master, 5, every=0)
+    cluster.run_for(1.01 * ROUND_TRIP)
+
+    assert len(set(map(link_of_call, calls))) == 5
+
+
+def test_a_window_that_was_lost_is_sent_again_as_a_whole() -> None:
+    """One retransmission is enough, however many links are in flight."""
+    cluster, master = distant()
+    cluster.partition([master], others(cluster, master))
+    calls = stream(cluster, master, 5)
+    cluster.heal()
+
+    cluster.hurry(master, Timer.RETRANSMIT)
+    cluster.run_for(1.1 * ROUND_TRIP)
+
+    assert [result_of(call) for call in calls] == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize("size", [1, 300_000])
+def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
+    """The window is limited in links and in size."""
+    cluster, master = distant(traced=False)
+    cluster.partition([master], others(cluster, master))
+
+    for number in range(50):
+        cluster.submit(master, ("SET", str(number), "v" * size))
+        cluster.run_for(0.003)
+
+    links = cluster.servers[master].replica.links_in_flight()
+    assert len(links) == 32 if size == 1 else len(links) <= 8
+
+
+def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None:
+    """The followers have not even learned the first of them, and are restarted too."""
+    cluster, master = distant()
+    calls = stream(cluster, master, 3, every=0.003)
+    cluster.run_for(ROUND_TRIP - 0.002)
+    assert [result_of(call) for call in calls] == [1, 2, 3]
+
+    for uid in "ABC":
+        cluster.crash(uid)
+    cluster.run_for(1)
+    cluster.start("B", "C")
+    read = cluster.submit("B", ("GET", "n"))
+    cluster.run_for(5)
+
+    assert result_of(read) == "3"
+
+
+def test_a_recovery_keeps_the_early_votes() -> None:
+    """Of two servers, the survivor has every write that was acknowledged."""
+    cluster, master = distant(servers="AB")
+    calls = stream(cluster, master, 3, every=0.003)
+    cluster.run_for(ROUND_TRIP - 0.002)
+    assert [result_of(call) for call in calls] == [1, 2, 3]
+    cluster.partition(["A"], ["B"])
+    cluster.crash("A")
+
+    cluster.recover("B")
+    read = cluster.submit("B", ("GET", "n"))
+    cluster.run_for(5)
+
+    assert result_of(read) == "3"
+
+
+def test_a_recovery_drops_early_votes_behind_a_gap() -> None:
+    """The link that their condition names is unknown here, so they cannot take effect."""
+    hand = follower("recovery", early_votes=(VOTE,))
+
+    hand.value.go_on_alone()
+    hand.value.take_outbox()
+
+    assert (hand.state.snapshot.value, hand.state.early_votes) == (None, ())
+
+
+def test_a_master_hands_over_once_its_window_is_empty() -> None:
+    """No write is lost or applied twice, and no lease is waited out."""
+    cluster, master = distant()
+    calls = stream(cluster, master, 10)
+
+    driver = cluster.servers[master].driver
+    assert driver is not None
+    driver.run(driver.replica.hand_over, "B")
+    calls += stream(cluster, master, 30)
+    cluster.run_for(0.5)
+
+    assert master_of(cluster) == "B"
+    assert sorted(map(str, map(result_of, calls))) == sorted(map(str, range(1, 41)))
+
+
+def test_nothing_is_in_flight_beside_a_change_of_members() -> None:
+    """The change waits for the window to drain, and later writes wait for the change."""
+    cluster, master = distant()
+    before = stream(cluster, master, 5)
+
+    change = cluster.submit(master, (MULTIPAXOS, "MEMBERS", "REMOVE", "0", "C"))
+    cluster.run_for(ROUND_TRIP)
+    after = stream(cluster, master, 5)
+    cluster.run_for(1)
+
+    assert link_of_call(before[-1]) < link_of_call(change) < link_of_call(after[0])
+    assert slowest(after[:1]) > 1.5 * ROUND_TRIP
+    assert cluster.servers[master].replica.voters == ("A", "B")
