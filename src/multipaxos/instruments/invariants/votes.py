@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from composable_paxos import LOWEST, Accepted, PeerID, ProposalID
+from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import EarlyVote, Founding, Link, tag_of
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
@@ -270,10 +271,11 @@ class Votes:
         ballot.is_asked = True
         if proposal_id.number <= 1 or proposal_id.uid not in self.quorums.bits:
             return
+        # A founder may lose its disk, and with it an acceptance of link 0. That is safe, because
+        # all must accept, so the founders' ordinary quorums decide which value is safe.
+        charter = charter_of(value) if isinstance(value, Founding) else self.charter_before(link)
         self._run_check(
-            partial(
-                check_asked, self.quorums_on(link, value), self.records[link], link, proposal_id
-            )
+            partial(check_asked, self.quorums.of(charter), self.records[link], link, proposal_id)
         )
 
     def _run_check(self, check: Callable[[], None]) -> None:
