@@ -162,6 +162,14 @@ def test_a_smaller_stack_is_safe(
             13,
             id="two of four accept",
         ),
+        pytest.param(
+            "pipelining",
+            {"master": 1, "elected": 1, "links": 3, "writes": 0, "swaps": 1, "firings": 0},
+            11_388,
+            45_992,
+            19,
+            id="a window of two",
+        ),
     ],
 )
 def test_an_added_strategy_is_safe(
