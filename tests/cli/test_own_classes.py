@@ -136,8 +136,8 @@ class Unreadable(Counter):
 @pytest.mark.parametrize(
     "options, code, words",
     [
-        (("dictionary", "--swaps", "1"), 0, "on a dictionary (SET k v1; CAS k s1)"),
-        ((f"{HERE}:Counter", "--reads", "1"), 0, "on a counter (ADD; GET)"),
+        (("dictionary", "--swaps", "1"), 0, "on the state machine dictionary (SET k v1; CAS k s1)"),
+        ((f"{HERE}:Counter", "--reads", "1"), 0, "on the state machine counter (ADD; GET)"),
         ((f"{HERE}:Erratic",), 1, "I9 AppliedOnce is broken"),
         ((f"{HERE}:Counter", "--swaps", "1"), 2, "Only the built-in state machines have swaps"),
         ((f"{HERE}:Unreadable", "--reads", "1"), 2, "use --reads 0"),

@@ -126,7 +126,7 @@ def _commands_in_words(bounds: ChainBounds) -> str:
     if bounds.state == REGISTER:
         return ""
     commands = "; ".join(" ".join(command) for _, _, command in bounds.requests)
-    return f", on a {bounds.machine.kind} ({commands or 'no commands'})"
+    return f", on the state machine {bounds.machine.kind} ({commands or 'no commands'})"
 
 
 def _warning(bounds: ChainBounds) -> str:
