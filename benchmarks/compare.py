@@ -292,12 +292,16 @@ def _method(
         f"Measured on {machine.title}{others}.",
         f"Each load ran for {options.seconds:g} s, {turns}.",
         f"The machine's load average was {load_before:.1f} before the run.",
+        _set_up(options),
     ]
-    if options.server_options:
-        sentences.append(f"Our servers ran with `{' '.join(options.server_options)}`.")
-    if options.has_key:
-        sentences.append("Our servers had a cluster key.")
-    return "\n".join(sentences)
+    return "\n".join(filter(None, sentences))
+
+
+def _set_up(options: Options) -> str:
+    """Return a sentence on what was unusual about our servers; empty if nothing was."""
+    extras = [f"`{' '.join(options.server_options)}`"] * bool(options.server_options)
+    extras += ["a cluster key"] * options.has_key
+    return f"Our servers ran with {' and '.join(extras)}." if extras else ""
 
 
 def _publish(
@@ -325,7 +329,8 @@ def _publish(
         section = report.paragraphs(*tables, method, report.notes(found))
         report.rewrite(ROOT / "benchmarks" / "README.md", options.table, section)
         if options.table == "etcd":
-            report.rewrite(ROOT / "README.md", "etcd", report.beside_etcd(found, is_brief=True))
+            brief = report.paragraphs(report.beside_etcd(found, is_brief=True), _set_up(options))
+            report.rewrite(ROOT / "README.md", "etcd", brief)
 
 
 if __name__ == "__main__":
