@@ -218,7 +218,8 @@ def test_demo_passes() -> None:
 
     assert demo.returncode == 0, demo.stdout
     assert demo.stdout.count("\n    ok  ") == 10
-    assert demo.stdout.endswith(": python -m multipaxos lab\n")
+    assert ": python -m multipaxos lab\n" in demo.stdout
+    assert "example" in demo.stdout.splitlines()[-1]
     assert demo.stderr == ""
     assert all(len(line) <= 80 for line in demo.stdout.splitlines())
 

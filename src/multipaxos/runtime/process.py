@@ -234,7 +234,9 @@ class _Process:
         says(Text(f"server {own.uid} of cluster {cluster}, process {os.getpid()}", style="bold"))
         if not self.options.is_brief:
             stack = stack_lines(describe(type(server.replica)), self.console.console)
-            for line in stack if self._prints_all else [more_with_verbose()]:
+            # Whoever adds a strategy wants to see where it stands.
+            shows_stack = self._prints_all or self.options.extra
+            for line in stack if shows_stack else [more_with_verbose()]:
                 says(line)
         where = f"{self.options.directory} ({self.options.storage})"
         says(Text(f"  state: {where}, {status.position(server.replica)}"))

@@ -44,7 +44,7 @@ def _run(narrator: Narrator) -> int:
                 return EXIT_FAILED
     narrator.end(f"All {len(STEPS)} steps were verified by asking the servers.")
     narrator.next("Next, step through runs like this in your browser", f"{_program()} lab")
-    narrator.next("Or read a whole multi-Paxos, small enough for one sitting", _example())
+    narrator.next("Or read all of it in one sitting", _example())
     return 0
 
 
