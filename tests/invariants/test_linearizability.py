@@ -720,3 +720,16 @@ def test_a_write_that_the_quota_refused_did_not_happen(
     ]
 
     assert (find_violation(history, Pipelining(DICTIONARY)) == ()) == is_linearizable
+
+
+def test_an_append_keeps_its_bound_when_unseen_texts_are_made_alike() -> None:
+    """The text of a bounded APPEND is not its last word."""
+    machine = Dictionary()
+    commands = [("SET", "k", "abcd"), ("APPEND", "k", "efgh", "3")]
+    _, results = machine.apply_all(machine.initial(), commands)
+    history = [
+        Operation(name=f"c/{n}", command=command, result=result, called_at=n, returned_at=n + 0.5)
+        for n, (command, result) in enumerate(zip(commands, results, strict=True))
+    ]
+
+    assert find_violation(history, machine) == ()

@@ -34,7 +34,8 @@ def alike(operations: Sequence[Operation], machine: StateMachine) -> list[Operat
     for operation, text in zip(operations, written, strict=True):
         if text and told.count(text) == 1:
             one = stands_for.setdefault(_size(text), text)
-            found.append(replace(operation, command=(*operation.command[:-1], one)))
+            command = tuple(one if word == text else word for word in operation.command)
+            found.append(replace(operation, command=command))
         else:
             found.append(operation)
     return found
