@@ -57,7 +57,7 @@ SEEN_BEFORE = {
     ("lease-not-caught-up", None): 7,
     ("early-vote-skipped", None): 12,
     ("void-vote-kept", None): 20,
-    ("late-request-unchecked", None): 49,
+    ("late-accept-unchecked", None): 49,
     ("late-request-wins", None): 12,
     ("half-is-enough", None): 6,
     ("lease-not-waited-out", None): 13,

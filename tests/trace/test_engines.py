@@ -152,9 +152,12 @@ def test_each_reason_for_a_refusal_comes_with_its_words() -> None:
             assert words == f"refused {name}: promised {fields['promised_id']}"
 
     assert {fields["reason"] for fields in refused} >= {
-        reason.value for reason in Reason if reason not in FORGED
+        reason.value for reason in Reason if reason not in FORGED | OF_OTHER_STRATEGIES
     }
 
+
+OF_OTHER_STRATEGIES = {Reason.NO_STRATEGY, Reason.CONDITION}
+"""Refusals that need a strategy which these runs lack; tests/strategies has them."""
 
 FORGED = {
     Reason.OTHER_CHAIN,

@@ -68,7 +68,10 @@ _NOTHING_COMES = (
 )
 _NO_PARTS = "the explored state fits in one message; multipaxos simulate can make it larger."
 _NO_TIME = "no time passes while states are explored; multipaxos simulate has clocks."
-_TOO_DEEP = "it takes three servers, a rival and a window, which is too many states."
+_TOO_DEEP = (
+    "it takes three servers, a rival and a window, which is too many states. "
+    "multipaxos simulate finds it."
+)
 _WINDOWS: Mapping[str, int | float | str | tuple[str, ...]] = {
     "extra": ("pipelining",),
     "focus": "windows",
@@ -233,7 +236,7 @@ BUGS_OF_CHAINS = (
         shortest=(Counterexample(breaks=_READER, steps=12, states=1_239),),
     ),
     Bug(
-        name="lease-kept-in-hand-over",
+        name="lease-not-given-up",
         culprit=HandsOverWithItsLease,
         mixin=HandsOverWithItsLease,
         breaks=(_READER, _LINEARIZABLE),
@@ -388,7 +391,7 @@ BUGS_OF_CHAINS = (
         not_explored=_TOO_DEEP,
     ),
     Bug(
-        name="late-request-unchecked",
+        name="late-accept-unchecked",
         culprit=AcceptsLateRequestsUnchecked,
         mixin=AcceptsLateRequestsUnchecked,
         breaks=(_ONE_VALUE, _AGREEMENT, _EARLY),

@@ -77,7 +77,7 @@ class CountsFromCatchUp(BaseReplicatedValue):
 
 class HandsOverWithItsLease(BaseReplicatedValue):
     """
-    Trusts its lease until it learns that its hand-over is chosen.
+    Keeps its lease during a hand-over.
 
     Mistake: "I am master until the chain names another". The others may learn of the hand-over
     first. They stop respecting the old lease, and grant the successor a new one, while the old

@@ -285,7 +285,7 @@ class Processes(ClusterAssembly):
         server.stalled = False
         server.clock.cancel_all()
         server.gate.forget()
-        server.mail.clear()
+        self._drop_mail(server)
         server.disk.release()
 
     def _halted(self, server: SimulatedServer, reason: str) -> None:
@@ -293,8 +293,13 @@ class Processes(ClusterAssembly):
         server.driver = None
         server.clock.cancel_all()
         server.gate.forget()
-        server.mail.clear()
+        self._drop_mail(server)
         server.disk.release()
+
+    def _drop_mail(self, server: SimulatedServer) -> None:
+        """Drop the messages that *server* had not read when it ended: they were not delivered."""
+        self.network.delivered -= len(server.mail)
+        server.mail.clear()
 
     def _found_out(self, server: SimulatedServer, error: AssertionError) -> None:
         """Halt *server* because one of its own assertions failed."""
