@@ -41,6 +41,7 @@ from multipaxos.chain.messages import (
 from multipaxos.composition import MESSAGES
 from multipaxos.machines.charter import Charter, Member, Rules
 from multipaxos.machines.state_machine import Failure
+from multipaxos.speed.pipelining import AcceptEarly
 
 LETTERS = "ABCXYZabcxyz0189"
 
@@ -232,6 +233,13 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
     return known[hint]
 
 
+messages["accept_early"] = st.builds(
+    AcceptEarly,
+    link=integers,
+    after=labels,
+    value=new_masters | st.builds(Updates, updates=tuples_of(updates, 4), tag=labels),
+    members_since=integers,
+)
 messages |= {
     snake_name(kind): st.builds(kind, **{f: values_of(hint) for f, hint in hints_of(kind).items()})
     for kind in MESSAGES.values()

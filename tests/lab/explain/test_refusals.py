@@ -34,6 +34,7 @@ DETAILS: dict[Reason, tuple[dict[str, object], str]] = {
     Reason.OTHER_FOUNDING: ({"chain": "other"}, "another link 0, that of chain other"),
     Reason.TOO_FAR: ({"links": 999}, "A offers a jump over 999 links."),
     Reason.BEHIND: ({"asked": 3}, "B knows what that link decided and is at link 5"),
+    Reason.CONDITION: ({}, "on the condition that link 4 is its own proposal"),
     Reason.AHEAD: (
         {"asked": 9},
         "in link 9. B is at link 5 and does not know the earlier links yet",

@@ -12,7 +12,7 @@ from multipaxos.speed.pipelining import AcceptEarly, Pipelining
 
 class CountsVotesWithoutTheirCondition(Pipelining):
     """
-    Counts early votes whatever was decided before.
+    Counts early votes without their condition.
 
     Mistake: a quorum has voted for the next link, so the master takes it as decided. But another
     value won the link before it, and the voters have dropped their votes.
@@ -49,7 +49,7 @@ class ForgetsEarlyVotes(Pipelining):
 
 class ForgetsEarlyVotesInCatchUp(Pipelining):
     """
-    Drops its early vote when it takes a snapshot.
+    Drops its early vote in a catch-up.
 
     Mistake: a snapshot replaces everything, so the server begins the next link without a vote. But
     the vote was for that very link, and the master may have counted it.
@@ -68,7 +68,7 @@ class ForgetsEarlyVotesInCatchUp(Pipelining):
 
 class KeepsVoidVotes(Pipelining):
     """
-    Keeps an early vote whose condition is false.
+    Keeps an early vote with a false condition.
 
     Mistake: a vote is a vote. But another value won the link before, so number 1 may have another
     owner by now, or the same owner may use it for another value.
