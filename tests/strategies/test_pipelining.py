@@ -357,6 +357,24 @@ def test_a_window_that_was_lost_is_sent_again_as_a_whole() -> None:
     assert [result_of(call) for call in calls] == [1, 2, 3, 4, 5]
 
 
+def test_an_early_request_is_repeated_only_to_those_that_have_not_voted() -> None:
+    """The link in progress is repeated as an ordinary Accept."""
+    cluster, master = distant(servers="ABCDE")
+    cluster.run_for(0.1)
+    calls = stream(cluster, master, 1, every=0.6 * ROUND_TRIP)
+    cluster.set_blocked((master, uid) for uid in "CDE")
+    calls += stream(cluster, master, 2)
+    cluster.run_for(2 * ROUND_TRIP)
+    cluster.heal()
+    began = cluster.time.now
+
+    cluster.hurry(master, Timer.RETRANSMIT)
+    cluster.run_for(1.1 * ROUND_TRIP)
+
+    assert [result_of(call) for call in calls] == [1, 2, 3]
+    assert messages(cluster, since=began)["AcceptEarly"] == 3
+
+
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
     """The window is limited in links and in size."""
