@@ -64,7 +64,7 @@ def test_removing_the_master_is_safe(
 ) -> None:
     """It gives up its lease before it proposes its removal, or two servers would hold one."""
     found = explore(master_is_removed(servers=2, links=3, **bounds))
-    monkeypatch.setattr(STRATEGIES["master"], "_removes_us", lambda *_: False)
+    monkeypatch.setattr(STRATEGIES["master"], "_deposes_us", lambda *_: False)
     if_it_kept_its_lease = explore(master_is_removed(servers=2, links=3, **bounds))
 
     assert found.violation is None

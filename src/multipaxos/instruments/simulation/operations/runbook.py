@@ -288,10 +288,12 @@ class Runbook:
             for uid in spared[:1]:
                 yield from self._shut_down([uid])
                 cluster.wipe(uid)
-                chains = len(cluster.chains.known)
+                earlier = set(cluster.chains.known)
                 yield from self._start_up([uid])
                 yield SETTLE_SECONDS
-                if len(cluster.chains.known) > chains:
+                # A removed server that is wiped meanwhile is a new cluster, and may found one.
+                new = [chain for name, chain in cluster.chains.known.items() if name not in earlier]
+                if any(uid in chain.founders for chain in new):
                     raise InvariantViolation(
                         AGREEMENT,
                         0,

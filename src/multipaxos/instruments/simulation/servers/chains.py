@@ -27,11 +27,12 @@ class Branch:
 
 @dataclass(kw_only=True, eq=False)
 class Chain:
-    """The checkers of one chain; its *name*, once it is founded; and its *branch*, if any."""
+    """The checkers of one chain; its *name* and *founders*, once known; its *branch*, if any."""
 
     invariants: Invariants
     time_watch: TimeWatch = field(default_factory=TimeWatch)
     name: str = ""
+    founders: frozenset[PeerID] = frozenset()
     branch: Branch | None = None
 
 
@@ -63,6 +64,7 @@ class Chains:
     def founded(self, chain: Chain, founding: Founding) -> None:
         """Name *chain* after its link 0."""
         chain.name = chain.name or founding.chain_id
+        chain.founders |= {uid for uid, _ in founding.founders}
         self.known.setdefault(founding.chain_id, chain)
 
     def on_disk(self, uid: PeerID, state: DurableState | None) -> Chain:
