@@ -6,7 +6,9 @@ from typing import Any
 import pytest
 from tests.recipes.stage import Call, Stage
 
+from multipaxos.instruments.simulation.recipes.programs import Program
 from multipaxos.recipes import AsyncLock, AsyncReadLock, AsyncSession, LockLostError
+from multipaxos.recipes.leases import holder_in
 from multipaxos.recipes.lock_record import SILENCE_SECONDS_MIN, LockRecord
 from multipaxos.recipes.steps import GRACE_SECONDS
 
@@ -288,6 +290,94 @@ def test_a_cancelled_waiter_leaves_the_line(stage: Stage) -> None:
     next(iter(stage.programs[-1].tasks)).stop()
 
     assert attempt(stage, 2)
+
+
+# -- hand-overs ------------------------------------------------------------------------------------
+
+
+def test_a_turn_at_a_busy_lock_takes_two_writes_and_no_new_watch(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The contenders go round in order, with growing tokens."""
+    turns: list[tuple[str, int]] = []
+
+    async def contend(lock: AsyncLock) -> None:
+        for _ in range(12):
+            async with lock as token:
+                turns.append((lock.name, token))
+
+    locks = [AsyncLock(stage.program(), key="job", name=f"é: {n}") for n in range(8)]
+    calls = [stage.start(lock.value, partial(contend, lock)) for lock in locks]
+    assert stage.cluster.run_until(lambda: len(turns) == 32, limit_seconds=60)
+
+    with monkeypatch.context() as patch, stage.counting() as requests:
+        patch.delattr(Program, "watch")
+        assert stage.cluster.run_until(lambda: len(turns) == 72, limit_seconds=60)
+
+    for call in calls:
+        stage.finish(call)
+    names, tokens = zip(*turns, strict=True)
+    assert requests.count("TRANSACTION") <= 2 * 40 + 2
+    assert len(requests) <= 2.4 * 40
+    assert names[32:72] == names[32:40] * 5
+    assert list(tokens) == sorted(set(tokens))
+    assert stage.call("GET", "job#line") == ""
+
+
+def heir_of_a_brief_holder(stage: Stage, **options: Any) -> Call:
+    """Let a program hold the lock for a moment longer, and another wait to hold it for 3 s."""
+    hold(stage, 0.25, lease_seconds=1)
+    return hold(stage, 3, name="heir", **options)
+
+
+def test_an_heir_that_has_died_delays_the_next_by_its_own_lease(stage: Stage) -> None:
+    """The lease runs from when it entered the line, however short the last holder's was."""
+    heir_of_a_brief_holder(stage, lease_seconds=5)
+    died_at = stage.now
+    stage.programs[-1].die()
+    stage.wait(0.2)
+    assert holder_in(stage.call("GET", "job")) == "heir"
+
+    assert attempt(stage, None)
+
+    assert 4.8 < stage.now - died_at < 5.2
+
+
+@pytest.mark.parametrize("pause_seconds", [1.5, 5])
+def test_an_heir_that_hears_late_takes_the_lock_anew(stage: Stage, pause_seconds: float) -> None:
+    """The lease that came with the lock is by then well advanced, or over."""
+    heir = heir_of_a_brief_holder(stage, lease_seconds=4)
+    stage.programs[-1].paused_until = stage.now + pause_seconds
+
+    stage.wait(pause_seconds + 0.2)
+
+    assert holder_in(stage.call("GET", "job")) == "heir"
+    assert stage.call("PTTL", "job") > 3700
+    assert stage.finish(heir)
+
+
+def test_an_heir_that_is_cancelled_too_late_frees_the_lock(stage: Stage) -> None:
+    """Nobody has to wait for the end of its lease."""
+    heir_of_a_brief_holder(stage, lease_seconds=60)
+    program = stage.programs[-1]
+    program.paused_until = stage.now + 1
+    stage.wait(0.5)
+    assert holder_in(stage.call("GET", "job")) == "heir"
+
+    next(iter(program.tasks)).stop()
+
+    assert attempt(stage, 1)
+
+
+def test_a_waiter_does_not_rely_on_a_hand_over_for_long(stage: Stage) -> None:
+    """Here the holder's key is deleted, so that nobody rings."""
+    hold(stage, 100)
+    waiter = hold(stage, 0, lease_seconds=60)
+    began = stage.now
+
+    stage.call("DEL", "job")
+
+    assert stage.finish(waiter)[0] - began < 0.5
 
 
 # -- readers ---------------------------------------------------------------------------------------

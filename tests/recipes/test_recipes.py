@@ -196,6 +196,44 @@ def test_waiting_workers_get_new_items_promptly_and_in_order(stage: Stage) -> No
     assert [call.result.text for call in calls] == ["a", "b", "c"]
 
 
+def test_busy_workers_claim_items_side_by_side(stage: Stage) -> None:
+    """Ten get through a backlog several times as fast as one, and each item is taken once."""
+
+    def seconds_for(key: str, workers: int) -> float:
+        items = [word for n in range(1, 61) for word in (f"{key}/item/{n}", "work")]
+        stage.call("MSET", f"{key}/last", "60", *items)
+        began, numbers = stage.now, list[int]()
+
+        async def work(queue: AsyncQueue) -> None:
+            for _ in range(60 // workers):
+                item = await queue.take()
+                assert item is not None
+                numbers.append(item.number)
+                assert await queue.done(item)
+
+        queues = [AsyncQueue(stage.program(), key=key) for _ in range(workers)]
+        for call in [stage.start(queue.value, partial(work, queue)) for queue in queues]:
+            stage.finish(call)
+        assert sorted(numbers) == list(range(1, 61))
+        return stage.now - began
+
+    assert seconds_for("many", 10) < seconds_for("one", 1) / 3
+
+
+def test_a_dead_waiter_delays_only_the_item_that_was_due_to_it(stage: Stage) -> None:
+    """The next worker takes the second item at once, and the first a lease later."""
+    dead, queue = [AsyncQueue(stage.program(), key="q", lease_seconds=3) for _ in range(2)]
+    stage.start(dead.value, dead.take)
+    stage.wait(0.2)
+    dead.value.die()
+    for text in "ab":
+        stage.run(queue.value, partial(queue.put, text))
+
+    assert stage.run(queue.value, partial(queue.take, timeout_seconds=0)).text == "b"
+    assert stage.run(queue.value, partial(queue.take, timeout_seconds=0)) is None
+    assert stage.run(queue.value, partial(queue.take, timeout_seconds=4)).text == "a"
+
+
 def test_the_item_of_a_dead_worker_goes_to_another(stage: Stage) -> None:
     """It has a higher token there, and counts as open until it is done."""
     first, second = [AsyncQueue(stage.program(), key="q", lease_seconds=n) for n in (2, 60)]

@@ -53,8 +53,9 @@ class Hold:
     """
     A claim on *key*, valid while the key has *text*, and trusted *until* a local time.
 
-    *release* holds the commands that give it up. *is_kept* is true if it is renewed in the
-    background. *on_lost* is called with the key if it is lost. *token* is its fencing token.
+    *release* holds the commands that give it up, and *if_gone* those that run instead if the key
+    no longer has the text. *is_kept* is true if it is renewed in the background. *on_lost* is
+    called with the key if it is lost. *token* is its fencing token.
     """
 
     key: str
@@ -64,6 +65,12 @@ class Hold:
     on_lost: OnLost | None = None
     until: float = -inf
     token: int = 0
+    if_gone: tuple[Command, ...] = ()
+
+
+def text_of_hold(holder: str, hold_id: str) -> str:
+    """Return the text of a held key."""
+    return json.dumps({"holder": holder, "hold": hold_id}, ensure_ascii=False)
 
 
 def holder_in(text: str | None) -> str | None:
@@ -148,7 +155,7 @@ class Leases:
 
     def new_hold(self, key: str, *, is_kept: bool, on_lost: OnLost | None) -> Hold:
         """Return a hold on *key* that is not taken yet."""
-        text = json.dumps({"holder": self.name, "hold": self.runner.new_id()}, ensure_ascii=False)
+        text = text_of_hold(self.name, self.runner.new_id())
         return Hold(key, text, (("DEL", key),), is_kept=is_kept, on_lost=on_lost)
 
     def take(
@@ -188,6 +195,20 @@ class Leases:
         if ticket is not None:
             self._remove([ticket])
         return Reply(link, results[1 : 1 + len(commands)])
+
+    def inherit(self, hold: Hold, ticket: Hold) -> bool:
+        """
+        Trust *hold*, whose key has got the expiry of *ticket*, for as long as that was trusted.
+
+        Return False if the ticket was given up, or is due for renewal.
+        """
+        with self._lock:
+            if not self.is_held(ticket) or self.now() >= self._renewal_time(ticket):
+                return False
+            del self._holds[ticket.key]
+            hold.until, ticket.if_gone = ticket.until, ()
+        self._add(hold)
+        return True
 
     def _renew_unlisted(self, hold: Hold, deadline: Deadline) -> Steps[None]:
         asked_at = self.now()
@@ -307,9 +328,13 @@ class Leases:
 
     def release_now(self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE) -> Steps[bool]:
         """Release *holds*; return whether the chain had them all. Raises in an outage."""
+        return self.release_by(self._release_all(holds, deadline), *holds)
+
+    def release_by(self, steps: Steps[bool], *holds: Hold) -> Steps[bool]:
+        """Stop trusting *holds*, and release them by *steps*; if these raise, in the background."""
         self._remove(holds)
         try:
-            return (yield from self._release_all(holds, deadline))
+            return (yield from steps)
         except BaseException:
             self.abandon(*holds)
             raise
@@ -330,6 +355,9 @@ class Leases:
         released: list[Hold] = []
         for batch in _batches(holds):
             released += yield from self._apply(batch, lambda hold: hold.release, deadline)
+        for hold in holds:
+            if hold.if_gone and hold not in released:
+                yield from transact({}, *hold.if_gone, deadline=deadline)
         return len(released) == len(holds)
 
     # -- many holds at once ------------------------------------------------------------------------

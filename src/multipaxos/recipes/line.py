@@ -3,7 +3,8 @@ Waiting in line: contenders take turns in their order of arrival, and watches wa
 
 The key ``<key>#line`` lists the waiters. Each holds a *ticket*, a key that vanishes when it leaves
 the line or dies. A waiter watches only the ticket before its own, so a hand-over wakes one waiter,
-however many there are. Only the first in line tries to take what they all want.
+however many there are. Only the first in line tries to take what they all want, unless a subclass
+knows a shorter way.
 
 The line provides fairness, and nothing else. Safety rests on each recipe's own transaction.
 """
@@ -14,8 +15,9 @@ from functools import partial
 from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
+from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold, Leases
-from multipaxos.recipes.steps import Deadline, NextChange, Steps, Watch, execute, persist
+from multipaxos.recipes.steps import Deadline, NextChange, Reply, Steps, Watch, execute, persist
 
 A = TypeVar("A")
 
@@ -71,18 +73,29 @@ class Waiter:
                 return
 
 
+def line_key(key: str) -> str:
+    """Return the key that lists the names of the waiters for *key*."""
+    return f"{key}#line"
+
+
+def ticket_key(key: str, name: str) -> str:
+    """Return the key of the ticket of the waiter *name* for *key*."""
+    return f"{line_key(key)}/{name}"
+
+
 class Line(Generic[A]):
     """
     One contender's way through the line of *key*.
 
     State: its *ticket*, once it has entered the line; the waiters *ahead* of it that may still be
-    there; the *listing* of the line after it entered.
+    there; the *listing* of the line when it arrived, or after it entered.
     """
 
     def __init__(self, leases: Leases, key: str, attempt: Attempt[A], deadline: Deadline) -> None:
         """Stand outside the line."""
         self._leases = leases
-        self._key = f"{key}#line"
+        self._key = key
+        self._line_key = line_key(key)
         self._attempt = attempt
         self._deadline = deadline
         self._ticket: Hold | None = None
@@ -117,42 +130,64 @@ class Line(Generic[A]):
         if self._id_of(self._ticket) not in present:
             return (yield from self._arrive())
         self._ahead = present[:-1]
-        return self._behind(link) if self._ahead else (yield from self._take_turn(self._ticket))
+        if self._ahead:
+            return (yield from self._look_from_behind(link))
+        return (yield from self._take_turn(self._ticket))
+
+    def _look_from_behind(self, link: int) -> Steps[A | Blocked]:
+        """Go on while others were ahead in *link*."""
+        yield from ()
+        return self._behind(link)
 
     def _arrive(self) -> Steps[A | Blocked]:
         """Make an attempt if nobody waits. Otherwise, or if it is blocked, enter the line."""
         self._leave()
-        link, listing = yield from execute("GET", self._key, deadline=self._deadline)
-        listed = (listing or "").split()
-        self._ahead = []
+        link, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
+        self._listing, self._ahead = listing or "", []
+        listed = self._listing.split()
         if listed:
             link, self._ahead = yield from self._find(listed)
-        found = self._behind(link) if self._ahead else (yield from self._attempt(None))
+        if not self._ahead:
+            found = yield from self._attempt(None)
+        elif self._deadline.is_over:
+            found = yield from self._look_from_behind(link)
+        else:
+            found = self._behind(link)
         if not isinstance(found, Blocked) or (found.seen and self._deadline.is_over):
             return found
         is_next = not self._ahead
-        yield from self._enter(listing or "", gone=set(listed).difference(self._ahead))
+        inherited = yield from self._enter()
+        if inherited is not None:
+            return inherited
         if self._ticket is None or (is_next and not self._ahead):
             return found
-        return self._behind(link) if self._ahead else Blocked()
+        return (yield from self._look_from_behind(link)) if self._ahead else Blocked()
 
-    def _enter(self, listing: str, *, gone: set[str]) -> Steps[None]:
-        """Append a new ticket to the line, and drop those that are *gone* from its *listing*."""
-        name = self._leases.runner.new_id()
-        key = f"{self._key}/{name}"
-        ticket = Hold(key, WAITING, (("DEL", key),), is_kept=True)
-        trimmed = "".join(f"{each} " for each in self._ahead)
+    def _enter(self) -> Steps[A | None]:
+        """Enter the line. A subclass may return what it was handed there."""
+        yield from self._append(self._new_ticket(self._leases.runner.new_id()))
+        return None
+
+    def _new_ticket(self, name: str) -> Hold:
+        key = ticket_key(self._key, name)
+        return Hold(key, WAITING, (("DEL", key),), is_kept=True)
+
+    def _append(self, ticket: Hold, *commands: Command) -> Steps[Reply | None]:
+        """Take *ticket*, and run *commands*. Drop the listed waiters that are no longer ahead."""
+        key, listing = self._line_key, self._listing
+        gone = set(listing.split()).difference(self._ahead)
         # If another waiter has entered meanwhile, the next one trims the listing.
-        trim = [("CAS", self._key, listing, trimmed)] if gone else []
-        enter = [("APPEND", self._key, f"{name} "), ("GET", self._key)]
-        reply = yield from self._leases.take(ticket, {}, *trim, *enter, deadline=self._deadline)
+        trim = [("CAS", key, listing, "".join(f"{each} " for each in self._ahead))] if gone else []
+        enter = [*commands, *trim, ("APPEND", key, f"{self._id_of(ticket)} "), ("GET", key)]
+        reply = yield from self._leases.take(ticket, {}, *enter, deadline=self._deadline)
         if reply is not None:
             self._ticket, self._listing = ticket, reply.result[-1]
             self._ahead = [each for each in self._listing.split()[:-1] if each not in gone]
+        return reply
 
     def _take_turn(self, ticket: Hold) -> Steps[A | Blocked]:
         # All before it are gone, so the line is empty after it unless somebody has entered since.
-        ticket.release = (("DEL", ticket.key), ("CAS", self._key, self._listing, ""))
+        ticket.release = (("DEL", ticket.key), ("CAS", self._line_key, self._listing, ""))
         found = yield from self._attempt(ticket)
         if not isinstance(found, Blocked):
             self._ticket = None
@@ -160,15 +195,15 @@ class Line(Generic[A]):
 
     def _find(self, names: list[str]) -> Steps[tuple[int, list[str]]]:
         """Return a link, and those of the waiters *names* that have their tickets in it."""
-        keys = [f"{self._key}/{name}" for name in names]
+        keys = [ticket_key(self._key, name) for name in names]
         link, texts = yield from execute("MGET", *keys, deadline=self._deadline)
         return link, [name for name, text in zip(names, texts, strict=True) if text is not None]
 
     def _behind(self, link: int) -> Blocked:
-        return Blocked(link, {f"{self._key}/{self._ahead[-1]}": WAITING})
+        return Blocked(link, {ticket_key(self._key, self._ahead[-1]): WAITING})
 
     def _id_of(self, ticket: Hold) -> str:
-        return ticket.key.removeprefix(f"{self._key}/")
+        return ticket.key.removeprefix(ticket_key(self._key, ""))
 
     def _leave(self) -> None:
         ticket, self._ticket = self._ticket, None

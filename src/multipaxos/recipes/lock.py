@@ -10,10 +10,12 @@ keeps out a holder that was paused past the end of its lease. (M. Kleppmann, How
 locking, 2016)
 
 An exclusive holder holds the lock's own key. Each reader holds a key that ``<key>#readers`` lists.
-Whoever takes the lock has seen both, and its transaction requires that neither has changed.
+Whoever takes the lock has seen both, and its transaction requires that neither has changed. A busy
+lock passes from one exclusive holder to the next without that; see :mod:`.succession`.
 """
 # ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
+from functools import partial
 from typing import Any, ClassVar
 
 from typing_extensions import override
@@ -22,11 +24,12 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked
-from multipaxos.recipes.lock_record import LockRecord, parse_record, wait_out
+from multipaxos.recipes.lock_record import freeing, parse_record, wait_out
 from multipaxos.recipes.ownership import Fenced
 from multipaxos.recipes.recipe import Source
 from multipaxos.recipes.runners import awaiting, blocking
 from multipaxos.recipes.steps import Deadline, Steps, execute
+from multipaxos.recipes.succession import NAME_CHARACTERS_MAX, HeirLine, Succession
 
 
 class LockLostError(MultipaxosError):
@@ -53,6 +56,9 @@ class BaseLock(Fenced):
         super().__init__(value, key=key or "", name=name, **options)
         self._readers_key = f"{self.key}#readers"
         self._token_key = f"{self.key}#token"
+        self._succession = Succession(
+            self.leases, self.key, readers_key=self._readers_key, on_lost=self.on_lost
+        )
 
     @property
     def token(self) -> int:
@@ -107,6 +113,16 @@ class BaseLock(Fenced):
         return hold
 
     @override
+    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
+        if self.is_shared or len(self.key + self.name) > NAME_CHARACTERS_MAX:
+            return super()._wait_in_line(deadline)
+        return HeirLine(self._succession, partial(self._attempt, deadline), deadline).wait()
+
+    @override
+    def _let_go(self, hold: Hold) -> Steps[bool]:
+        return super()._let_go(hold) if self.is_shared else self._succession.release(hold)
+
+    @override
     def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
         keys = (self.key, self._readers_key, self._token_key)
         link, (text, listing, highest) = yield from execute("MGET", *keys, deadline=deadline)
@@ -133,7 +149,7 @@ class BaseLock(Fenced):
             hold, watched, *commands, above=above, ticket=ticket, deadline=deadline
         )
         if not self.is_shared:
-            hold.release = (("SET", self.key, LockRecord(token=hold.token).text),)
+            hold.release = (freeing(hold),)
         return found
 
     def _find_readers(self, listing: str | None, deadline: Deadline) -> Steps[dict[str, str]]:

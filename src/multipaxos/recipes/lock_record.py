@@ -15,6 +15,8 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from math import ceil
 
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.steps import Deadline, Steps, execute, transact
 
@@ -55,6 +57,11 @@ def parse_record(text: str | None) -> LockRecord:
             } if not others:
                 return LockRecord(token=token, owner=owner, renewals=renewals)
     raise ValueError(f"this is not a lock, but another value: {text[:80]!r}")
+
+
+def freeing(hold: Hold) -> Command:
+    """Return the command that frees the lock of the exclusive *hold*."""
+    return ("SET", hold.key, LockRecord(token=hold.token).text)
 
 
 def wait_out(key: str, text: str, *, lease_seconds: float, deadline: Deadline) -> Steps[Blocked]:

@@ -74,7 +74,10 @@ class Owned(KeyedRecipe, ABC):
             return False
         if is_exit or not hold.is_kept:
             self._owners.pop(hold, None)
-        return (yield from self.leases.release(hold))
+        return (yield from self._let_go(hold))
+
+    def _let_go(self, hold: Hold) -> Steps[bool]:
+        return self.leases.release(hold)
 
 
 class Fenced(Owned, ABC):

@@ -9,16 +9,22 @@ A work queue: each item is processed at least once, by one worker at a time.
 
 Item n is in ``<key>/item/<n>`` until it is done, and its worker holds ``<key>/worker/<n>``.
 ``<key>/last`` has the newest number, and all items below ``<key>/first`` are done.
+
+Workers wait in line, but need not wait for their turn: the third in line takes the third free item.
+So they claim items side by side, and none races another.
 """
 # ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import compress
+
+from typing_extensions import override
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.leases import Hold
-from multipaxos.recipes.line import Blocked, Line
+from multipaxos.recipes.line import Blocked, Line, ticket_key
 from multipaxos.recipes.recipe import KeyedRecipe
 from multipaxos.recipes.runners import awaiting, blocking
 from multipaxos.recipes.steps import Deadline, Steps, execute, transact
@@ -27,6 +33,8 @@ READ_TOGETHER = 32
 """The most items whose texts one request reads."""
 COUNTED_TOGETHER = 2048
 """The most items whose existence one request checks."""
+CLAIMED_TOGETHER = 64
+"""How many items at the front a worker considers while others are ahead of it."""
 SKIPPED_MAX = 8
 """A worker that has to skip this many finished items at the front moves the front."""
 
@@ -63,8 +71,7 @@ class BaseQueue(KeyedRecipe):
 
     def _take(self, *, timeout_seconds: float | None = None) -> Steps[Item | None]:
         """Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None."""
-        deadline = self._deadline(timeout_seconds)
-        return Line(self.leases, self.key, partial(self._attempt, deadline), deadline).wait()
+        return WorkerLine(self, self._deadline(timeout_seconds)).wait()
 
     def _done(self, item: Item) -> Steps[bool]:
         """
@@ -102,8 +109,38 @@ class BaseQueue(KeyedRecipe):
         if not free:
             seen = {self._worker_key(number): worker for number, worker in workers.items()}
             return Blocked(link, {last_key: last, **seen})
-        item = yield from self._claim(free[0], ticket, deadline)
-        finished = range(numbers.start, min(workers))
+        return (yield from self._claim_after(first, min(workers), free[0], ticket, deadline))
+
+    def _attempt_behind(
+        self, ahead: list[str], ticket: Hold | None, deadline: Deadline
+    ) -> Steps[Item | Blocked | None]:
+        """Leave a free item to each waiter *ahead*, and claim the next; None if there is none."""
+        _, (first, last) = yield from execute(
+            "MGET", f"{self.key}/first", f"{self.key}/last", deadline=deadline
+        )
+        numbers = range(int(first or 1), int(last or 0) + 1)[:CLAIMED_TOGETHER]
+        if len(numbers) <= len(ahead):
+            return None
+        # One transaction, because a waiter that claims an item leaves the line at the same instant.
+        _, (waiting, workers, *exist) = yield from transact(
+            {},
+            ("EXISTS", *(ticket_key(self.key, name) for name in ahead)),
+            ("MGET", *map(self._worker_key, numbers)),
+            *(("EXISTS", self._item_key(number)) for number in numbers),
+            deadline=deadline,
+        )
+        items = dict(compress(zip(numbers, workers, strict=True), exist))
+        free = [number for number, worker in items.items() if worker is None]
+        if len(free) <= waiting:
+            return None
+        return (yield from self._claim_after(first, min(items), free[waiting], ticket, deadline))
+
+    def _claim_after(
+        self, first: str | None, oldest: int, number: int, ticket: Hold | None, deadline: Deadline
+    ) -> Steps[Item | Blocked]:
+        """Claim the item *number*; move the front from *first* to the *oldest* item if it lags."""
+        item = yield from self._claim(number, ticket, deadline)
+        finished = range(int(first or 1), oldest)
         if isinstance(item, Item) and (first is None or len(finished) >= SKIPPED_MAX):
             try:
                 yield from self._move_front(finished[:COUNTED_TOGETHER], first, item, deadline)
@@ -161,6 +198,22 @@ class BaseQueue(KeyedRecipe):
 
     def _worker_key(self, number: int) -> str:
         return f"{self.key}/worker/{number}"
+
+
+class WorkerLine(Line[Item]):
+    """A worker's way through the line of *queue*."""
+
+    def __init__(self, queue: BaseQueue, deadline: Deadline) -> None:
+        """Stand outside the line."""
+        super().__init__(queue.leases, queue.key, partial(queue._attempt, deadline), deadline)
+        self._queue = queue
+
+    @override
+    def _look_from_behind(self, link: int) -> Steps[Item | Blocked]:
+        found = yield from self._queue._attempt_behind(self._ahead, self._ticket, self._deadline)
+        if isinstance(found, Item):
+            self._ticket = None
+        return found or self._behind(link)
 
 
 class Queue(BaseQueue):

@@ -18,7 +18,17 @@ from multipaxos.client.errors import ClosedError
 from multipaxos.client.following import follow, follow_async
 from multipaxos.client.watching import Change
 from multipaxos.machines.patterns import literal
-from multipaxos.recipes.steps import Execute, ListKeys, NextChange, Sleep, Step, Steps, Watch
+from multipaxos.recipes.steps import (
+    CloseWatch,
+    Execute,
+    ListKeys,
+    NextChange,
+    OpenWatch,
+    Sleep,
+    Step,
+    Steps,
+    Watch,
+)
 from multipaxos.system.clock import boot_seconds
 
 A = TypeVar("A")
@@ -137,7 +147,7 @@ class ThreadJob:
             if self._is_stopped.is_set():
                 raise _Stopped
 
-    def _perform(self, step: Step) -> Any:
+    def _perform(self, step: Step) -> Any:  # noqa: PLR0911 - a case for each step
         match step:
             case Execute():
                 return self._runner.execute(step)
@@ -147,8 +157,12 @@ class ThreadJob:
                 self._end_watch()
                 self._watch = self._runner.store.watch(key, prefix=prefix, from_link=link)
                 return None
-            case NextChange(timeout_seconds=seconds):
-                return self._watch.next(None if seconds == inf else seconds)
+            case OpenWatch(key=key, from_link=link):
+                return self._runner.store.watch(key, prefix=None, from_link=link)
+            case CloseWatch(watch=watch):
+                return watch.close()
+            case NextChange(timeout_seconds=seconds, watch=watch):
+                return (watch or self._watch).next(None if seconds == inf else seconds)
             case Sleep(seconds=seconds):
                 return self._is_stopped.wait(min(seconds, threading.TIMEOUT_MAX))
 
@@ -219,7 +233,7 @@ class AsyncRunner(Runner):
                 return change
         return None
 
-    async def _perform(self, watches: list[Any], step: Step) -> Any:
+    async def _perform(self, watches: list[Any], step: Step) -> Any:  # noqa: PLR0911 - as above
         match step:
             case Execute(command=command):
                 return await self.store.execute(*command, **self._timeout_of(step))
@@ -229,8 +243,12 @@ class AsyncRunner(Runner):
                 while watches:
                     await watches.pop().close()
                 return watches.append(self.store.watch(key, prefix=prefix, from_link=link))
-            case NextChange(timeout_seconds=seconds):
-                return await self.next_change(watches[0], seconds)
+            case OpenWatch(key=key, from_link=link):
+                return self.store.watch(key, prefix=None, from_link=link)
+            case CloseWatch(watch=watch):
+                return await watch.close()
+            case NextChange(timeout_seconds=seconds, watch=watch):
+                return await self.next_change(watch or watches[0], seconds)
             case Sleep(seconds=seconds):
                 return await self.sleep(seconds)
 

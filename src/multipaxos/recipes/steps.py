@@ -55,10 +55,30 @@ class Watch:
 
 
 @dataclass(frozen=True, slots=True)
+class OpenWatch:
+    """Return a watch of *key*, from *from_link* on, that outlasts this call."""
+
+    key: str
+    from_link: int
+
+
+@dataclass(frozen=True, slots=True)
+class CloseWatch:
+    """End a *watch* that :class:`OpenWatch` returned."""
+
+    watch: Any
+
+
+@dataclass(frozen=True, slots=True)
 class NextChange:
-    """Return the watch's next change, or None after *timeout_seconds*. May raise ClosedError."""
+    """
+    Return the next change of *watch*, or None after *timeout_seconds*. May raise ClosedError.
+
+    The default is the watch of this call.
+    """
 
     timeout_seconds: float = inf
+    watch: Any = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +88,7 @@ class Sleep:
     seconds: float
 
 
-Step: TypeAlias = Execute | ListKeys | Watch | NextChange | Sleep
+Step: TypeAlias = Execute | ListKeys | Watch | OpenWatch | CloseWatch | NextChange | Sleep
 
 Steps: TypeAlias = Generator[Step, Any, A]
 """

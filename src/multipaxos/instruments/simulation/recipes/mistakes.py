@@ -10,10 +10,12 @@ from multipaxos.client.errors import ClientError, UnknownOutcomeError
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.workloads import Kit
+from multipaxos.machines.state_machine import Command
 from multipaxos.recipes import AsyncConfiguration, AsyncCounter, AsyncElection, AsyncLock
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.steps import Deadline, Steps, execute
+from multipaxos.recipes.succession import Succession
 
 
 class WaitersLease(AsyncLock):
@@ -92,6 +94,24 @@ class NoLine(AsyncLock):
         return Line(self.leases, self.runner.new_id(), attempt, deadline).wait()
 
 
+class HoldersLease(AsyncLock):
+    """An heir gets what is left of the last holder's lease, instead of its own."""
+
+    class Careless(Succession):
+        """Leaves the expiry of the lock's key as it is."""
+
+        @override
+        def _moving(self, ticket: str, text: str) -> list[Command]:
+            return [("DEL", ticket), ("SET", self.key, text, "KEEPTTL")]
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Hand over carelessly."""
+        super().__init__(*arguments, **options)
+        self._succession = self.Careless(
+            self.leases, self.key, readers_key=self._readers_key, on_lost=self.on_lost
+        )
+
+
 class PollWithoutRenewal(AsyncElection):
     """A leader's poll answers from memory, and starts no new lease."""
 
@@ -137,6 +157,7 @@ MISTAKES: Mapping[str, Mistake] = {
     "impatient-standby": Mistake(Kit(lock=ImpatientStandby), "lock", checker.PATIENCE),
     "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),
     "no-line": Mistake(Kit(lock=NoLine), "lock", checker.FAIRNESS),
+    "holders-lease": Mistake(Kit(lock=HoldersLease), "rush", checker.EXCLUSION),
     "poll-without-renewal": Mistake(
         Kit(election=PollWithoutRenewal), "election", checker.EXCLUSION
     ),

@@ -26,6 +26,8 @@ from multipaxos.recipes.ownership import Owned
 TIMEOUTS = (0.0, 0.3, 1.5, 5.0, None)
 POLLED_SHARE = 0.97
 """The share of its lease for which a poller acts on a true answer, counted from the call."""
+RUSH_SECONDS = 3.0
+"""The time from one rush for a lock to the next."""
 PERMITS = 2
 SETTINGS = "config/"
 OPENING_SECONDS = 0.025
@@ -99,6 +101,22 @@ class Workload:
             partial(self._hold_in_block, reader),
         ]
         return self._rng.sample(turns, self._rng.randint(1, 2))
+
+    def rush(self) -> list["Turn"]:
+        """Return a task that wants a lock when all others do, so that it is handed over."""
+        lock, program = self._make(self._world.kit.lock, key="rush"), self._program
+
+        async def turn() -> None:
+            await program.sleep(RUSH_SECONDS - self._checker.now % RUSH_SECONDS)
+            for _ in range(3):
+                is_slow = self._rng.random() < 1 / 12
+                await self._poll_lock(
+                    lock,
+                    timeout_seconds=self._rng.choice((self._rng.uniform(0, 0.1), 1.5, 1.5)),
+                    work_seconds=self._lease_seconds if is_slow else self._rng.uniform(0, 0.02),
+                )
+
+        return [turn]
 
     def cron(self) -> list["Turn"]:
         """Return a job that starts afresh each time, and tries only briefly."""
@@ -222,7 +240,8 @@ class Workload:
                 )
                 if claim.token is None:
                     checker.grant(claim, token, lambda: self._is_promised(until))  # noqa: B023
-                await program.sleep(min(self._work_seconds(), 0.6 * self._lease_seconds))
+                seconds = options.get("work_seconds", self._work_seconds())
+                await program.sleep(min(seconds, 0.6 * self._lease_seconds))
             if token is not None or claim.token is not None:
                 claim.trusts = lambda: False
                 await release()
@@ -303,7 +322,7 @@ Turn = Callable[[], Coroutine[Any, Any, None]]
 SUBJECTS: dict[str, Callable[[Workload], list[Turn]]] = {
     each.__name__: each
     for each in (
-        *(Workload.lock, Workload.cron, Workload.election, Workload.semaphore),
+        *(Workload.lock, Workload.rush, Workload.cron, Workload.election, Workload.semaphore),
         *(Workload.queue, Workload.counter, Workload.configuration),
     )
 }
