@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from multipaxos.client.watching import Change
+from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.runners import Runner
 from multipaxos.recipes.steps import CloseWatch, Deadline, NextChange, OpenWatch, Sleep, Steps
 from multipaxos.system.forking import tell_after_fork
@@ -27,7 +28,11 @@ class Bell:
         if self.watch is None:
             self.watch = yield OpenWatch(key, from_link)
         while (seconds := end.seconds_left) > 0:
-            change: Change | None = yield NextChange(seconds, self.watch)
+            try:
+                change: Change | None = yield NextChange(seconds, self.watch)
+            except MultipaxosError:
+                self.watch = None  # It was closed with its store.
+                raise
             if change is None or change.missed:
                 break
             if (change.value or "").startswith(start):
@@ -79,4 +84,5 @@ class Bells:
                 self._idle = [bell for bell in self._idle if bell not in unused]
                 is_needed = self._is_tended = bool(self._idle)
             for bell in unused:
-                yield CloseWatch(bell.watch)
+                with suppress(MultipaxosError):
+                    yield CloseWatch(bell.watch)

@@ -32,7 +32,7 @@ from multipaxos.recipes.steps import Deadline, Steps, execute, is_outage, transa
 OFFER_SECONDS = 0.25
 """How long a waiter relies on its bell, which stays silent if the holder dies, for example."""
 WRITES_PER_TURN = 5
-"""For each waiter ahead, it relies on it for the time of this many writes longer."""
+"""It allows the time of this many writes more for the holder, and for each waiter ahead."""
 OFFERS_PER_LEASE = 8
 """An offer ends long before its ticket is due for renewal."""
 NAME_CHARACTERS_MAX = 256
