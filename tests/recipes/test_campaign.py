@@ -7,7 +7,13 @@ from multipaxos.instruments.cli.simulate import simulate
 from multipaxos.instruments.cli.simulate_recipes import play
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 
-FIRST_SEEDS = {"object-owns-lock": 3, "impatient-standby": 10, "silent-loss": 3, "no-line": 2}
+FIRST_SEEDS = {
+    "object-owns-lock": 3,
+    "impatient-standby": 21,
+    "silent-loss": 12,
+    "no-line": 2,
+    "holders-lease": 22,
+}
 """Where the search for a mistake begins, if not at 0. This only saves time."""
 RUNS_MAX = 100
 
