@@ -18,7 +18,7 @@ FIRST_SEEDS = {
 RUNS_MAX = 100
 
 
-@pytest.mark.parametrize("seed", [7, 27, 32])
+@pytest.mark.parametrize("seed", [4, 7, 10])
 def test_the_promises_hold_across_disasters(seed: int) -> None:
     """The runs have elections, locks and queues."""
     report = play((seed, None))

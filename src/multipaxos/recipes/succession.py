@@ -1,14 +1,14 @@
 """
 A busy lock passes from its holder to the next waiter, the *heir*, in the holder's own write.
 
-A writer that enters the line offers itself as an heir for a short time: it writes its name into its
-bell, and watches only that. The holder renames the heir's ticket to the lock's key, and rings the
-bell. The expiry moves with the ticket, so the lease is still the heir's own, and the heir may trust
-the lock for as long as it trusted its ticket. Its token is the link of the ring. A turn thus takes
-two writes, and no new connection.
+A writer that enters the line at first watches only its bell, and says so by writing its name there.
+The holder renames the heir's ticket to the lock's key, and rings the bell. The expiry moves with
+the ticket, so the lease is still the heir's own, and the heir may trust the lock for as long as it
+trusted its ticket. Its token is the link of the ring. A turn thus takes two writes, and no new
+connection.
 
 A waiter that hears nothing in time goes on like any other in line. If it finds there that the lock
-was handed to it after all, it takes the lock anew. If it gives up, it frees the lock.
+was handed to it, it takes the lock anew. If it gives up, it frees the lock.
 """
 
 from collections.abc import Callable
@@ -29,12 +29,12 @@ from multipaxos.recipes.line import WAITING, Attempt, Blocked, Line, line_key, t
 from multipaxos.recipes.lock_record import LockRecord, freeing
 from multipaxos.recipes.steps import Deadline, Steps, execute, is_outage, transact
 
-OFFER_SECONDS = 0.25
+BELL_SECONDS = 0.25
 """How long a waiter relies on its bell, which stays silent if the holder dies, for example."""
 WRITES_PER_TURN = 5
 """It allows the time of this many writes more for the holder, and for each waiter ahead."""
-OFFERS_PER_LEASE = 8
-"""An offer ends long before its ticket is due for renewal."""
+BELL_WAITS_PER_LEASE = 8
+"""It leaves its bell long before its ticket is due for renewal."""
 NAME_CHARACTERS_MAX = 256
 """The limit on the lock's key plus an heir's name: both are part of the key of its ticket."""
 HEIRS_TOLD = 16
@@ -52,11 +52,15 @@ def _text_for(heir: str) -> str:
     return text_of_hold(unquote(holder, errors="surrogatepass"), hold_id)
 
 
+def _expiry(seconds: float) -> Command:
+    return ("PX", str(ceil(seconds * 1000)))
+
+
 class Turn(NamedTuple):
     """
     A *hold*, and the *listing* of the line up to its holder.
 
-    *behind* has the later waiters that the holder's ring named; it is None if there was no ring.
+    *behind* has the later waiters that a ring named; it is None if the holder did not wait.
     """
 
     hold: Hold | None
@@ -95,10 +99,10 @@ class Succession:
         """Note that a write took *seconds*. One quick write at most halves the estimate."""
         self._write_seconds = max(seconds, self._write_seconds / 2)
 
-    def offer_seconds(self, ahead: int) -> float:
+    def bell_seconds(self, ahead: int) -> float:
         """Return how long a waiter relies on its bell if so many others are *ahead*."""
-        seconds = OFFER_SECONDS + WRITES_PER_TURN * self._write_seconds * (1 + ahead)
-        return min(seconds, self.leases.lease_seconds / OFFERS_PER_LEASE)
+        seconds = BELL_SECONDS + WRITES_PER_TURN * self._write_seconds * (1 + ahead)
+        return min(seconds, self.leases.lease_seconds / BELL_WAITS_PER_LEASE)
 
     def bell_key(self, heir: str) -> str:
         """Return the key of the bell of *heir*."""
@@ -130,30 +134,33 @@ class Succession:
         # Tokens from a longer chain are above the links, and the next holder must count on.
         if results is not None and hold.token <= link:
             with suppress(MultipaxosError):  # The lock is free, and the waiters will find out.
-                waiters = yield from self._from_first_offer(turn.later_in(results[-1]))
+                waiters = yield from self._find_heirs(
+                    turn.later_in(results[-1]), is_busy=turn.behind is not None
+                )
                 yield from self._hand_over(LockRecord(token=hold.token).text, waiters)
         return results is not None
 
-    def _from_first_offer(self, waiters: list[str]) -> Steps[list[str]]:
-        """Return those *waiters* that are still there, unless the first makes no offer."""
+    def _find_heirs(self, waiters: list[str], *, is_busy: bool) -> Steps[list[str]]:
+        """Return those *waiters* that are still there, if the first needs a ring."""
         if not waiters:
             return []
         keys = [*(ticket_key(self.key, name) for name in waiters), *map(self.bell_key, waiters)]
         _, texts = yield from execute("MGET", *keys)
         present = list(compress(waiters, texts))
-        return present if present and present[0] in texts else []
+        # One that has left its bell has seen the release, and a hand-over would only race it.
+        return present if present and (is_busy or present[0] in texts) else []
 
     def _hand_over(self, text: str, waiters: list[str]) -> Steps[bool]:
-        """Hand the lock to the first of *waiters*, if the key has *text* and the offer stands."""
+        """Hand the lock to the first of *waiters*, if it still waits and the key has *text*."""
         heirs = list(takewhile(_is_heir, waiters[: 1 + HEIRS_TOLD]))
         if not heirs:
             return False
         heir, *later = heirs
         ticket, bell = ticket_key(self.key, heir), self.bell_key(heir)
         _, results = yield from transact(
-            {self.key: text, self._readers_key: None, ticket: WAITING, bell: heir},
+            {self.key: text, self._readers_key: None, ticket: WAITING},
             *self._moving(ticket, _text_for(heir)),
-            ("SET", bell, f"{heir} {' '.join(later)}", "KEEPTTL"),
+            ("SET", bell, f"{heir} {' '.join(later)}", *_expiry(BELL_SECONDS)),
             ("GET", line_key(self.key)),
         )
         if results is not None:
@@ -200,7 +207,7 @@ class HeirLine(Line[Hold]):
     def _enter(self) -> Steps[Hold | None]:
         bell = self._succession.bells.borrow()
         try:
-            hold = yield from self._offer(bell)
+            hold = yield from self._listen(bell)
         finally:
             self._succession.bells.put_back(bell)
         if self._ticket is not None:
@@ -208,22 +215,25 @@ class HeirLine(Line[Hold]):
             self._leases.start_keeper()
         return hold
 
-    def _offer(self, bell: Bell) -> Steps[Hold | None]:
+    def _listen(self, bell: Bell) -> Steps[Hold | None]:
         """Enter the line as an heir; return the lock if *bell* rings in time."""
         leases, runner = self._leases, self._leases.runner
         name = f"{bell.id}:{runner.new_id()}:{quote(leases.name, errors='surrogatepass')}"
         ticket, bell_key = self._new_ticket(name), self._succession.bell_key(name)
         ticket.is_kept = False
         ticket.if_gone = (("CAS", self._key, _text_for(name), LockRecord().text),)
-        seconds, asked_at = self._succession.offer_seconds(len(self._ahead)), runner.now()
-        offer = ("SET", bell_key, name, "PX", str(ceil(seconds * 1000)))
-        reply = yield from self._append(ticket, ("GET", self._key), offer)
+        seconds, asked_at = self._succession.bell_seconds(len(self._ahead)), runner.now()
+        signing = ("SET", bell_key, name, *_expiry(seconds))
+        reply = yield from self._append(ticket, ("GET", self._key), signing)
         self._succession.time_write(runner.now() - asked_at)
+        self._told = []
         # Only a writer rings.
         if reply is None or holder_in(reply.result[0]) is None:
             return None
         if not all(map(_is_heir, self._ahead)):
             return None
+        if self._ahead:
+            seconds = self._succession.bell_seconds(len(self._ahead))
         end = Deadline(runner.now, min(runner.now() + seconds, self._deadline.at))
         ring = yield from bell.hear(bell_key, f"{name} ", from_link=reply.link, end=end)
         if ring is None:
