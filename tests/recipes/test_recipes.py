@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 from tests.recipes.stage import Stage
 
+from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client import ClientError, CommandError
+from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.recipes import (
     AsyncBarrier,
     AsyncConfiguration,
@@ -232,6 +234,26 @@ def test_a_dead_waiter_delays_only_the_item_that_was_due_to_it(stage: Stage) -> 
     assert stage.run(queue.value, partial(queue.take, timeout_seconds=0)).text == "b"
     assert stage.run(queue.value, partial(queue.take, timeout_seconds=0)) is None
     assert stage.run(queue.value, partial(queue.take, timeout_seconds=4)).text == "a"
+
+
+def test_an_item_whose_text_was_lost_in_a_retry_is_taken_again(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The chain remembers only the short results of a request that it has to answer twice."""
+    program = stage.program()
+    queue, execute = AsyncQueue(program, key="q"), program.execute
+    stage.run(program, partial(queue.put, "long"))
+
+    async def forgetful(*command: str, **options: float) -> Outcome:
+        outcome = await execute(*command, **options)
+        if isinstance(outcome, Chosen) and "INCR" in command:
+            monkeypatch.undo()
+            return Chosen(link=outcome.link, result=(True, TOO_LARGE, 1))
+        return outcome
+
+    monkeypatch.setattr(program, "execute", forgetful)
+
+    assert stage.run(program, queue.take).text == "long"
 
 
 def test_the_item_of_a_dead_worker_goes_to_another(stage: Stage) -> None:

@@ -16,6 +16,7 @@ from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOut
 from multipaxos.client.request_state import BUSY, SENT_AWAY
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.pipelines import pack_transaction
+from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command
 
 A = TypeVar("A")
@@ -152,7 +153,11 @@ def transact(
     watched: Mapping[str, str | None], *commands: Command, deadline: Deadline = NO_DEADLINE
 ) -> Steps[Reply]:
     """Run *commands* atomically if the *watched* keys have these values; else give None."""
-    return execute(*pack_transaction(watched, commands), deadline=deadline)
+    reply = yield from execute(*pack_transaction(watched, commands), deadline=deadline)
+    if TOO_LARGE in (reply.result or ()):
+        # The request was repeated, and the chain remembers only its short results.
+        raise UnknownOutcomeError(RESULT_LOST)
+    return reply
 
 
 def is_outage(error: MultipaxosError) -> bool:
