@@ -175,14 +175,15 @@ class Program(AsyncRunner):
         client, sequence = self._free_ids.pop() if self._free_ids else (self.new_id(), 0)
         call = cluster.open_call(client, sequence + 1, command, on_return=self.caller().wake)
         while not call.answered and (seconds := end - self.now()) > 0:
-            if cluster.servers[self._server].up and not self.is_cut_off:
+            server = self._server
+            if cluster.servers[server].up and not self.is_cut_off:
                 # In an event of its own, because the server may stall in it.
-                self.time.call_at(self.time.now, partial(cluster.retry, call, self._server))
+                self.time.call_at(self.time.now, partial(cluster.retry, call, server))
                 await self.wait(lambda: call.answered, min(seconds, PATIENCE_SECONDS))
             else:
                 await self.sleep(min(seconds, PATIENCE_SECONDS / 10))
             if not isinstance(call.outcome, Chosen):
-                self._server = self.rng.choice(cluster.uids)
+                self._server = self.rng.choice([uid for uid in cluster.uids if uid != server])
         await self.travel()
         self._free_ids.append(call.request_id)
         is_final = not isinstance(call.outcome, Refused) or len(call.tried) == 1
