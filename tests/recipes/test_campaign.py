@@ -8,11 +8,14 @@ from multipaxos.instruments.cli.simulate_recipes import play
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 
 FIRST_SEEDS = {
+    "waiters-lease": 3,
     "object-owns-lock": 3,
-    "impatient-standby": 21,
-    "silent-loss": 12,
-    "no-line": 2,
-    "holders-lease": 22,
+    "endless-lease": 9,
+    "impatient-standby": 9,
+    "silent-loss": 31,
+    "no-line": 3,
+    "poll-without-renewal": 3,
+    "read-covers-its-link": 3,
 }
 """Where the search for a mistake begins, if not at 0. This only saves time."""
 RUNS_MAX = 100
