@@ -11,7 +11,7 @@ from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.instruments.invariants.model import holds
 from multipaxos.instruments.invariants.names import APPLIED_ONCE, RESOLVED_MEANS_CHOSEN
-from multipaxos.instruments.invariants.results import remembered, same
+from multipaxos.instruments.invariants.results import is_remembered_as, same
 from multipaxos.instruments.invariants.shown import shown, shown_command, shown_result
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.state_machine import Command
@@ -85,7 +85,7 @@ class Answers:
                 f"{uid} answers {request_id} with it, and the request was {there}",
             )
         told = outcome.result
-        if not (same(told, done.result) or same(told, remembered(done.result))):
+        if not (same(told, done.result) or is_remembered_as(done.result, told)):
             raise InvariantViolation(
                 APPLIED_ONCE,
                 outcome.link,

@@ -1,6 +1,6 @@
 """Results of commands, as the checkers compare them."""
 
-from multipaxos.chain.ledger import RESULT_CHARACTERS_MAX
+from multipaxos.chain.ledger import PIPELINED_CHARACTERS_MAX, RESULT_CHARACTERS_MAX
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Failure, Result
 
@@ -13,6 +13,17 @@ def same(one: object, other: object) -> bool:
 def remembered(result: Result) -> Result:
     """Return what a session keeps of *result*; a long text is replaced by an error."""
     return result if _characters(result) <= RESULT_CHARACTERS_MAX else TOO_LARGE
+
+
+def is_remembered_as(result: Result, kept: object) -> bool:
+    """Tell whether a session may keep *result* as *kept*; a long pipeline keeps short parts."""
+    if same(kept, remembered(result)):
+        return True
+    if not isinstance(result, tuple) or remembered(result) != TOO_LARGE:
+        return False
+    return kept == tuple(
+        one if _characters(one) <= PIPELINED_CHARACTERS_MAX else TOO_LARGE for one in result
+    )
 
 
 def _characters(result: Result) -> int:
