@@ -7,6 +7,7 @@ import pytest
 from tests.strategies.support import others, running_with_master
 from typing_extensions import override
 
+from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.effects import Applied, Changes, Outbox
 from multipaxos.chain.history import replay
 from multipaxos.chain.links import DecidedLink
@@ -146,3 +147,16 @@ def test_reads_wait_for_the_removal_of_an_expired_key() -> None:
     master.now += 6
 
     assert master.read_at_once({1: ("GET", "a")}) == {}
+
+
+def test_reads_wait_while_a_rival_has_a_promise() -> None:
+    """The rival's link may change any key."""
+    cluster, master = running_with_master()
+    replica = cluster.servers[master].replica
+    assert isinstance(replica, Express)
+    reads = {"read": ("GET", "key")}
+    assert cluster.run_until(lambda: bool(replica.read_at_once(reads)), limit_seconds=5.0)
+
+    replica.paxos.receive_prepare(Prepare(proposal_id=ProposalID(9, others(cluster, master)[0])))
+
+    assert replica.read_at_once(reads) == {}

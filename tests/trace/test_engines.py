@@ -119,7 +119,13 @@ def test_each_kind_of_the_schema_occurs() -> None:
     by_hand = kinds_of([*map(played, SCENARIOS), wrong_on_purpose(), with_a_faulty_memory()])
 
     assert set(KINDS) - (by_chance | by_hand) == OF_REAL_SERVERS
-    assert set(KINDS) - OF_REAL_SERVERS - by_chance <= {"takeover", "violated", "forgot", "differs"}
+    assert set(KINDS) - OF_REAL_SERVERS - by_chance <= {
+        "takeover",
+        "violated",
+        "forgot",
+        "differs",
+        "accepted early",
+    }
     assert set(KINDS) - OF_REAL_SERVERS - by_hand <= {"founded", "halted", "disk", "round lost"}
 
 

@@ -1,0 +1,36 @@
+"""What the base class answers when no strategy overrides it."""
+
+from dataclasses import replace
+
+import pytest
+from tests.chain.support import Hand
+
+from multipaxos.chain.messages import IAmAt
+from multipaxos.machines.register import Register
+
+
+class Custom(Register):
+    """A user's own state machine, in its third version."""
+
+    is_built_in = False
+
+
+def test_a_server_is_not_handing_over_by_default() -> None:
+    """So a plain server may stop at once."""
+    assert not Hand().value.is_handing_over
+
+
+@pytest.mark.parametrize("is_founded, version", [(True, 1), (False, 3)])
+def test_an_old_chain_begins_with_the_first_version_of_a_custom_machine(
+    is_founded: bool, version: int
+) -> None:
+    """Some of its servers may lack the newest one. Beside an older release there is no quota."""
+    server = Hand(machine=Custom(), memoryless=not is_founded).value
+    older = IAmAt(
+        asked_in="", birth="b", newborn=True, may_have_voted_on=0, founders=(), founding=None
+    )
+    server.whereabouts["B"] = replace(older, release=2)
+
+    rules = server.first_rules()
+
+    assert (rules.machine_version, rules.quota_mib) == (version, 0)
