@@ -9,7 +9,11 @@ from multipaxos.composition import rules_in
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
-from multipaxos.instruments.simulation.nemesis.majorities import can_decide, draw_majority
+from multipaxos.instruments.simulation.nemesis.majorities import (
+    can_decide,
+    can_decide_after_admitting,
+    draw_majority,
+)
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between
 from multipaxos.instruments.simulation.nemesis.stale_disks import StaleDisks
 from multipaxos.instruments.simulation.nemesis.triggers import Aim
@@ -207,6 +211,8 @@ class Nemesis:
         cluster, uid = self._cluster, fault.server(self._cluster.uids)
         others = [other for other in cluster.enabled() if other != uid]
         if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
+            return False
+        if not can_decide_after_admitting(cluster, others, uid):
             return False
         cluster.crash(uid)
         is_rolled_back = fault.aim is not None and self._stale_disks.roll_back(uid)

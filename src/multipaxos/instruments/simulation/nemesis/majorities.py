@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 from random import Random
 
-from composable_paxos import PeerID
+from composable_paxos import PeerID, Quorums
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.charter import Charter
 
@@ -29,6 +29,22 @@ def can_decide(cluster: SimulatedCluster, uids: Collection[PeerID]) -> bool:
         )
         for charter in _charters_ahead(cluster, uids)
     )
+
+
+def can_decide_after_admitting(
+    cluster: SimulatedCluster, uids: Collection[PeerID], newcomer: PeerID
+) -> bool:
+    """
+    Tell whether *uids* are still a majority if *newcomer* gets the vote that it has asked for.
+
+    Its request may be chosen after its disk is lost, and the lost disk is then a member's.
+    """
+    charter = cluster.charter
+    member = None if charter is None else charter.member(newcomer)
+    if charter is None or member is None or newcomer in charter.voters:
+        return True
+    voters = {*charter.voters, newcomer} - {member.replaces}
+    return Quorums.majority(voters).can_decide([u for u in uids if votes(cluster, u, charter)])
 
 
 def draw_majority(cluster: SimulatedCluster, rng: Random) -> list[PeerID]:
