@@ -138,8 +138,11 @@ async def main():
         asyncio.run(use(value))
         unwind(0)
     os.waitpid(child, 0)
+    from_child, to_parent = os.pipe()
     if (child := os.fork()) == 0:
+        os.write(to_parent, b"running")
         signal.pause()
+    os.read(from_child, 1)  # The child holds the parent's files until it has first run.
     await value.set("y")
     await value.stop()
     await value.start()
