@@ -18,13 +18,13 @@ from itertools import cycle, islice
 from pathlib import Path
 
 import click
+from tests.endurance.faults import ALL, all_die
 from tests.endurance.load import Load
 from tests.endurance.patient import Patient
-from tests.endurance.troubles import ALL, all_die
 from tests.live.cluster import UIDS
 from typing_extensions import override
 
-TROUBLE_SECONDS = 20
+FAULT_SECONDS = 20
 MINUTE = 60
 SETTLING_MINUTES = 10
 """What the servers take after so long, they may take at the end."""
@@ -91,7 +91,7 @@ def has_grown(before: Need, after: Need) -> bool:
 def main(*, minutes: int, rate: float, gap: float) -> None:
     """Try a cluster for so long, and print a line for each minute."""
     needs: list[Need] = []
-    faults: list[str] = []
+    failures: list[str] = []
     with tempfile.TemporaryDirectory() as directory:
         patient = Patient(Path(directory), settings={})
         try:
@@ -101,32 +101,32 @@ def main(*, minutes: int, rate: float, gap: float) -> None:
             load.wait_for_more()
             load.take_times()
 
-            def endure(seconds: float = TROUBLE_SECONDS) -> None:
+            def endure(seconds: float = FAULT_SECONDS) -> None:
                 time.sleep(max(seconds, 0.0))
                 load.check()
 
-            for minute, trouble in enumerate(islice(cycle(ALL), minutes), 1):
+            for minute, fault in enumerate(islice(cycle(ALL), minutes), 1):
                 began_at = time.monotonic()
-                trouble(patient, endure)
+                fault(patient, endure)
                 patient.recover()
                 endure(began_at + MINUTE - time.monotonic())
                 silence, longest = load.take_times()
                 needs.append(look_at(patient))
-                name = trouble.__name__.replace("_", " ")
+                name = fault.__name__.replace("_", " ")
                 click.echo(
                     f"{minute:4} {name:20} {load.acknowledged:8} counts, longest silence "
                     f"{silence:.1f} s, call {longest:.1f} s; {needs[-1]}"
                 )
-                if silence > gap and trouble is not all_die:
-                    faults.append(f"{name}: {silence:.1f} s without an answer")
+                if silence > gap and fault is not all_die:
+                    failures.append(f"{name}: {silence:.1f} s without an answer")
             patient.check(load.end())
         finally:
             patient.end()
     before, after = most(needs[:SETTLING_MINUTES]), most(needs[-SETTLING_MINUTES:])
     if has_grown(before, after):
-        faults.append(f"the servers took {before} at first, and {after} at the end")
-    click.echo("; ".join(faults) or "all counts are there, once each")
-    sys.exit(1 if faults else 0)
+        failures.append(f"the servers took {before} at first, and {after} at the end")
+    click.echo("; ".join(failures) or "all counts are there, once each")
+    sys.exit(1 if failures else 0)
 
 
 if __name__ == "__main__":

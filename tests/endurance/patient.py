@@ -25,7 +25,7 @@ ca_file = "ca.crt"
 
 class Patient(LiveCluster):
     """
-    Three servers that seal their messages, take clients over TLS only, and can be troubled.
+    Three servers that seal their messages, take clients over TLS only, and can be given faults.
 
     Whoever makes one must call :meth:`end`.
     """

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
+from tests.endurance.faults import ALL
 from tests.endurance.load import Load
 from tests.endurance.patient import Patient
-from tests.endurance.troubles import ALL
 from tests.live.cluster import UIDS
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -20,8 +20,8 @@ def test_each_increment_is_applied_once_under_all_faults(tmp_path: Path) -> None
         load = Load(patient.addresses, ca_file=patient.authority.file, counts_a_second=100)
         load.wait_for_more()
 
-        for trouble in ALL:
-            trouble(patient, load.wait_for_more)
+        for fault in ALL:
+            fault(patient, load.wait_for_more)
             patient.recover()
             load.wait_for_more()
 

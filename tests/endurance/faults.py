@@ -1,7 +1,7 @@
 """
-What happens to a cluster while its clients go on: one function for each kind of trouble.
+What happens to a cluster while its clients go on: one function for each kind of fault.
 
-Each makes its trouble, calls *endure*, which returns when that has lasted long enough, and mends
+Each injects its fault, calls *endure*, which returns when that has lasted long enough, and mends
 what it did. Then all servers must serve again, whatever it was.
 """
 
@@ -22,7 +22,7 @@ from multipaxos.configuration.cluster_key import names_of, read_keys
 from multipaxos.instruments.cli.processes import wait_until
 
 Endure = Callable[[], None]
-Trouble = Callable[[Patient, Endure], None]
+Fault = Callable[[Patient, Endure], None]
 
 ODD_MACHINE = str(Path(__file__).with_name("odd_machine.py"))
 
@@ -169,7 +169,7 @@ def _wait_for_keys(patient: Patient, names: list[str]) -> None:
         patient.wait(uid, lambda status: status.get("cluster_keys") == names)
 
 
-ALL: tuple[Trouble, ...] = (
+ALL: tuple[Fault, ...] = (
     master_dies,
     master_sleeps,
     master_is_cut_off,
