@@ -30,6 +30,7 @@ from multipaxos.machines.state_machine import (
     Result,
     State,
     StateMachine,
+    apply_safely,
     changes_of,
 )
 
@@ -146,6 +147,21 @@ def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Comm
     for pipeline in pipelines:
         state = apply_within(1, machine, state, pack(pipeline, reads=False))[0]
         assert size_of(state) == size_of(Map(state.items()) if isinstance(state, Map) else state)
+
+
+@given(
+    st.sampled_from(["dictionary", "register"]),
+    st.dictionaries(keys, st.sampled_from(["", "é", ("text", 5)]), min_size=2),
+    st.lists(st.tuples(st.just("SET"), keys | st.just("k" * 4097), keys) | commands, min_size=1),
+)
+def test_writes_within_the_quota_do_what_the_machine_does(
+    kind: str, entries: dict[str, State], commands: list[Command]
+) -> None:
+    """Plain SETs take a shortcut, alone or in a pipeline."""
+    machine, state = find_machine(kind), Map(entries)
+
+    for command in (commands[0], pack(commands[:2], reads=False), pack(commands, reads=False)):
+        assert apply_within(1, machine, state, command)[:2] == apply_safely(machine, state, command)
 
 
 class Log(StateMachine):

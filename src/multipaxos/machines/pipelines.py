@@ -316,7 +316,10 @@ class Pipelining(StateMachine):
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
-        return self.machine.keys_of_all(chain.from_iterable(map(commands_of, commands)))
+        unpacked: list[Command] = []
+        for command in commands:
+            unpacked += commands_of(command)
+        return self.machine.keys_of_all(unpacked)
 
     @override
     def steps(self, command: Command) -> tuple[Command, ...]:

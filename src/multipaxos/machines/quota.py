@@ -12,6 +12,7 @@ from immutables import Map
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.dictionary import KEY_CHARACTERS_MAX
 from multipaxos.machines.sizes import COMMAND_BYTES_MAX
 from multipaxos.machines.state_machine import (
     EXPIRED,
@@ -30,6 +31,7 @@ ENTRY_BYTES = 128
 ITEM_BYTES = 8
 """What an item of a tuple counts beside its content."""
 
+_SET_WORDS = 3
 _OVER_QUOTA = "OOM the state would exceed its quota"
 _NEVER_GROWING = frozenset(
     {
@@ -53,6 +55,8 @@ def apply_within(
     """
     size = size_of(state)
     size_max = max(size, quota_mib * MIB)
+    if machine.is_built_in and (stored := _apply_sets(state, size, size_max, command)):
+        return stored
     # A transaction of short commands must not build gigabytes, only to be refused then.
     padding = padding_of(command)
     if padding <= COMMAND_BYTES_MAX or size + padding <= size_max or not quota_mib:
@@ -71,6 +75,38 @@ def apply_within(
         results.append(result)
         applied += done
     return state, tuple(results), tuple(applied)
+
+
+def _apply_sets(
+    state: State, size: int, size_max: int, command: Command
+) -> tuple[State, Result, tuple[Command, ...]] | None:
+    """
+    Apply and measure the most common write in one pass: a plain SET, or a pipeline of them.
+
+    Return None for any other *command*, and if *state* would grow from *size* beyond *size_max*.
+    """
+    is_pipeline = command[0] == pipelines.PIPELINE
+    commands = pipelines.commands_of(command) if is_pipeline else (command,)
+    if type(state) is not Map or not commands or commands[0][0] != "SET":
+        return None
+    entries = state.mutate()
+    for one in commands:
+        if len(one) != _SET_WORDS:
+            return None
+        name, key, text = one
+        if name != "SET" or not 0 < len(key) <= KEY_CHARACTERS_MAX:
+            return None
+        old = entries.get(key)
+        entries[key] = text
+        if type(old) is str and old.isascii() and text.isascii():
+            size += len(text) - len(old)
+        else:
+            size += _size_of_entry(key, text) - (0 if old is None else _size_of_entry(key, old))
+    if size > size_max:
+        return None
+    after = entries.finish()
+    _remember(after, size)
+    return after, (True,) * len(commands) if is_pipeline else True, (command,)
 
 
 def size_of(state: State) -> int:
