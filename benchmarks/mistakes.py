@@ -84,6 +84,12 @@ def compare_links_only(right: Method, server: Vouching, envelope: Envelope, repl
     right(server, envelope, reply)
 
 
+def doubt_first_answer(right: Method, server: Vouching, witness: str, heard: object) -> object:
+    """Allow for inferred votes even in an answer that the peer gave before it could infer any."""
+    with patch.object(server, "_answered", {witness}):
+        return right(server, witness, heard)
+
+
 def ignore_the_winner(right: Method, server: Express, envelope: Envelope, accept: Accept) -> object:
     """Assume that the previous link was decided by the proposal that this server accepted."""
     return right(server, replace(envelope, decided_by=server.paxos.state.accepted_id), accept)
@@ -138,7 +144,10 @@ MISTAKES = {
     ),
     "recovery is not saved": Mistake(planted=instead(Recovering, "go_on_alone", recover_in_place)),
     "intact server gives up its vote": Mistake(
-        planted=instead(Vouching, "_is_own_echo", lambda *_: False)
+        planted=instead(Vouching, "hides_position_from", lambda *_: False)
+    ),
+    "evidence taken for an echo": Mistake(
+        planted=instead(Vouching, "_is_own_echo", doubt_first_answer), needs_master=True
     ),
     "founding does not listen first": Mistake(
         planted=instead(MeetingStrangers, "may_found_yet", lambda *_: True)

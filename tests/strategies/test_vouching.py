@@ -23,7 +23,7 @@ from composable_paxos import LOWEST, Accept, Accepted, AcceptorState, Prepare, P
 from multipaxos.chain.effects import Outbox, Save, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import NewMaster, Snapshot
-from multipaxos.chain.messages import RELEASE, Forward, IAmAt, Sync, WhereAreYou
+from multipaxos.chain.messages import RELEASE, CatchUp, Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import compose, strategy_names
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -152,29 +152,52 @@ def test_a_later_vote_shows_that_the_state_is_an_older_copy(heard: tuple[int, Pr
     assert not hand.value.may_propose()
 
 
-@pytest.mark.parametrize("link", [6, 200 - UNSAVED_LINKS], ids=["its last Accept", "its position"])
-@pytest.mark.parametrize("has_reported", [True, False])
-def test_votes_inferred_from_its_own_messages_are_no_evidence(
-    link: int, has_reported: bool
-) -> None:
-    """It catches up while it waits. The same answer is evidence if it has said nothing since."""
+def caught_up() -> Hand:
+    """Return a member that restarted at link 5, and has reached link 200 before any answer came."""
     hand = Hand(compose(("vouching", "rejoin", "sync")), state=restarted().state)
     hand.start()
     hand.catch_up(200, Snapshot(charter=CHARTER))
-    if has_reported:
-        hand.timeout(Timer.VOUCH)
+    return hand
+
+
+def test_a_peer_learns_nothing_of_a_catch_up_before_it_has_answered() -> None:
+    """It would infer votes from the new position, and its answer would prove nothing."""
+    hand = caught_up()
+    tell(hand, "C", None)
+
+    told = [
+        *hand.receive(Sync(votes_from=0), sender="B", instance=9).send,
+        *hand.receive(WhereAreYou(birth="b", release=RELEASE), sender="B").send,
+        *hand.receive(Sync(votes_from=0), sender="C", instance=9).send,
+    ]
+
+    assert [(each.receiver, type(each.message), each.instance) for each in told] == [
+        ("B", WhereAreYou, 5),
+        ("B", IAmAt, 5),
+        ("C", CatchUp, 200),
+    ]
+
+
+@pytest.mark.parametrize("link", [6, 200 - UNSAVED_LINKS], ids=["its last Accept", "its position"])
+@pytest.mark.parametrize("is_first", [True, False])
+def test_an_inferred_vote_is_evidence_only_in_a_peers_first_answer(
+    link: int, is_first: bool
+) -> None:
+    """Afterwards the peer hears of the new position, and may infer the vote from that."""
+    hand = caught_up()
+    if not is_first:
+        tell(hand, "B", None)
+    hand.receive(Sync(votes_from=0), sender="B", instance=9)
 
     tell(hand, "B", (link, ProposalID(1, "A")))
 
-    assert hand.value.is_member is has_reported
+    assert hand.value.is_member is not is_first
 
 
-def test_a_forgotten_round_of_its_own_is_evidence_even_after_a_catch_up() -> None:
+def test_a_forgotten_round_of_its_own_is_evidence_in_any_answer() -> None:
     """An ordinary number is saved before it is sent, so no peer has merely inferred it."""
-    hand = Hand(compose(("vouching", "rejoin", "sync")), state=restarted().state)
-    hand.start()
-    hand.catch_up(200, Snapshot(charter=CHARTER))
-    hand.timeout(Timer.VOUCH)
+    hand = caught_up()
+    tell(hand, "B", None)
 
     tell(hand, "B", (5, ProposalID(3, "A")))
 

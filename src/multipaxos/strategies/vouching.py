@@ -1,5 +1,6 @@
 """Vouching: a restarted server asks its peers whether it remembers all its votes."""
 
+from dataclasses import replace
 from typing import Any
 
 from typing_extensions import override
@@ -31,6 +32,9 @@ class Vouching(BaseReplicatedValue):
     it, or if all who did are down or were restarted since. No protocol can do better, so never
     restore the state of a single server.
 
+    The server goes on catching up while it waits. Peers infer votes from its position, so it hides
+    the new one from each of them until that peer has answered.
+
     Peers know votes by the voter's name, not by its life. So a life that is not a member yet keeps
     their *evidence* until it is admitted; only a vote after that link can be its own.
 
@@ -42,7 +46,7 @@ class Vouching(BaseReplicatedValue):
     - *_has_waited*: true once a quorum of replies is enough.
     - *_remembered*: the newest vote in its state at the start.
     - *_remembered_early*: the early votes in that state.
-    - *_reported*: the newest link that it has told a peer of while it waited.
+    - *_answered*: the servers that have answered since the start, whatever they said.
     """
 
     strategy = Strategy("vouching", is_plain=False, is_explored=False)
@@ -59,7 +63,7 @@ class Vouching(BaseReplicatedValue):
         self._has_waited = False
         self._remembered = (self.instance, self.paxos.state.promised_id)
         self._remembered_early = {(vote.link, vote.proposal_id) for vote in self.early_votes}
-        self._reported = self.instance
+        self._answered: set[PeerID] = set()
         self._evidence: dict[PeerID, tuple[int, ProposalID]] = {}
         self._admitted = -1
 
@@ -174,36 +178,50 @@ class Vouching(BaseReplicatedValue):
 
     @override
     def send(self, receiver: PeerID, message: Message | ChainMessage) -> None:
-        if self.waits:
-            self._reported = self.instance
-        super().send(receiver, message)
+        if not (self.waits and self.hides_position_from(receiver)):
+            super().send(receiver, message)
+        elif isinstance(message, WhereAreYou | IAmAt):
+            super().send(receiver, message)
+            *earlier, envelope = self.outbox.send
+            as_at_start = replace(envelope, instance=self._remembered[0], decided_by=None)
+            self.outbox.send = (*earlier, as_at_start)
+        else:
+            self.ask_where(receiver)  # The message is as good as lost.
+
+    def hides_position_from(self, uid: PeerID) -> bool:
+        """Tell whether this server has caught up since its start, and *uid* has yet to answer."""
+        return self.instance > self._remembered[0] and uid != self.uid and uid not in self._answered
 
     def _is_forgotten(self, heard: tuple[int, ProposalID]) -> bool:
         return heard > self._remembered and heard not in self._remembered_early
 
-    def _is_own_echo(self, heard: tuple[int, ProposalID]) -> bool:
+    def _is_own_echo(self, witness: PeerID, heard: tuple[int, ProposalID]) -> bool:
         """
-        Tell whether a peer may have concluded *heard* from this server's messages since its start.
+        Tell whether *witness* may have inferred *heard* from messages sent since the start.
 
-        A server goes on catching up while it waits, and peers infer votes from its position. Such a
-        vote proves nothing, and it could do no harm: its link is closed here. Only the master's
-        number is inferred like that; any other was saved before it was sent.
+        Its first answer is free of that. Only the master's number is inferred; any other was saved
+        before it was sent.
         """
         link, proposal_id = heard
-        return proposal_id == (MASTERS_NUMBER, self.uid) and link < self._reported
+        is_inferred = proposal_id == (MASTERS_NUMBER, self.uid) and link < self.instance
+        return is_inferred and witness in self._answered
 
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
-        is_other_chain = bool(self.chain_id) and envelope.chain_id != self.chain_id
-        if self.waits and message.asked_in == self.birth and not is_other_chain:
-            heard = message.heard
-            if heard is not None and self._is_forgotten(heard) and not self._is_own_echo(heard):
-                self._evidence[envelope.sender] = heard
-                self._judge_evidence()
-            if message.founding == self.founding:
-                self.vouched.add(envelope.sender)
-                self._consider_state()
+        if self.waits and message.asked_in == self.birth:
+            if not self.chain_id or envelope.chain_id == self.chain_id:
+                self._weigh_answer(envelope.sender, message)
+            self._answered.add(envelope.sender)
         super().receive_i_am_at(envelope, message)
+
+    def _weigh_answer(self, witness: PeerID, answer: IAmAt) -> None:
+        heard = answer.heard
+        if heard and self._is_forgotten(heard) and not self._is_own_echo(witness, heard):
+            self._evidence[witness] = heard
+            self._judge_evidence()
+        if answer.founding == self.founding:
+            self.vouched.add(witness)
+            self._consider_state()
 
     def _judge_evidence(self) -> None:
         """Begin anew if a peer knows of a forgotten vote that this life may have cast."""

@@ -112,7 +112,10 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         distance=0.003,
         aimed=0.6,
         triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.BIDS, Trigger.IS_MASTER),
-        faults=(FaultKind.CRASH_IN_SAVE, FaultKind.PARTITION, FaultKind.PARTITION, FaultKind.PAUSE),
+        faults=(
+            *(FaultKind.CRASH_IN_SAVE, FaultKind.PAUSE, FaultKind.LOST_DISK),
+            *(FaultKind.PARTITION, FaultKind.PARTITION),
+        ),
         outages=(0.01, 0.3, 0.3),
         plan={"seconds": 1.5, "rate": 80.0, "clients": 6},
     ),
