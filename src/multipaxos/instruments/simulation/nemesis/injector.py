@@ -57,6 +57,7 @@ class Nemesis:
         self.stopped = False
         self.spares_disks = False
         self._stops = 0
+        self._lost_disks: set[PeerID] = set()
         self.gone: tuple[PeerID, ...] = ()
         self.happened: dict[FaultKind, int] = {}
         self._cluster = cluster
@@ -212,8 +213,10 @@ class Nemesis:
         others = [other for other in cluster.enabled() if other != uid]
         if self.spares_disks or not (can_decide(cluster, others) or self._can_found(others)):
             return False
-        if not can_decide_after_admitting(cluster, others, uid):
+        lost = self._lost_disks | {uid}
+        if not all(can_decide_after_admitting(cluster, others, each) for each in lost):
             return False
+        self._lost_disks = lost
         cluster.crash(uid)
         is_rolled_back = fault.aim is not None and self._stale_disks.roll_back(uid)
         if not is_rolled_back and not self._stale_disks.put_back(uid):
