@@ -19,7 +19,7 @@ from tests.runtime.watched import Watched
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.messages import SHARED
 from multipaxos.chain.settings import Settings
-from multipaxos.cli.renamed import RenamedOption
+from multipaxos.cli.parameters import RenamedOption
 from multipaxos.composition import (
     INDISPENSABLE,
     MASTER_ONLY,

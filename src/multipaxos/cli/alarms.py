@@ -6,7 +6,8 @@ from typing import Any
 
 from rich.text import Text
 
-from multipaxos.client import ClientError
+from multipaxos.cli.entry import sentence
+from multipaxos.cli.statuses import Found, answered
 from multipaxos.machines.charter import Rules, quorums_of
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
@@ -14,11 +15,11 @@ from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
 WIDTH_MIN = 20
 
 
-def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict[str, str]:
+def alarms_of_cluster(found: Found) -> dict[str, str]:
     """Return the description of each cluster-wide alarm, by name."""
     if split := split_of(found):
         return {"MultipaxosStatesDiffer": split}
-    statuses = {uid: each for uid, each in found.items() if not isinstance(each, ClientError)}
+    statuses = answered(found)
     told = [each for each in statuses.values() if each.get("members")]
     if not told:
         return {}
@@ -42,24 +43,23 @@ def alarms_of_cluster(found: Mapping[str, dict[str, Any] | ClientError]) -> dict
     return {}
 
 
-def split_of(found: Mapping[str, dict[str, Any] | ClientError]) -> str:
+def split_of(found: Found) -> str:
     """Describe which serving servers keep which chain; empty if all keep the same."""
     keepers: dict[str, list[str]] = {}
-    for uid, status in found.items():
-        if not isinstance(status, ClientError) and status["phase"] == "serving":
+    for uid, status in answered(found).items():
+        if status["phase"] == "serving":
             keepers.setdefault(status["chain"], []).append(uid)
     kept = "; ".join(f"{printable(chain)} at {_names(uids)}" for chain, uids in keepers.items())
     return f"the servers keep different chains: {kept}" if len(keepers) > 1 else ""
 
 
-def alarm_lines(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> Iterator[Text]:
+def alarm_lines(found: Found, width: int) -> Iterator[Text]:
     """Yield all alarms, wrapped to *width*."""
     for said in alarms_of_cluster(found).values():
-        yield from _wrapped(f"{said[0].upper()}{said[1:]}.", ERROR_STYLE, width)
-    for uid, status in found.items():
-        if not isinstance(status, ClientError):
-            for said in (status.get("alarms") or {}).values():
-                yield from _wrapped(f"{printable(uid)} {printable(said)}.", WAITS_STYLE, width)
+        yield from _wrapped(sentence(said), ERROR_STYLE, width)
+    for uid, status in answered(found).items():
+        for said in (status.get("alarms") or {}).values():
+            yield from _wrapped(f"{printable(uid)} {printable(said)}.", WAITS_STYLE, width)
 
 
 def _serves(status: Mapping[str, Any] | None) -> bool:

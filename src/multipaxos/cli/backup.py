@@ -10,9 +10,9 @@ from typing import Any, BinaryIO
 import click
 
 from multipaxos.cli.failures import failure_of
-from multipaxos.cli.parameters import FilePath
+from multipaxos.cli.parameters import FILE
 from multipaxos.cli.requests import tell
-from multipaxos.cli.status import ask_all
+from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
@@ -23,7 +23,7 @@ PIPE = Path("-")
 
 
 @click.command(cls=ClientCommand, short_help="Copy the state of a running cluster into a file.")
-@click.argument("path", metavar="FILE", type=FilePath(what="file", dir_okay=False))
+@click.argument("path", metavar="FILE", type=FILE)
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
 @client_options
@@ -122,6 +122,5 @@ def _masters_last(targets: Targets) -> Mapping[str, Server]:
     """Return the servers in the order to try them: the master, which is busiest, comes last."""
     if len(targets.servers) == 1:
         return targets.servers
-    found = ask_all(targets)
-    masters = {status["master"] for status in found.values() if not isinstance(status, ClientError)}
+    masters = {status["master"] for status in answered(ask_all(targets)).values()}
     return dict(sorted(targets.servers.items(), key=lambda item: item[0] in masters))

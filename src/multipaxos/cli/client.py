@@ -19,7 +19,7 @@ from multipaxos.cli.parameters import (
 @click.argument("uid", metavar="SERVER")
 @click.argument("value")
 @click.option("--no-wait", is_flag=True, help="Send the value without waiting for the outcome.")
-@timeout_option(5.0)
+@timeout_option(default=5.0)
 @password_option
 @config_option
 def client(
@@ -37,16 +37,14 @@ def client(
     value, or did not answer in time; in the last case the value may or may not be chosen.
     """
     from multipaxos.cli.failures import interruption_told
-    from multipaxos.cli.targets import Targets, find_servers
+    from multipaxos.cli.targets import Targets
     from multipaxos.cli.waiting import wait_explained
     from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
     from multipaxos.trace import printable
 
     config = read_config(config_path, password_path)
     server_of(config, uid)
-    targets = Targets(
-        config=config, servers=find_servers(config, uid), timeout_seconds=timeout_seconds
-    )
+    targets = Targets.of(config, timeout_seconds, uid)
     check_value(value, config)
     try:
         with targets.client() as connection:

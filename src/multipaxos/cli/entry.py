@@ -6,12 +6,14 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import click
 from typing_extensions import override
 
 from multipaxos.system.platforms import why_no_servers
+from multipaxos.trace.words.values import capitalized
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -54,6 +56,30 @@ class OutputLostError(FailedError):
             f"{what} could not be printed: {cause}.",
             EXIT_BROKEN_PIPE if is_closed else EXIT_FAILED,
         )
+
+
+def sentence(said: object) -> str:
+    """Return *said*, usually an error, with a capital letter and a full stop."""
+    text = str(said)
+    return capitalized(text if text.endswith((".", "?", "!")) else f"{text}.")
+
+
+@contextmanager
+def refusing(*kinds: type[Exception]) -> Iterator[None]:
+    """Turn errors of these *kinds* into a BadInputError with their message."""
+    try:
+        yield
+    except kinds as error:
+        raise BadInputError(sentence(error)) from error
+
+
+@contextmanager
+def writing(path: Path, failure: type[click.ClickException] = FailedError) -> Iterator[None]:
+    """Turn an OSError into a *failure* that says why *path* cannot be written."""
+    try:
+        yield
+    except OSError as error:
+        raise failure(f"{path} cannot be written: {error.strerror or error}.") from error
 
 
 class Commands(click.Group):

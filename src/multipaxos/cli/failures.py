@@ -12,6 +12,7 @@ from multipaxos.cli.entry import (
     EXIT_USAGE,
     FailedError,
     OutputLostError,
+    sentence,
 )
 from multipaxos.client import (
     AuthenticationError,
@@ -118,6 +119,4 @@ def _about_password(error: ClientError) -> str:
 
 
 def _sentence(text: str) -> str:
-    said = printable(text).strip()
-    end = "" if said.endswith((".", "?", "!")) else "."
-    return f"{said[:1].upper()}{said[1:]}{end}"
+    return sentence(printable(text).strip())

@@ -2,14 +2,13 @@
 
 import time
 from collections.abc import Mapping
-from typing import Any
 
 import click
 
 from multipaxos.cli.entry import FailedError
 from multipaxos.cli.failures import failure_of
 from multipaxos.cli.requests import tell
-from multipaxos.cli.status import ask_everybody
+from multipaxos.cli.statuses import Found, answered, ask_everybody
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError
 from multipaxos.trace import printable
@@ -50,9 +49,9 @@ def handover(targets: Targets, uid: str) -> None:
     tell(targets, f"done: {said}", done=said, master=uid, before=master)
 
 
-def _master_in(answers: Mapping[str, Mapping[str, Any] | ClientError]) -> str:
+def _master_in(answers: Found) -> str:
     """Return the master that the most advanced server names; it must have answered too."""
-    statuses = [each for each in answers.values() if not isinstance(each, ClientError)]
+    statuses = answered(answers).values()
     if not statuses:
         raise FailedError(f"Not done: none of {', '.join(answers)} answers.")
     master: str | None = max(statuses, key=lambda status: status["link"])["master"]

@@ -2,39 +2,40 @@
 
 import json
 import time
-from collections.abc import Sequence
-from itertools import groupby
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import click
 
 from multipaxos.chain.history import renewals_in
-from multipaxos.cli.asking import ask_in_turn
+from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import (
-    WholeNumber,
     config_option,
     json_option,
+    number_option,
     password_option,
     read_config,
+    server_of,
     timeout_option,
 )
-from multipaxos.client import Client, HistoryLink
+from multipaxos.cli.targets import Targets
+from multipaxos.client import Client, HistoryLink, OtherServerError
+from multipaxos.client.errors import ClientError
 from multipaxos.trace import describe_link
+from multipaxos.trace.words.values import links_in_words
 
 LINKS_MAX = 100_000
 
 
 @click.command(short_help="Show the newest decided links.")
 @click.argument("uid", metavar="[SERVER]", required=False)
-@click.option(
+@number_option(
     "--count",
-    metavar="N",
-    type=WholeNumber(1, LINKS_MAX),
+    within=(1, LINKS_MAX),
     default=20,
-    show_default=True,
     help="Show the newest N lines; with --json, the newest N links.",
 )
-@timeout_option(5.0)
+@timeout_option(default=5.0)
 @json_option
 @password_option
 @config_option
@@ -65,7 +66,9 @@ def history(
             asked = min(4 * asked, LINKS_MAX)
 
     config = read_config(config_path, password_path)
-    links = ask_in_turn(config, uid, timeout_seconds, ask, what="No history could be read")
+    if uid is not None:
+        server_of(config, uid)
+    links = _ask_in_turn(Targets.of(config, timeout_seconds, uid), ask)
     if as_json:
         click.echo(json.dumps([{"link": link.number, "holds": link.holds} for link in links]))
         return
@@ -75,40 +78,49 @@ def history(
         click.echo("no link has been decided yet", err=True)
 
 
+def _ask_in_turn(
+    targets: Targets, ask: Callable[[Client, float], list[HistoryLink]]
+) -> list[HistoryLink]:
+    """Return the first answer to *ask*; each server gets an equal share of the remaining time."""
+    deadline = time.monotonic() + targets.timeout_seconds
+    errors: dict[str, ClientError] = {}
+    for place, (uid, server) in enumerate(targets.servers.items()):
+        try:
+            with targets.client(server) as client:
+                return ask(client, (deadline - time.monotonic()) / (len(targets.servers) - place))
+        except ClientError as error:
+            errors[uid] = error
+    why = "; ".join(f"{uid}: {error}" for uid, error in errors.items())
+    is_bad_input = all(isinstance(error, OtherServerError) for error in errors.values())
+    raise (BadInputError if is_bad_input else FailedError)(f"No history could be read: {why}.")
+
+
 def lines_of(links: Sequence[HistoryLink]) -> list[str]:
     """Return the lines for *links*: one per link, per run of lease renewals, and per gap."""
     lines = []
     expected: int | None = None
-    for _, group in groupby(links, key=_Run()):
-        run = list(group)
+    for run in _runs(links):
         first, last = _first(run[0]), run[-1].number
         if expected is not None and first != expected:
-            skipped = _numbers(expected, first - 1)
+            skipped = links_in_words((expected, first - 1))
             lines.append(f"{skipped}  not kept here: this server caught up from a snapshot")
         renewed = last - first
         times = "once" if renewed == 1 else f"{renewed} times"
         said = describe_link(run[0].holds) + (f", renewed {times}" if renewed else "")
-        lines.append(f"{_numbers(first, last)}  {said}")
+        lines.append(f"{links_in_words((first, last))}  {said}")
         expected = last + 1
     return lines
 
 
-class _Run:
-    """
-    Groups links into runs: a link joins the previous run if it renews the same master's lease.
-
-    State: the previous link, and the number of its run.
-    """
-
-    def __init__(self) -> None:
-        self._before: HistoryLink | None = None
-        self._number = 0
-
-    def __call__(self, link: HistoryLink) -> int:
-        before, self._before = self._before, link
-        if before is None or not _renews(link, before):
-            self._number += 1
-        return self._number
+def _runs(links: Sequence[HistoryLink]) -> list[list[HistoryLink]]:
+    """Group *links*: a link joins the previous run if it renews the same master's lease."""
+    runs: list[list[HistoryLink]] = []
+    for link in links:
+        if runs and _renews(link, runs[-1][-1]):
+            runs[-1].append(link)
+        else:
+            runs.append([link])
+    return runs
 
 
 def _renews(link: HistoryLink, before: HistoryLink) -> bool:
@@ -122,7 +134,3 @@ def _renews(link: HistoryLink, before: HistoryLink) -> bool:
 def _first(link: HistoryLink) -> int:
     """Return the first link of the renewals that *link* sums up."""
     return link.number - renewals_in(link.holds.get("bid"))
-
-
-def _numbers(first: int, last: int) -> str:
-    return f"link {first}" if first == last else f"links {first} to {last}"

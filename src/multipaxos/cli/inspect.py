@@ -12,7 +12,7 @@ import click
 from multipaxos.cli.backup import PIPE, plain
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told
-from multipaxos.cli.parameters import FilePath, json_option
+from multipaxos.cli.parameters import FILE, json_option
 from multipaxos.machines import MACHINES
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
@@ -26,7 +26,7 @@ JSON_STATE = b'{"checksum":'
 
 
 @click.command(short_help="Describe and verify a backup.")
-@click.argument("path", metavar="FILE", type=FilePath(what="file", dir_okay=False))
+@click.argument("path", metavar="FILE", type=FILE)
 @json_option
 def inspect(path: Path, as_json: bool) -> None:
     """
@@ -45,11 +45,11 @@ def inspect(path: Path, as_json: bool) -> None:
         facts = {**plain(reader.header), "bytes": reader.bytes_read}
         if is_built_in:
             facts["ending"] = ending
-        if as_json:
-            click.echo(json.dumps(facts))
-            return
-        for name, words in _lines(facts):
-            click.echo(f"{name:<8}{words}")
+    if as_json:
+        click.echo(json.dumps(facts))
+        return
+    for name, words in _lines(facts):
+        click.echo(f"{name:<8}{words}")
 
 
 def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:

@@ -8,7 +8,7 @@ import click
 
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import (
-    FilePath,
+    FILE,
     bad_config_refused,
     config_option,
     password_option,
@@ -16,12 +16,13 @@ from multipaxos.cli.parameters import (
     timeout_option,
 )
 from multipaxos.configuration.cluster_key import Keys, make_key, names_of, read_keys, written
+from multipaxos.configuration.config import Config
 
 COPY = "Copy the file to each server's host, in any order"
 
 
 @click.command(short_help="Create or rotate the key that authenticates a cluster's servers.")
-@click.argument("path", metavar="FILE", type=FilePath(what="file", dir_okay=False))
+@click.argument("path", metavar="FILE", type=FILE)
 @click.option(
     "--running",
     "is_running",
@@ -40,7 +41,7 @@ COPY = "Copy the file to each server's host, in any order"
     is_flag=True,
     help="With --next, do not ask the servers first whether all of them have FILE's newest key.",
 )
-@timeout_option(5.0)
+@timeout_option(default=5.0)
 @password_option
 @config_option
 def keygen(
@@ -74,7 +75,7 @@ def keygen(
     with bad_config_refused():
         before = read_keys(path, "FILE")
     if not force:
-        _check_servers(path, before, timeout_seconds, password_path, config_path)
+        _check_servers(path, before, read_config(config_path, password_path), timeout_seconds)
     after = before[-1:] if len(before) > 1 else (*before, make_key())
     _rewrite(path, after)
     did = "is no longer" if len(before) > 1 else "is now also"
@@ -93,30 +94,15 @@ def _what_follows(keys: Keys) -> str:
     return f" Then run this command with --next, after which {ends}."
 
 
-def _check_servers(
-    path: Path,
-    keys: Keys,
-    timeout_seconds: float,
-    password_path: Path | None,
-    config_path: Path | None,
-) -> None:
+def _check_servers(path: Path, keys: Keys, config: Config, timeout_seconds: float) -> None:
     """Fail unless all servers have the newest of *keys*; any others would be locked out."""
-    from multipaxos.cli.status import ask_everybody
-    from multipaxos.cli.targets import Targets, find_servers
-    from multipaxos.client import ClientError
+    from multipaxos.cli.statuses import answered, ask_everybody
+    from multipaxos.cli.targets import Targets
 
-    config = read_config(config_path, password_path)
-    targets = Targets(
-        config=config, servers=find_servers(config, None), timeout_seconds=timeout_seconds
-    )
-    _, found = ask_everybody(targets)
-    newest = names_of(keys)[-1]
-    silent = [uid for uid, answer in found.items() if isinstance(answer, ClientError)]
-    behind = [
-        uid
-        for uid, answer in found.items()
-        if not isinstance(answer, ClientError) and newest not in answer.get("cluster_keys", ())
-    ]
+    _, found = ask_everybody(Targets.of(config, timeout_seconds))
+    newest, statuses = names_of(keys)[-1], answered(found)
+    silent = [uid for uid in found if uid not in statuses]
+    behind = [uid for uid, each in statuses.items() if newest not in each.get("cluster_keys", ())]
     if behind:
         raise FailedError(
             f"Nothing was done: {', '.join(behind)} would be locked out, without key {newest} yet. "

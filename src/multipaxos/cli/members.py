@@ -11,7 +11,7 @@ import click
 from multipaxos.cli.connections import opener
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.failures import NoResultError, interruption_told
-from multipaxos.cli.parameters import HostAndPort, Seconds
+from multipaxos.cli.parameters import host_and_port, seconds_option
 from multipaxos.cli.requests import tell
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, Member, RefusedError, Value, connect
@@ -34,14 +34,12 @@ HINTS = {
 """Advice by reason of refusal."""
 
 
-def force_option(command: Any) -> Any:
-    """Add ``--force``."""
-    return click.option(
-        "--force",
-        is_flag=True,
-        help="Do not check first that enough members answer. The cluster may then be unable to "
-        "decide anything, and recovering it may lose values.",
-    )(command)
+force_option = click.option(
+    "--force",
+    is_flag=True,
+    help="Do not check first that enough members answer. The cluster may then be unable to "
+    "decide anything, and recovering it may lose values.",
+)
 
 
 @click.command(short_help="Show the members, or change them.")
@@ -50,22 +48,19 @@ def force_option(command: Any) -> Any:
 @click.option(
     "--peer",
     metavar="HOST:PORT",
-    type=HostAndPort(),
+    type=host_and_port,
     help="The new server's address for other servers.",
 )
 @click.option(
     "--client",
     metavar="HOST:PORT",
-    type=HostAndPort(),
+    type=host_and_port,
     help="The new server's address for clients.",
 )
-@click.option(
+@seconds_option(
     "--wait",
     "wait_seconds",
-    metavar="S",
-    type=Seconds(),
     default=60.0,
-    show_default=True,
     help="Wait this many seconds for the change to complete.",
 )
 @force_option

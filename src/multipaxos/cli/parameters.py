@@ -1,11 +1,11 @@
 """The options that commands share, and the checks of their values."""
 
-import math
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
@@ -14,8 +14,7 @@ import click
 from click.core import ParameterSource
 from typing_extensions import override
 
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.renamed import RenamedOption
+from multipaxos.cli.entry import BadInputError, refusing
 from multipaxos.cli.tls import files_of_client, tls_options
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.config import (
@@ -29,35 +28,92 @@ from multipaxos.configuration.password import read_password
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.machines.texts import text_from
 from multipaxos.runtime.codec import value_bytes
-from multipaxos.text_file import user_path
+from multipaxos.text_file import TextFileError, read_text, user_path
 from multipaxos.trace import printable
+from multipaxos.trace.words.values import capitalized
 
 SECONDS_MAX = 86_400.0
 SHOWN_LENGTH_MAX = 40
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+T = TypeVar("T")
 
-class Seconds(click.ParamType[float]):
-    """A duration above 0 and at most a day."""
 
-    name = "seconds"
+class Parsed(click.ParamType[T]):
+    """A parameter type made of a function, which gets the typed text and the parameter's name."""
+
+    def __init__(self, parse: Callable[[str, str], T]) -> None:
+        """Convert with *parse*, which raises BadInputError."""
+        self.parse = parse
+        self.name = parse.__name__
 
     @override
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> float:
-        try:
-            seconds = float(value)
-        except ValueError:
-            seconds = math.nan
-        if 0 < seconds <= SECONDS_MAX:
-            return seconds
-        name = shown_name(param, "the time")
-        raise BadInputError(
-            f"{name} must be a number of seconds above 0 and at most {SECONDS_MAX:.0f}, not "
-            f"{_shortened(str(value))}"
-        )
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> T:
+        return self.parse(str(value), _shown_name(param))
+
+
+def _shown_name(param: click.Parameter | None) -> str:
+    if param is None:
+        return "the value"
+    if isinstance(param, click.Argument) and param.metavar is not None:
+        return param.metavar.strip("[].")
+    return param.opts[-1]
+
+
+def must_be(name: str, wanted: str, text: str) -> BadInputError:
+    """Return the error for the parameter *name*, whose *text* is not what is *wanted*."""
+    return BadInputError(f"{name} must be {wanted}, not {shortened(text)}")
+
+
+def shortened(text: str) -> str:
+    """Return the user's *text* in quotes, for a message."""
+    return f'"{printable(text, length_max=SHOWN_LENGTH_MAX)}"'
+
+
+@Parsed
+def seconds(text: str, name: str) -> float:
+    """Parse a duration above 0 and at most a day."""
+    with suppress(ValueError):
+        if 0 < float(text) <= SECONDS_MAX:
+            return float(text)
+    raise must_be(name, f"a number of seconds above 0 and at most {SECONDS_MAX:.0f}", text)
+
+
+def whole_number(minimum: int, maximum: int) -> Parsed[int]:
+    """Return the type of a whole number from *minimum* to *maximum*."""
+
+    def number(text: str, name: str) -> int:
+        # int() alone would also accept non-ASCII digits, blanks and underscores.
+        if re.fullmatch("[0-9]{1,9}", text) and minimum <= int(text) <= maximum:
+            return int(text)
+        raise must_be(name, f"a whole number from {minimum} to {maximum}", text)
+
+    return Parsed(number)
+
+
+@Parsed
+def host_and_port(text: str, name: str) -> Address:
+    """Parse an address, by the same rules as in the configuration."""
+    with bad_config_refused():
+        return parse_address(text, name)
+
+
+@Parsed
+def own_address(text: str, name: str) -> str:
+    """Parse a numeric address to listen at."""
+    with suppress(ValueError):
+        return str(ip_address(text))
+    raise must_be(name, "a numeric address of this machine, or 0.0.0.0 for all", text)
+
+
+@Parsed
+def state_kind(text: str, _name: str) -> str:
+    """Check the name of a state machine; a user's class may be in the current folder."""
+    look_here(text)
+    with refusing(UnknownMachineError):
+        find_machine(text)
+    return text
 
 
 class FilePath(click.Path):
@@ -71,80 +127,40 @@ class FilePath(click.Path):
     @override
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if not str(value):
-            name = shown_name(param, "the path")
+            name = _shown_name(param)
             raise BadInputError(f"{name} is empty: name a {self.what}, or leave it out.")
         return super().convert(user_path(value), param, ctx)
 
 
-class HostAndPort(click.ParamType[Address]):
-    """An address, with the same rules as in the configuration."""
+class RenamedOption(click.Option):
+    """An option whose last name is its *former* one, which works but is not shown."""
 
-    name = "address"
-
-    @override
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> Address:
-        with bad_config_refused():
-            return parse_address(str(value), shown_name(param, "the address"))
-
-
-class OwnAddress(click.ParamType[str]):
-    """A numeric address to listen at."""
-
-    name = "address"
+    def __init__(self, *arguments: Any, **extra: Any) -> None:
+        """Hide the last name."""
+        super().__init__(*arguments, **extra)
+        self.former = self.opts.pop()
 
     @override
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        """Let *parser* accept the former name, too."""
+        shown = self.opts
+        self.opts = [*shown, self.former]
         try:
-            return str(ip_address(str(value)))
-        except ValueError:
-            name = shown_name(param, "the address")
-            raise BadInputError(
-                f"{name} must be a numeric address of this machine, or 0.0.0.0 for all, not "
-                f"{_shortened(str(value))}"
-            ) from None
+            super().add_to_parser(parser, ctx)
+        finally:
+            self.opts = shown
 
 
-class WholeNumber(click.ParamType[int]):
-    """A whole number within bounds."""
-
-    name = "number"
-
-    def __init__(self, minimum: int, maximum: int) -> None:
-        """Accept numbers from *minimum* to *maximum*."""
-        self.minimum = minimum
-        self.maximum = maximum
-
-    @override
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        text = str(value)
-        # int() alone would also accept non-ASCII digits, blanks and underscores.
-        if re.fullmatch("[0-9]{1,9}", text) and self.minimum <= int(text) <= self.maximum:
-            return int(text)
-        name = shown_name(param, "the number")
-        raise BadInputError(
-            f"{name} must be a whole number from {self.minimum} to {self.maximum}, not "
-            f"{_shortened(text)}"
-        )
+def is_given(name: str) -> bool:
+    """Return whether the user typed the option *name*, even with its default value."""
+    return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
-def refuse_page_options(why: str) -> None:
-    """Refuse the options of the lab's page where none is served; *why* is the message."""
-    context = click.get_current_context()
-    for parameter, option in (("port", "--port"), ("no_browser", "--no-browser")):
-        # This also catches an option that repeats the default.
-        if context.get_parameter_source(parameter) is ParameterSource.COMMANDLINE:
-            raise BadInputError(why.format(option=option))
-
-
-def shown_name(param: click.Parameter | None, otherwise: str) -> str:
-    """Return the name of *param* as users type it, or *otherwise* if it is None."""
-    if param is None:
-        return otherwise
-    if isinstance(param, click.Argument) and param.metavar is not None:
-        return param.metavar.strip("[].")
-    return param.opts[-1]
+def refuse_options(names: Iterable[str], why: str) -> None:
+    """Refuse the first of the options *names* that is given; *why* names it as ``{option}``."""
+    typed = {each.name: each.opts[0] for each in click.get_current_context().command.params}
+    for name in filter(is_given, names):
+        raise BadInputError(why.format(option=typed[name]))
 
 
 def refuse_overwriting(outputs: Mapping[str, Path | None], inputs: Iterable[Path]) -> None:
@@ -162,21 +178,14 @@ def refuse_overwriting(outputs: Mapping[str, Path | None], inputs: Iterable[Path
         taken[place] = f"{option} writes, too"
 
 
-def _shortened(text: str) -> str:
-    return f'"{printable(text, length_max=SHOWN_LENGTH_MAX)}"'
-
-
-def data_option(command: F) -> F:
-    """Add ``--state-dir``."""
-    return click.option(
-        "--state-dir",
-        "--data",
-        "directory",
-        cls=RenamedOption,
-        metavar="DIR",
-        type=FilePath(what="directory", file_okay=False),
-        help="The directory for the state. Default: where this system keeps application state.",
-    )(command)
+def read_user_text(path: Path, what: str, *, length_max: int) -> str:
+    """Return the text of the user's file at *path*, or say why it is not *what* it should be."""
+    try:
+        return read_text(path, length_max=length_max)
+    except OSError as error:
+        raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
+    except TextFileError as error:
+        raise BadInputError(f"{path} is not {what}: {error}.") from error
 
 
 def look_here(name: str) -> None:
@@ -186,103 +195,86 @@ def look_here(name: str) -> None:
         sys.path.insert(0, "")
 
 
-class StateKind(click.ParamType[str]):
-    """The name of a state machine; a user's class may be in the current folder."""
-
-    name = "kind"
-
-    @override
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        look_here(value)
-        try:
-            find_machine(value)
-        except UnknownMachineError as error:
-            text = str(error)
-            raise BadInputError(f"{text[:1].upper()}{text[1:]}.") from error
-        return str(value)
+def option(*names: str, **attributes: Any) -> Callable[[F], F]:
+    """Return a click option whose help ends with its default, unless the help says it in words."""
+    is_shown = "default" in attributes and "Default" not in attributes["help"]
+    return click.option(*names, **{"show_default": is_shown, **attributes})
 
 
-def storage_option(command: F) -> F:
-    """Add ``--storage-format``."""
-    return click.option(
-        "--storage-format",
-        "--storage",
-        "storage",
-        cls=RenamedOption,
-        type=click.Choice(["log", "sqlite", "json"]),
-        help="The format of the state on disk. Default: the one that it has, and log for a new "
-        "server. Naming log converts the others.",
-    )(command)
+def number_option(*names: str, within: tuple[int, int], **attributes: Any) -> Callable[[F], F]:
+    """Return an option for a whole number *within* a minimum and a maximum."""
+    return option(*names, **{"metavar": "N", "type": whole_number(*within), **attributes})
 
 
-def state_option(command: F) -> F:
-    """Add ``--state-machine``."""
-    return click.option(
-        "--state-machine",
-        "--state",
-        "state",
-        cls=RenamedOption,
-        metavar="KIND",
-        type=StateKind(),
-        default="register",
-        show_default=True,
-        help="What the servers replicate: register, dictionary (where every command needs a key), "
-        "or your own package.module:Class.",
-    )(command)
+FILE = FilePath(what="file", dir_okay=False)
+file_option = partial(option, metavar="FILE", type=FILE)
+directory_option = partial(option, metavar="DIR", type=FilePath(what="directory", file_okay=False))
+seconds_option = partial(option, metavar="S", type=seconds)
+timeout_option = partial(
+    seconds_option, "--timeout", "timeout_seconds", help="Wait this many seconds for an answer."
+)
+machine_option = partial(
+    option,
+    "--state-machine",
+    "--state",
+    "state",
+    cls=RenamedOption,
+    metavar="KIND",
+    type=state_kind,
+)
+state_directory_option = partial(
+    directory_option, "--state-dir", "--data", "directory", cls=RenamedOption
+)
+elect_master_option = partial(
+    option, "--elect-master", "--master", "master", cls=RenamedOption, is_flag=True
+)
 
-
-def transport_option(command: F) -> F:
-    """Add ``--transport``."""
-    return click.option(
-        "--transport",
-        type=click.Choice(["auto", "tcp"]),
-        default="auto",
-        show_default=True,
-        help="How servers send to each other: auto uses UDP for what fits in a datagram, and TCP "
-        "for the rest.",
-    )(command)
-
-
-def config_option(command: F) -> F:
-    """Add ``--config``."""
-    return click.option(
-        "--config",
-        "config_path",
-        metavar="FILE",
-        type=FilePath(what="file"),
-        help="The cluster's configuration, as TOML. Default: servers A, B and C on this machine.",
-    )(command)
-
-
-def timeout_option(default_seconds: float) -> Callable[[F], F]:
-    """Return a decorator that adds ``--timeout``."""
-    return click.option(
-        "--timeout",
-        "timeout_seconds",
-        metavar="S",
-        type=Seconds(),
-        default=default_seconds,
-        show_default=True,
-        help="Wait this many seconds for an answer.",
-    )
-
-
-def json_option(command: F) -> F:
-    """Add ``--json``."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")(
-        command
-    )
+data_option = state_directory_option(
+    help="The directory for the state. Default: where this system keeps application state."
+)
+storage_option = option(
+    "--storage-format",
+    "--storage",
+    "storage",
+    cls=RenamedOption,
+    type=click.Choice(["log", "sqlite", "json"]),
+    help="The format of the state on disk. Default: the one that it has, and log for a new "
+    "server. Naming log converts the others.",
+)
+state_option = machine_option(
+    default="register",
+    help="What the servers replicate: register, dictionary (where every command needs a key), "
+    "or your own package.module:Class.",
+)
+transport_option = option(
+    "--transport",
+    type=click.Choice(["auto", "tcp"]),
+    default="auto",
+    help="How servers send to each other: auto uses UDP for what fits in a datagram, and TCP "
+    "for the rest.",
+)
+config_option = file_option(
+    "--config",
+    "config_path",
+    type=FilePath(what="file"),
+    help="The cluster's configuration, as TOML. Default: servers A, B and C on this machine.",
+)
+json_option = option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
+quiet_option = option("--quiet", "is_quiet", is_flag=True, help="Do not print the traffic.")
+verbose_option = option(
+    "--verbose",
+    "is_verbose",
+    is_flag=True,
+    help="Also list the strategies, and print routine traffic: lease renewals and syncs.",
+)
 
 
 def password_option(command: F) -> F:
     """Add ``--password-file`` and the client's TLS options."""
-    return click.option(
-        "--password-file",
-        "password_path",
-        metavar="FILE",
-        type=FilePath(what="file"),
-        help="A file with the clients' password. Default: the file that the configuration names.",
-    )(tls_options(FilePath(what="file"))(command))
+    text = "A file with the clients' password. Default: the file that the configuration names."
+    file = FilePath(what="file")
+    add = file_option("--password-file", "password_path", type=file, help=text)
+    return add(tls_options(file)(command))
 
 
 @contextmanager
@@ -291,8 +283,7 @@ def bad_config_refused() -> Iterator[None]:
     try:
         yield
     except ConfigError as error:
-        text = str(error)
-        raise BadInputError(text[:1].upper() + text[1:]) from error
+        raise BadInputError(capitalized(str(error))) from error
 
 
 def state_directory(config: Config, named: Path | None) -> Path:
@@ -323,7 +314,7 @@ def server_of(config: Config, uid: str) -> ServerConfig:
     """Return the server *uid* of *config*, or raise BadInputError."""
     if uid not in config.servers:
         known = ", ".join(config.servers)
-        raise BadInputError(f"The cluster has no server {_shortened(uid)}, only {known}")
+        raise BadInputError(f"The cluster has no server {shortened(uid)}, only {known}")
     return config.server(uid)
 
 

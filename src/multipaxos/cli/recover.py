@@ -19,8 +19,8 @@ from multipaxos.cli.parameters import (
     timeout_option,
 )
 from multipaxos.cli.requests import tell
-from multipaxos.cli.status import ask_everybody
-from multipaxos.cli.targets import Targets, find_servers
+from multipaxos.cli.statuses import answered, ask_everybody
+from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError, RefusedError
 from multipaxos.machines.charter import Rules, quorums_of
 from multipaxos.runtime.node.majority import STILL_ASKING
@@ -46,7 +46,7 @@ class Survivor:
     help="Really do it. Acknowledged writes may be lost: run without this option first to see "
     "which.",
 )
-@timeout_option(5.0)
+@timeout_option(default=5.0)
 @json_option
 @password_option
 @config_option
@@ -69,16 +69,8 @@ def recover(
     """
     with errors_told(as_json=as_json):
         config = read_config(config_path, password_path)
-        targets = Targets(
-            config=config,
-            servers=find_servers(config, None),
-            timeout_seconds=timeout_seconds,
-            as_json=as_json,
-        )
-        targets, answers = ask_everybody(targets)
-        best = survivor_of(
-            {uid: each for uid, each in answers.items() if not isinstance(each, ClientError)}
-        )
+        targets, answers = ask_everybody(Targets.of(config, timeout_seconds, as_json=as_json))
+        best = survivor_of(answered(answers))
         missing = (
             f"{best.uid} has the newest state, and every link from {best.missing_from} on may be "
             "missing there"

@@ -16,12 +16,11 @@ from multipaxos.cli.entry import (
     OutputLostError,
 )
 from multipaxos.cli.failures import NoResultError, interruption_told
-from multipaxos.cli.parameters import SHOWN_LENGTH_MAX, check_text
+from multipaxos.cli.parameters import check_text
 from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
 from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.calls import result_of
-from multipaxos.trace import printable
 
 # ------------------------------------------------------------------------------------------- to ask
 
@@ -94,11 +93,6 @@ def _about_keys(kind: object, key: str | None) -> str | None:
             return "These servers hold a dictionary: give the key first."
         case _:
             return None
-
-
-def quoted_key(key: str) -> str:
-    """Return *key* in quotes, for a sentence."""
-    return f'"{printable(key, length_max=SHOWN_LENGTH_MAX)}"'
 
 
 def refuse_count(what: str, takes: str, arguments: tuple[str, ...]) -> BadInputError:

@@ -12,7 +12,7 @@ from multipaxos.cli.backup import PIPE, in_words
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.inspect import reading
 from multipaxos.cli.parameters import (
-    FilePath,
+    FILE,
     config_option,
     data_option,
     password_option,
@@ -20,10 +20,9 @@ from multipaxos.cli.parameters import (
     server_of,
     state_directory,
 )
-from multipaxos.cli.status import ask_all
-from multipaxos.cli.targets import Targets, find_servers
+from multipaxos.cli.statuses import answered, ask_all
+from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import whole_file
-from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config
 from multipaxos.runtime.operations.restore import beginning_path
 from multipaxos.runtime.ports import StorageError
@@ -34,7 +33,7 @@ ASKING_SECONDS = 2.0
 
 
 @click.command(short_help="Start a new cluster from a backup.")
-@click.argument("path", metavar="FILE", type=FilePath(what="file", dir_okay=False))
+@click.argument("path", metavar="FILE", type=FILE)
 @click.argument("uid", metavar="SERVER")
 @click.option("--quiet", is_flag=True, help="Print nothing but errors.")
 @data_option
@@ -113,11 +112,8 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
                 f"Server {other} was already given a backup: {given}. Only one server may have "
                 "one: remove that file first."
             )
-    targets = Targets(
-        config=config, servers=find_servers(config, None), timeout_seconds=ASKING_SECONDS
-    )
-    for other, status in ask_all(targets).items():
-        if not isinstance(status, ClientError) and status["chain"]:
+    for other, status in answered(ask_all(Targets.of(config, ASKING_SECONDS))).items():
+        if status["chain"]:
             raise BadInputError(
                 f"Cluster {config.cluster} already has data, says server {other}. To go back to "
                 f"the backup, stop all servers and move their state away. To bring back {uid} "

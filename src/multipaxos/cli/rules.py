@@ -6,9 +6,8 @@ from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.failures import interruption_told
 from multipaxos.cli.members import force_explained, force_option
 from multipaxos.cli.requests import tell
-from multipaxos.cli.status import ask_everybody
+from multipaxos.cli.statuses import answered, ask_everybody
 from multipaxos.cli.targets import Targets, client_options
-from multipaxos.client import ClientError
 from multipaxos.trace import printable
 
 DIGITS_MAX = 9
@@ -56,8 +55,8 @@ def _check_versions(targets: Targets, version: int) -> None:
     _, found = ask_everybody(targets)
     lacking = [
         f"{uid} has only up to {status['machine_version']}"
-        for uid, status in found.items()
-        if not isinstance(status, ClientError) and status["machine_version"] < version
+        for uid, status in answered(found).items()
+        if status["machine_version"] < version
     ]
     if lacking:
         raise BadInputError(

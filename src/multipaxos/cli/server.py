@@ -2,30 +2,36 @@
 
 import sys
 from pathlib import Path
+from typing import Any
 
 import click
 
 from multipaxos.cli.parameters import (
-    FilePath,
-    HostAndPort,
-    OwnAddress,
+    RenamedOption,
     config_option,
     data_option,
+    elect_master_option,
+    file_option,
+    host_and_port,
+    option,
+    own_address,
+    quiet_option,
     read_config,
     server_of,
     state_directory,
     state_option,
     storage_option,
     transport_option,
+    verbose_option,
 )
-from multipaxos.cli.renamed import RenamedOption, elect_master_option
 from multipaxos.cli.strategies import check_strategies, strategy_options
-from multipaxos.configuration.address import Address
 
 
 @click.command(short_help="Run one server until Ctrl+C.")
 @click.argument("uid", metavar="SERVER")
-@elect_master_option("Take part in electing a master, with which a write takes one round trip.")
+@elect_master_option(
+    help="Take part in electing a master, with which a write takes one round trip."
+)
 @config_option
 @data_option
 @storage_option
@@ -34,33 +40,25 @@ from multipaxos.configuration.address import Address
 @click.option(
     "--listen",
     metavar="ADDRESS",
-    type=OwnAddress(),
+    type=own_address,
     help="Listen at this address of the machine, 0.0.0.0 for all, instead of the configured one.",
 )
-@click.option(
+@option(
     "--log-format",
     type=click.Choice(["text", "json"]),
     default="text",
-    show_default=True,
     help="Print lines for people, or JSON objects with time, level, event and more.",
 )
-@click.option("--quiet", is_flag=True, help="Do not print the traffic.")
+@quiet_option
+@verbose_option
 @click.option(
-    "--verbose",
-    is_flag=True,
-    help="Also list the strategies, and print routine traffic: lease renewals and syncs.",
+    "--brief", "is_brief", is_flag=True, help="Say nothing about strategies, even with --verbose."
 )
-@click.option("--brief", is_flag=True, help="Say nothing about strategies, even with --verbose.")
-@click.option(
-    "--trace",
-    metavar="FILE",
-    type=FilePath(what="file", dir_okay=False),
-    help="Append everything that happens to FILE, one JSON object a line.",
-)
+@file_option("--trace", help="Append everything that happens to FILE, one JSON object a line.")
 @click.option(
     "--metrics",
     metavar="HOST:PORT",
-    type=HostAndPort(),
+    type=host_and_port,
     help="Serve metrics and health checks over HTTP. Default: the configured address.",
 )
 @click.option(
@@ -87,26 +85,8 @@ from multipaxos.configuration.address import Address
     is_flag=True,
     help="Exit when standard input closes, so that the server cannot outlive its parent.",
 )
-def server(  # noqa: PLR0917 - click passes them by name
-    uid: str,
-    master: bool,
-    config_path: Path | None,
-    directory: Path | None,
-    storage: str | None,
-    state: str,
-    transport: str,
-    listen: str | None,
-    log_format: str,
-    quiet: bool,
-    verbose: bool,
-    brief: bool,
-    trace: Path | None,
-    metrics: Address | None,
-    io_workers: int,
-    extra: tuple[str, ...],
-    without: tuple[str, ...],
-    takes_faults: bool,
-    ends_with_input: bool,
+def server(
+    uid: str, master: bool, config_path: Path | None, directory: Path | None, **options: Any
 ) -> None:
     """
     Run SERVER (A, B or C) until Ctrl+C.
@@ -115,36 +95,19 @@ def server(  # noqa: PLR0917 - click passes them by name
     be chosen. It prints "ready" when it listens. Exit code 2: it could not start. Exit code 1: it
     had to stop. Only systemd gets exit code 5 if it must not start the server again as it is.
     """
-    if log_format == "json":
+    if options["log_format"] == "json":
         from multipaxos.runtime.operations.json_log import speak_json
 
         speak_json(uid)
     config = read_config(config_path)
     server_of(config, uid)
-    check_strategies(master=master, without=without, extra=extra)
+    check_strategies(master=master, without=options["without"], extra=options["extra"])
 
     from multipaxos.runtime.options import ServerOptions
     from multipaxos.runtime.process import run_server
 
-    options = ServerOptions(
-        config=config,
-        uid=uid,
-        directory=state_directory(config, directory),
-        storage=storage or "",
-        state=state,
-        transport=transport,
-        listen=listen,
-        is_master=master,
-        without=without,
-        extra=extra,
-        trace=trace,
-        metrics=metrics,
-        io_workers=io_workers,
-        log_format=log_format,
-        is_quiet=quiet,
-        is_verbose=verbose,
-        is_brief=brief,
-        takes_faults=takes_faults,
-        ends_with_input=ends_with_input,
-    )
-    sys.exit(run_server(options))
+    options |= {
+        "directory": state_directory(config, directory),
+        "storage": options["storage"] or "",
+    }
+    sys.exit(run_server(ServerOptions(config=config, uid=uid, is_master=master, **options)))

@@ -1,7 +1,7 @@
 """The prompt of the shell: history, completion, and hints about arguments."""
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 import click
@@ -117,20 +117,13 @@ def _rest(usages: Mapping[str, str]) -> StyleAndTextTuples:
         words = words_of(document.text)
     except QuotingError:
         return []
-    usage = _usage_of(usages, words[:1])
+    names = [word.lower() for word in words[:1]]
+    usage = next((usage for name, usage in usages.items() if name.lower() in names), None)
     if usage is None or not document.is_cursor_at_the_end:
         return []
     rest = still_to_type(usage, words)
     gap = "" if document.text.endswith(" ") else " "
     return [("class:rest", f"{gap}{rest}")] if rest else []
-
-
-def _usage_of(usages: Mapping[str, str], names: Iterable[str]) -> str | None:
-    for name in names:
-        for known, usage in usages.items():
-            if known.lower() == name.lower():
-                return usage
-    return None
 
 
 # ------------------------------------------------------------------------------------------ history

@@ -1,6 +1,5 @@
 """Execute one line of the shell, from a prompt or a pipe."""
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 
@@ -13,7 +12,8 @@ from multipaxos.cli.output import open_console
 from multipaxos.cli.requests import check_texts, chosen_of, keys_explained, tell
 from multipaxos.cli.results import result_lines
 from multipaxos.cli.shell_words import QuotingError, words_of
-from multipaxos.cli.status import ask_all, json_of, lines_of
+from multipaxos.cli.status import print_statuses
+from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.usages import usage_hint
 from multipaxos.cli.watch import print_changes
@@ -125,13 +125,8 @@ class ShellSession:
     def _status(self, arguments: Sequence[str]) -> int:
         _refuse_surplus("status", arguments, 0)
         found = ask_all(self.targets)
-        if self.targets.as_json:
-            click.echo(json.dumps(json_of(found)))
-        else:
-            for line in lines_of(found, self.console.width):
-                self.console.print(line)
-        is_any = any(not isinstance(answer, ClientError) for answer in found.values())
-        return 0 if is_any else EXIT_FAILED
+        print_statuses(found, as_json=self.targets.as_json)
+        return 0 if answered(found) else EXIT_FAILED
 
     def _watch(self, arguments: Sequence[str]) -> int:
         _refuse_surplus("watch", arguments, 1)

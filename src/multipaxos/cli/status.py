@@ -1,10 +1,9 @@
 """``multipaxos status``: the state of every server."""
 
 import json
+import sys
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +21,9 @@ from multipaxos.cli.parameters import (
     read_config,
     timeout_option,
 )
-from multipaxos.cli.targets import Server, Targets, find_servers
-from multipaxos.client import Client, ClientError, Identity, OtherServerError
-from multipaxos.configuration.address import parse_address
+from multipaxos.cli.statuses import Found, answered, ask_all, ask_everybody
+from multipaxos.cli.targets import Targets
+from multipaxos.client import ClientError, OtherServerError
 from multipaxos.machines.register import Register
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE, uid_style
@@ -37,13 +36,11 @@ VALUE_WIDTH_MIN = 10
 
 @click.command(short_help="Show the state of each server.")
 @click.argument("uids", metavar="[SERVER]...", nargs=-1)
-@timeout_option(2.0)
+@timeout_option(default=2.0)
 @json_option
 @password_option
 @config_option
-@click.pass_context
 def status(
-    context: click.Context,
     uids: tuple[str, ...],
     timeout_seconds: float,
     as_json: bool,
@@ -62,56 +59,24 @@ def status(
     config = read_config(config_path, password_path)
     if uids:
         config = as_addresses_say(config, read_via(",".join(uids)))
-    servers = find_servers(config, ",".join(uids) or None)
-    targets = Targets(config=config, servers=servers, timeout_seconds=timeout_seconds)
+    targets = Targets.of(config, timeout_seconds, ",".join(uids) or None)
     found = ask_all(targets) if uids else ask_everybody(targets)[1]
+    print_statuses(found, as_json=as_json)
+    if not answered(found) or split_of(found):
+        sys.exit(EXIT_FAILED)
+
+
+def print_statuses(found: Found, *, as_json: bool) -> None:
+    """Print the statuses *found*, for people or for programs."""
     if as_json:
         click.echo(json.dumps(json_of(found)))
-    else:
-        console = open_console()
-        for line in lines_of(found, console.width):
-            console.print(line)
-    if all(isinstance(answer, ClientError) for answer in found.values()) or split_of(found):
-        context.exit(EXIT_FAILED)
+        return
+    console = open_console()
+    for line in lines_of(found, console.width):
+        console.print(line)
 
 
-def ask_everybody(targets: Targets) -> tuple[Targets, dict[str, dict[str, Any] | ClientError]]:
-    """Return the statuses of all servers, also of members that the configuration lacks."""
-    found = ask_all(targets)
-    statuses = [each for each in found.values() if not isinstance(each, ClientError)]
-    told = {}
-    for status in sorted(statuses, key=lambda status: status["link"]):
-        for member in status.get("members") or ():
-            if member["client"] is not None:
-                where = parse_address(member["client"], member["uid"])
-                identity = Identity(targets.config.cluster, member["uid"])
-                told[member["uid"]] = Server((where.host, where.port), identity)
-    others = {uid: server for uid, server in told.items() if server != targets.servers.get(uid)}
-    answers = ask_all(replace(targets, servers=others)) if others else {}
-    for uid, answer in answers.items():
-        # The chain's address counts, unless only the configured one can be reached from here.
-        if not (isinstance(answer, ClientError) and isinstance(found.get(uid), dict)):
-            found[uid] = answer
-            targets = replace(targets, servers={**targets.servers, uid: others[uid]})
-    return targets, found
-
-
-def ask_all(targets: Targets) -> dict[str, dict[str, Any] | ClientError]:
-    """Return each server's status or error by name; all are asked at once."""
-
-    def ask(client: Client) -> dict[str, Any] | ClientError:
-        try:
-            with client:
-                return client.status(timeout_seconds=targets.timeout_seconds)
-        except ClientError as error:
-            return error
-
-    clients = [targets.client(server) for server in targets.servers.values()]
-    with ThreadPoolExecutor(max_workers=len(clients)) as threads:
-        return dict(zip(targets.servers, threads.map(ask, clients), strict=True))
-
-
-def json_of(found: Mapping[str, dict[str, Any] | ClientError]) -> dict[str, dict[str, Any]]:
+def json_of(found: Found) -> dict[str, dict[str, Any]]:
     """Return the statuses *found* as JSON objects."""
     of_all = alarms_of_cluster(found)
     return {uid: _for_programs(answer, of_all) for uid, answer in found.items()}
@@ -123,7 +88,7 @@ def _for_programs(answer: dict[str, Any] | ClientError, of_all: dict[str, str]) 
     return {"reachable": True, **answer, "alarms": {**of_all, **(answer.get("alarms") or {})}}
 
 
-def lines_of(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> list[Text]:
+def lines_of(found: Found, width: int) -> list[Text]:
     """Return the statuses *found* as a table, or as paragraphs if *width* is too narrow for one."""
     lines = _table(found, width) or list(_paragraphs(found, width))
     return [*lines, *alarm_lines(found, width), *_warning(found, width)]
@@ -132,16 +97,13 @@ def lines_of(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> l
 # -- as a table, where there is room ---------------------------------------------------------------
 
 
-def _table(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> list[Text]:
+def _table(found: Found, width: int) -> list[Text]:
     """Return the lines of a table; none if it does not fit into *width* columns."""
-    rows = [
-        [_name(uid), *_cells(answer)]
-        for uid, answer in found.items()
-        if not isinstance(answer, ClientError)
-    ]
+    rows = {uid: [_name(uid), *_cells(answer)] for uid, answer in answered(found).items()}
     titles = [Text(title, style="bold") for title in COLUMNS]
     titles[COLUMNS.index("value")] = Text(_kind(found), style="bold")
-    widths = [max(each.cell_len for each in column) for column in zip(titles, *rows, strict=True)]
+    columns = zip(titles, *rows.values(), strict=True)
+    widths = [max(each.cell_len for each in column) for column in columns]
     value = COLUMNS.index("value")
     gaps = GAP * (len(widths) - 1)
     left = width - gaps - sum(widths) + widths[value]
@@ -149,7 +111,7 @@ def _table(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> lis
         return []
     widths[value] = min(widths[value], left)
     lines = [_row(titles, widths)] if rows else []
-    answered = iter(rows)
+
     for uid, answer in found.items():
         if isinstance(answer, ClientError):
             name = _name(uid)
@@ -158,7 +120,7 @@ def _table(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> lis
             line.truncate(width, overflow="ellipsis")
             lines.append(line)
         else:
-            lines.append(_row(next(answered), widths))
+            lines.append(_row(rows[uid], widths))
     return lines
 
 
@@ -189,7 +151,7 @@ def _cells(answer: Mapping[str, Any]) -> list[Text]:
 # -- as paragraphs, on a narrow screen -------------------------------------------------------------
 
 
-def _paragraphs(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> Iterator[Text]:
+def _paragraphs(found: Found, width: int) -> Iterator[Text]:
     """Yield a few lines for each server, at most *width* wide."""
     for uid, answer in found.items():
         indent = " " * (len(uid) + GAP)
@@ -212,13 +174,10 @@ def _paragraphs(found: Mapping[str, dict[str, Any] | ClientError], width: int) -
         )
 
 
-def _warning(found: Mapping[str, dict[str, Any] | ClientError], width: int) -> Iterator[Text]:
+def _warning(found: Found, width: int) -> Iterator[Text]:
     """Yield a warning about servers that may lose messages on purpose."""
-    faulty = [
-        printable(uid)
-        for uid, answer in found.items()
-        if not isinstance(answer, ClientError) and answer.get("fault_layer", "off") != "off"
-    ]
+    statuses = answered(found).items()
+    faulty = [printable(uid) for uid, each in statuses if each.get("fault_layer", "off") != "off"]
     if faulty:
         said = (
             "These servers were started for the lab and may lose messages on purpose: "
@@ -239,9 +198,9 @@ def _phase(answer: Mapping[str, Any]) -> Text:
     return Text(printable(answer["phase"]), style=style)
 
 
-def _kind(found: Mapping[str, dict[str, Any] | ClientError]) -> str:
+def _kind(found: Found) -> str:
     """Return the kind of value that the servers hold, if they agree on it."""
-    kinds = {each.get("state") for each in found.values() if not isinstance(each, ClientError)}
+    kinds = {each.get("state") for each in answered(found).values()}
     kind = kinds.pop() if len(kinds) == 1 else None
     return printable(kind) if isinstance(kind, str) else "value"
 
@@ -255,15 +214,10 @@ def _value(answer: Mapping[str, Any]) -> str:
     return f'"{shown}"' if is_text else shown
 
 
-def _absence(
-    uid: str, error: ClientError, found: Mapping[str, dict[str, Any] | ClientError]
-) -> tuple[str, str]:
+def _absence(uid: str, error: ClientError, found: Found) -> tuple[str, str]:
     """Return why *uid* has no status, and the style; a missing non-member is not an error."""
-    statuses = [each for each in found.values() if not isinstance(each, ClientError)]
-    member_lists = [status["members"] for status in statuses if status.get("members") is not None]
-    if member_lists and not any(
-        member["uid"] == uid for roster in member_lists for member in roster
-    ):
+    members = {one["uid"] for each in answered(found).values() for one in each.get("members") or ()}
+    if members and uid not in members:
         return f"not a member, and {_why_not(error)}", WAITS_STYLE
     return _why_not(error), ERROR_STYLE
 

@@ -10,12 +10,12 @@ from typing_extensions import override
 
 from multipaxos.chain.strategy import StrategyError
 from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.parameters import look_here
+from multipaxos.cli.parameters import look_here, shortened
 from multipaxos.trace import printable
+from multipaxos.trace.words.values import capitalized
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-SHOWN_LENGTH_MAX = 40
 PLAIN = f"{__name__}.plain"
 """The key in the context that records ``--plain``."""
 
@@ -97,8 +97,7 @@ def check_strategies(
             kept = (*INDISPENSABLE, *ON_REQUEST)
             removable = ", ".join(known for known in STRATEGIES if known not in kept)
             raise BadInputError(
-                f'There is no strategy "{printable(name, length_max=SHOWN_LENGTH_MAX)}". You can '
-                f"leave out: {removable}."
+                f"There is no strategy {shortened(name)}. You can leave out: {removable}."
             )
     for name in extra:
         look_here(name)
@@ -108,7 +107,7 @@ def check_strategies(
             try_out(names)
     except UnknownStrategyError as error:
         text = printable(str(error))
-        sentence = f"Strategy {text}" if text.startswith("'") else f"{text[:1].upper()}{text[1:]}"
+        sentence = f"Strategy {text}" if text.startswith("'") else capitalized(text)
         raise BadInputError(f"{sentence}.") from error
     return names
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar, cast
 
 import click
 from typing_extensions import override
@@ -53,6 +53,20 @@ class Targets:
     servers: Mapping[str, Server]
     timeout_seconds: float
     as_json: bool = False
+
+    @classmethod
+    def of(
+        cls,
+        config: Config,
+        timeout_seconds: float,
+        via: str | None = None,
+        *,
+        as_json: bool = False,
+    ) -> Self:
+        """Return the servers in the comma-separated list *via*; by default, all of *config*."""
+        names = tuple(config.servers) if via is None else read_via(via).servers
+        servers = {name: _find_server(config, name) for name in names}
+        return cls(config=config, servers=servers, timeout_seconds=timeout_seconds, as_json=as_json)
 
     @property
     def identities(self) -> dict[Endpoint, Identity]:
@@ -106,12 +120,6 @@ class Targets:
             raise failure_of(error, is_read=is_read) from error
 
 
-def find_servers(config: Config, via: str | None) -> dict[str, Server]:
-    """Return the servers in the comma-separated list *via*; all of *config* if it is None."""
-    names = tuple(config.servers) if via is None else read_via(via).servers
-    return {name: _find_server(config, name) for name in names}
-
-
 def _find_server(config: Config, name: str) -> Server:
     if ":" in name:
         # An address may belong to a cluster whose configuration is not on this machine.
@@ -153,11 +161,7 @@ def client_options(command: F) -> F:
             config = read_config(config_path, password_path)
             if via is not None:
                 config = as_addresses_say(config, read_via(via), keeps_password=bool(password_path))
-            servers = find_servers(config, via)
-            targets = Targets(
-                config=config, servers=servers, timeout_seconds=timeout_seconds, as_json=as_json
-            )
-            return command(targets, **own)
+            return command(Targets.of(config, timeout_seconds, via, as_json=as_json), **own)
 
     via_option = click.option(
         "--via",
@@ -166,9 +170,5 @@ def client_options(command: F) -> F:
         "address is not checked: the command goes to whichever cluster answers there. Use "
         "rediss://HOST:PORT for TLS.",
     )
-    options = (via_option, timeout_option(TIMEOUT_SECONDS), json_option)
-    with_options: Any = with_targets
-    for option in reversed((*options, password_option, config_option)):
-        with_options = option(with_options)
-    found: F = with_options
-    return found
+    timeout = timeout_option(default=TIMEOUT_SECONDS)
+    return cast("F", via_option(timeout(json_option(password_option(config_option(with_targets))))))

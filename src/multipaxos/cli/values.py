@@ -10,12 +10,12 @@ import click
 
 from multipaxos.cli.entry import EXIT_USAGE, BadInputError
 from multipaxos.cli.failures import NoResultError
+from multipaxos.cli.parameters import shortened
 from multipaxos.cli.requests import (
     ask,
     ask_about,
     check_texts,
     keys_explained,
-    quoted_key,
     refuse_as_not_done,
     refuse_count,
     tell,
@@ -101,7 +101,7 @@ def _key_if_any(key: str | None) -> tuple[str, ...]:
 def _print(targets: Targets, value: Any, fields: dict[str, Any]) -> None:
     if value is None and not targets.as_json:
         absent = "no value has been set yet" if fields["key"] is None else None
-        click.echo(absent or f"there is no key {quoted_key(fields['key'])}", err=True)
+        click.echo(absent or f"there is no key {shortened(fields['key'])}", err=True)
         return
     tell(targets, "\n".join(plain_lines(value)), done="The value was read", **fields)
 

@@ -5,7 +5,7 @@ from itertools import count
 
 import click
 
-from multipaxos.cli.parameters import WholeNumber
+from multipaxos.cli.parameters import number_option
 from multipaxos.cli.requests import check_texts, keys_explained, tell
 from multipaxos.cli.results import in_quotes
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
@@ -16,11 +16,10 @@ COUNT_MAX = 999_999_999
 
 @click.command(cls=ClientCommand, short_help="Print each new value, until Ctrl+C.")
 @click.argument("key", required=False)
-@click.option(
+@number_option(
     "--count",
     "count_max",
-    metavar="N",
-    type=WholeNumber(1, COUNT_MAX),
+    within=(1, COUNT_MAX),
     help="Stop after N changes. Default: run until Ctrl+C.",
 )
 @client_options

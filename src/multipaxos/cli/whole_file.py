@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from multipaxos.cli.entry import BadInputError, FailedError
+from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.runtime.storage.file_system import REAL_FILES, sync_file
 
 
@@ -20,7 +20,7 @@ def whole_file(path: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
     and FailedError if the file cannot be written.
     """
     _refuse(path, may_replace=may_replace)
-    try:
+    with writing(path):
         descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
         os.close(descriptor)
         unfinished = Path(name)
@@ -34,8 +34,6 @@ def whole_file(path: Path, *, may_replace: bool) -> Iterator[BinaryIO]:
             with suppress(FileNotFoundError):
                 unfinished.unlink()
         REAL_FILES.sync_directory(path.parent)
-    except OSError as error:
-        raise FailedError(f"{path} cannot be written: {error.strerror or error}.") from error
 
 
 def _refuse(path: Path, *, may_replace: bool) -> None:

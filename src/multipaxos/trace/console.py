@@ -76,7 +76,15 @@ server prints its reason itself.
 """
 
 
-class _PipeConsole(Console):
+class LiteralConsole(Console):
+    """A console that prints markup and emoji codes literally."""
+
+    def __init__(self, stream: TextIO, *, width: int | None = None) -> None:
+        """Leave lines whole: a terminal wraps them itself, and a pipe must get them as they are."""
+        super().__init__(
+            file=stream, width=width, highlight=False, markup=False, emoji=False, soft_wrap=True
+        )
+
     @override
     def on_broken_pipe(self) -> None:
         """Raise as for any other failed write; by default, rich would exit the process."""
@@ -97,10 +105,7 @@ class ConsoleSink:
         self, stream: TextIO, on_closed: Callable[[OSError], None] = lambda _: None
     ) -> None:
         """Print to *stream*."""
-        # Lines are not wrapped: a terminal does that itself, and a pipe must get whole lines.
-        self.console: Console = _PipeConsole(
-            file=stream, highlight=False, markup=False, emoji=False, soft_wrap=True
-        )
+        self.console: Console = LiteralConsole(stream)
         self._on_closed = on_closed
         self._open = True
         self._shown: set[str] = set()

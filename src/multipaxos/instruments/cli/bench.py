@@ -1,32 +1,31 @@
 """``multipaxos bench``: measure throughput, latency, and the cost of a write."""
 
 import sys
+from itertools import product
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import (
-    FilePath,
-    Seconds,
-    WholeNumber,
     bad_config_refused,
+    directory_option,
+    machine_option,
+    number_option,
+    option,
     password_option,
+    refuse_options,
+    seconds_option,
+    state_directory_option,
+    whole_number,
 )
-from multipaxos.cli.renamed import RenamedOption
 from multipaxos.cli.tls import files_of_client
 from multipaxos.client.addresses import Addresses
 from multipaxos.configuration.config import SERVERS_MAX
 from multipaxos.configuration.password import read_password
 from multipaxos.instruments.bench.plan import STATES
-from multipaxos.instruments.cli.bench_parameters import (
-    AddressList,
-    Setting,
-    Shares,
-    WholeNumbers,
-    Words,
-)
+from multipaxos.instruments.cli.bench_parameters import addresses, list_of, setting, share, words
 
 if TYPE_CHECKING:
     from multipaxos.instruments.bench.access import Access
@@ -40,76 +39,53 @@ FAILOVER_SERVERS_MIN = 3
 
 
 @click.command(short_help="Measure how fast the servers are.")
-@click.option(
+@option(
     "--clients",
     metavar="LIST",
-    type=WholeNumbers(1, CLIENTS_MAX),
+    type=list_of(whole_number(1, CLIENTS_MAX)),
     default="1,64,256",
-    show_default=True,
     help="The numbers of clients to try; each has one connection.",
 )
-@click.option(
+@option(
     "--pipeline",
     metavar="LIST",
-    type=WholeNumbers(1, PIPELINE_MAX),
+    type=list_of(whole_number(1, PIPELINE_MAX)),
     default="1,16",
-    show_default=True,
     help="The numbers of requests that a client sends before it waits for the replies.",
 )
 @click.option(
     "--servers",
     metavar="LIST",
-    type=WholeNumbers(1, SERVERS_MAX),
+    type=list_of(whole_number(1, SERVERS_MAX)),
     help="The numbers of servers to start, with a master. Default: 3.",
 )
-@click.option(
-    "--value-bytes",
-    metavar="N",
-    type=WholeNumber(1, VALUE_BYTES_MAX),
-    default=64,
-    show_default=True,
-    help="The size of each value.",
+@number_option(
+    "--value-bytes", within=(1, VALUE_BYTES_MAX), default=64, help="The size of each value."
 )
-@click.option(
+@option(
     "--reads",
     metavar="LIST",
-    type=Shares(),
+    type=list_of(share),
     default="0",
-    show_default=True,
     help="The shares of reads among the requests, from 0 to 1.",
 )
-@click.option(
+@number_option(
     "--keys",
-    metavar="N",
-    type=WholeNumber(1, KEYS_MAX),
+    within=(1, KEYS_MAX),
     default=1000,
-    show_default=True,
     help="The number of keys; each request picks one at random.",
 )
-@click.option(
-    "--seconds",
-    metavar="S",
-    type=Seconds(),
-    default=5.0,
-    show_default=True,
-    help="Measure each load for this many seconds.",
-)
-@click.option(
+@seconds_option("--seconds", default=5.0, help="Measure each load for this many seconds.")
+@seconds_option(
     "--warm-up",
-    metavar="S",
-    type=Seconds(),
+    "warm_up_seconds",
     default=1.0,
-    show_default=True,
     help="Run each load for this many seconds before measuring.",
 )
-@click.option(
-    "--state-machine",
-    "--state",
-    "state",
-    cls=RenamedOption,
+@machine_option(
+    metavar=None,
     type=click.Choice(STATES),
     default="dictionary",
-    show_default=True,
     help="What the servers replicate.",
 )
 @click.option(
@@ -121,7 +97,7 @@ FAILOVER_SERVERS_MIN = 3
 @click.option(
     "--via",
     metavar="HOST:PORT,...",
-    type=AddressList(),
+    type=addresses,
     help="Measure running servers instead of starting new ones. This writes keys that begin with "
     "multipaxos-bench: and deletes them at the end; with --state-machine register, it overwrites "
     "the value.",
@@ -131,58 +107,27 @@ FAILOVER_SERVERS_MIN = 3
     "--setting",
     "settings",
     metavar="NAME=VALUE",
-    type=Setting(),
+    type=setting,
     multiple=True,
     help="Change a setting of the started servers. Can be repeated.",
 )
 @click.option(
     "--server-options",
     metavar="WORDS",
-    type=Words(),
+    type=words,
     help='More options for the started servers, as in "--without batching".',
 )
-@click.option(
-    "--state-dir",
-    "--data",
-    "directory",
-    cls=RenamedOption,
-    metavar="DIR",
-    type=FilePath(what="directory", file_okay=False),
-    help="The directory for the servers' state while they run. Default: a temporary directory.",
+@state_directory_option(
+    help="The directory for the servers' state while they run. Default: a temporary directory."
 )
-@click.option(
+@number_option(
     "--processes",
-    metavar="N",
-    type=WholeNumber(1, PROCESSES_MAX),
+    within=(1, PROCESSES_MAX),
     default=1,
-    show_default=True,
     help="The number of processes that run the clients.",
 )
-@click.option(
-    "--output",
-    metavar="DIR",
-    type=FilePath(what="directory", file_okay=False),
-    help="Write the results to DIR, as JSON, CSV and plots.",
-)
-def bench(  # noqa: PLR0917 - click passes them by name
-    clients: tuple[int, ...],
-    pipeline: tuple[int, ...],
-    servers: tuple[int, ...] | None,
-    value_bytes: int,
-    reads: tuple[float, ...],
-    keys: int,
-    seconds: float,
-    warm_up: float,
-    state: str,
-    failover: bool,
-    via: Addresses | None,
-    password_path: Path | None,
-    settings: tuple[tuple[str, str], ...],
-    server_options: tuple[str, ...] | None,
-    directory: Path | None,
-    processes: int,
-    output: Path | None,
-) -> None:
+@directory_option("--output", help="Write the results to DIR, as JSON, CSV and plots.")
+def bench(via: Addresses | None, **given: Any) -> None:
     """
     Measure throughput, latency, and what a write costs the servers.
 
@@ -190,34 +135,30 @@ def bench(  # noqa: PLR0917 - click passes them by name
     directory, and puts load on them from other processes. It measures every combination of the
     listed values once.
     """
-    from itertools import product
-
     from multipaxos.instruments.bench.plan import Content, Load
-    from multipaxos.instruments.cli.bench_run import BenchOptions, run_bench
+    from multipaxos.instruments.cli.bench_run import Bench, BenchOptions
 
-    _check_via(via, servers=servers, settings=settings, options=server_options, data=directory)
-    sizes = (3,) if servers is None else servers
-    if failover:
-        _check_failover(sizes, via, state)
+    if via is not None:
+        refuse_options(
+            ("servers", "settings", "server_options", "directory"),
+            "{option} configures the servers that this command starts, but --via names running "
+            "ones: leave out one of the two.",
+        )
+    sizes = given.pop("servers") or (3,)
+    if given["failover"]:
+        _check_failover(sizes, via, given["state"])
+    combinations = product(given.pop("reads"), given.pop("pipeline"), given.pop("clients"))
     options = BenchOptions(
-        loads=tuple(
-            Load(clients=number, pipeline=together, reads=share)
-            for share, together, number in product(reads, pipeline, clients)
-        ),
-        content=Content(state=state, keys=keys, value_bytes=value_bytes),
+        loads=tuple(Load(clients=n, pipeline=each, reads=reads) for reads, each, n in combinations),
+        content=Content(**{name: given.pop(name) for name in ("state", "keys", "value_bytes")}),
         sizes=sizes,
-        seconds=seconds,
-        warm_up_seconds=warm_up,
-        failover=failover,
         via=() if via is None else via.endpoints(),
-        access=_access(via, password_path),
-        settings=dict(settings),
-        server_options=server_options or (),
-        directory=directory,
-        processes=processes,
-        output=output,
+        access=_access(via, given.pop("password_path")),
+        settings=dict(given.pop("settings")),
+        server_options=given.pop("server_options") or (),
+        **given,
     )
-    sys.exit(run_bench(options))
+    sys.exit(Bench(options).run())
 
 
 def _access(via: Addresses | None, password_path: Path | None) -> "Access":
@@ -238,19 +179,6 @@ def _access(via: Addresses | None, password_path: Path | None) -> "Access":
     return Access(
         uses_tls=True, ca_file=ca, certificate_file=certificate, key_file=key, password=password
     )
-
-
-def _check_via(via: Addresses | None, **others: object) -> None:
-    """Refuse options for started servers if --via names running ones."""
-    if via is None:
-        return
-    names = {"options": "--server-options", "settings": "--setting", "data": "--state-dir"}
-    for name, value in others.items():
-        if value:
-            raise BadInputError(
-                f"{names.get(name, f'--{name}')} configures the servers that this command starts, "
-                "but --via names running ones: leave out one of the two."
-            )
 
 
 def _check_failover(sizes: tuple[int, ...], via: Addresses | None, state: str) -> None:

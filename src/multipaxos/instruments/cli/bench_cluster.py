@@ -7,6 +7,7 @@ from pathlib import Path
 
 from typing_extensions import override
 
+from multipaxos.cli.entry import FailedError
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import Config, ConfigError, ServerConfig, load_config
 from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
@@ -14,7 +15,6 @@ from multipaxos.instruments.bench.metrics import CountsError, counts_at
 from multipaxos.instruments.bench.plan import Content, Endpoint
 from multipaxos.instruments.bench.runner import Target
 from multipaxos.instruments.bench.tally import LoadResult
-from multipaxos.instruments.cli.bench_failures import BenchFailedError
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
     end_all,
@@ -66,14 +66,8 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
             # The user never sees this temporary file, so the message names the option instead.
             raise ConfigError(str(error).replace(f"in {config_path}", "--setting", 1)) from error
         self._options = ["--config", str(config_path), "--state-dir", str(directory / "state")]
-        self._options += [
-            "--elect-master",
-            "--quiet",
-            "--brief",
-            "--state-machine",
-            state,
-            *options,
-        ]
+        self._options += ["--elect-master", "--quiet", "--brief", "--state-machine", state]
+        self._options += options
 
     @override
     def __exit__(self, *_: object) -> None:
@@ -89,7 +83,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         self.find_master()
 
     def find_master(self) -> None:
-        """Look up the current master; BenchFailedError if there is none in time."""
+        """Look up the current master; FailedError if there is none in time."""
 
         def is_found() -> bool:
             found = find_holder(self.endpoints.values())
@@ -97,7 +91,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
             return bool(self.master)
 
         if not wait_until(is_found, seconds=START_SECONDS_MAX):
-            raise BenchFailedError("No server became the master.")
+            raise FailedError("No server became the master.")
 
     @property
     def endpoints(self) -> dict[str, Endpoint]:
@@ -157,7 +151,7 @@ class BenchCluster(AbstractContextManager["BenchCluster"]):
         process = self.processes[uid]
         if process.exit_code is not None or not self._is_ready(uid):
             said = " ".join(process.lines[-3:]) or "it printed nothing"
-            raise BenchFailedError(f"Server {uid} did not start: {said}")
+            raise FailedError(f"Server {uid} did not start: {said}")
 
 
 def _servers_with_metrics(uids: str, peer_host: str) -> dict[str, ServerConfig]:

@@ -1,7 +1,7 @@
 """Print the results of ``multipaxos bench``, and write them to files."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.instruments.bench.figures import NoPlotsError, check_plots, write_plots
 from multipaxos.instruments.bench.files import NotReplaceableError, check_directory, write_files
 from multipaxos.instruments.bench.machine import Machine
@@ -22,7 +22,6 @@ from multipaxos.instruments.bench.table import (
     cost_rows,
     server_rows,
 )
-from multipaxos.instruments.cli.bench_failures import BenchFailedError
 from multipaxos.trace.colours import AMBER, GREEN, RED
 
 
@@ -87,21 +86,8 @@ def _tell_consistency(console: Console, measurements: Sequence[Measurement]) -> 
     load = sum(one.load_cpu_seconds_per_request * one.seen for one in measurements)
     seen = sum(one.seen for one in measurements)
     if seen:
-        console.print(
-            Text(
-                f"The load generator used {load / seen * 1e6:.1f} us of processor time per "
-                "request.",
-                "dim",
-            )
-        )
-
-
-@dataclass(frozen=True, slots=True)
-class Described:
-    """The *machine* and the *options* of a measurement."""
-
-    machine: Machine
-    options: Mapping[str, object]
+        said = f"The load generator used {load / seen * 1e6:.1f} us of processor time per request."
+        console.print(Text(said, "dim"))
 
 
 def check_output(directory: Path) -> None:
@@ -119,14 +105,13 @@ def check_output(directory: Path) -> None:
 
 
 def write_output(
-    directory: Path, measurements: Sequence[Measurement], described: Described
+    directory: Path,
+    measurements: Sequence[Measurement],
+    machine: Machine,
+    options: Mapping[str, object],
 ) -> None:
-    """Write all results; raise BenchFailedError if that fails."""
-    try:
-        write_files(directory, measurements, machine=described.machine, options=described.options)
+    """Write all results, with the *machine* and *options* behind them. Raises FailedError."""
+    with writing(directory), suppress(NoPlotsError):  # The warning came before the run.
+        write_files(directory, measurements, machine=machine, options=options)
         write_plots(directory, measurements)
-    except NoPlotsError:
-        pass  # The warning came before the run.
-    except OSError as error:
-        raise BenchFailedError(f"{directory} cannot be written: {error.strerror}.") from error
     click.echo(f"The results are in {directory}.")

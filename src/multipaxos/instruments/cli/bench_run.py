@@ -4,26 +4,27 @@ import tempfile
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
-from typing import Self
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
+from rich.progress import BarColumn, MofNCompleteColumn
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError
+from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import bad_config_refused
 from multipaxos.instruments.bench.access import Access
 from multipaxos.instruments.bench.admin_client import AdminClient, AdminError, find_master
-from multipaxos.instruments.bench.machine import is_in_memory, this_machine
+from multipaxos.instruments.bench.child_process import LoadFailedError
+from multipaxos.instruments.bench.machine import Machine, is_in_memory, this_machine
 from multipaxos.instruments.bench.measurement import Measurement
+from multipaxos.instruments.bench.metrics import CountsError
 from multipaxos.instruments.bench.plan import Content, Endpoint, Load, LoadPlan
 from multipaxos.instruments.bench.runner import Kill, Target, measure
 from multipaxos.instruments.cli.bench_cluster import BenchCluster
-from multipaxos.instruments.cli.bench_failures import BenchFailedError, reporting_failures
-from multipaxos.instruments.cli.bench_output import Described, check_output, tell, write_output
+from multipaxos.instruments.cli.bench_output import check_output, tell, write_output
 from multipaxos.instruments.cli.processes import interrupt_once
+from multipaxos.instruments.cli.progress import progress_bar
 
 FAILOVER = Load(clients=64)
 """The load while the master is killed: its clients use all servers, and increment counters."""
@@ -56,41 +57,40 @@ class BenchOptions:
         return clusters * (len(self.loads) + self.failover)
 
 
-def run_bench(options: BenchOptions) -> int:
-    """Measure everything, print and write the results; return the exit code."""
-    return _Bench(options).run()
-
-
-class _Bench:
-    """State: the *measurements* so far."""
+class Bench:
+    """The whole benchmark. State: the *measurements* so far."""
 
     def __init__(self, options: BenchOptions) -> None:
         self.options = options
         self.console = open_console()
         self.measurements: list[Measurement] = []
-        self._bar = _Bar(options.runs)
+        self._bar = progress_bar(BarColumn(), MofNCompleteColumn())
+        self._task = self._bar.add_task("", total=options.runs, speed="")
 
     def run(self) -> int:
+        """Measure everything, print and write the results; return the exit code."""
         interrupt_once()
         if self.options.output is not None:
             check_output(self.options.output)
         interrupted = False
         try:
-            with reporting_failures(), self._bar:
+            with self._bar:
                 if self.options.via:
                     self._measure_others(self.options.via)
                 else:
                     self._measure_own()
         except KeyboardInterrupt:
             interrupted = True
+        except (AdminError, CountsError, LoadFailedError) as error:
+            raise FailedError(sentence(error)) from error
         tell(self.console, self.measurements)
         if self.options.output is not None and self.measurements:
-            write_output(self.options.output, self.measurements, self._described())
+            write_output(self.options.output, self.measurements, *self._described())
         if interrupted:
             return EXIT_INTERRUPTED
         return EXIT_FAILED if any(one.faults for one in self.measurements) else 0
 
-    def _described(self) -> Described:
+    def _described(self) -> tuple[Machine, Mapping[str, object]]:
         """Return the machine and the options behind the results."""
         options = self.options
         told = {
@@ -105,14 +105,14 @@ class _Bench:
             "via": [f"{host}:{port}" for host, port in options.via],
         }
         directory = options.directory or Path(tempfile.gettempdir())
-        return Described(machine=this_machine(directory), options=told)
+        return this_machine(directory), told
 
     # -- started servers ---------------------------------------------------------------------------
 
     def _measure_own(self) -> None:
         for servers in self.options.sizes:
             with self._directory() as directory, self._cluster(Path(directory), servers) as cluster:
-                self._bar.tell(f"starting {servers} servers")
+                self._show(f"starting {servers} servers")
                 cluster.start()
                 self._fill(cluster.endpoints[cluster.master])
                 for load in self.options.loads:
@@ -172,7 +172,7 @@ class _Bench:
             for endpoint in via:
                 with AdminClient(endpoint, self.options.access) as admin:
                     admin.ask(b"ROLE")  # Raises the reason if the server cannot be asked.
-            raise BenchFailedError("None of the servers in --via is the master.")
+            raise FailedError("None of the servers in --via is the master.")
         with AdminClient(master, self.options.access) as admin:
             admin.fill(self.options.content)
         try:
@@ -203,48 +203,19 @@ class _Bench:
         title = plan.load.title if kill is None else "the master is killed"
         if target.servers is not None:
             title = f"{target.servers} servers, {title}"
-        self._bar.tell(title)
+        self._show(title)
         self.measurements.append(
             measure(
                 target,
                 plan,
                 processes=1 if kill else self.options.processes,
                 kill=kill,
-                on_progress=lambda speed, errors: self._bar.tell(title, speed, errors),
+                on_progress=partial(self._show, title),
             )
         )
-        self._bar.advance()
+        self._bar.advance(self._task)
 
-
-class _Bar:
-    """The progress bar, on standard error if that is a terminal."""
-
-    def __init__(self, runs: int) -> None:
-        console = Console(stderr=True, highlight=False)
-        self._progress = Progress(
-            TextColumn("{task.description}"),
-            BarColumn(),
-            MofNCompleteColumn(),
-            TextColumn("{task.fields[speed]}"),
-            console=console,
-            transient=True,
-            disable=not console.is_terminal,
-        )
-        self._task = self._progress.add_task("", total=runs, speed="")
-
-    def __enter__(self) -> Self:
-        self._progress.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._progress.stop()
-
-    def tell(self, what: str, speed: float | None = None, errors: int = 0) -> None:
-        """Show *what* is running, and how fast."""
-        told = "" if speed is None else f"{speed:,.0f}/s"
-        told += f", {errors:,} errors" * (errors > 0)
-        self._progress.update(self._task, description=what, speed=told)
-
-    def advance(self) -> None:
-        """Count one more finished load."""
-        self._progress.advance(self._task)
+    def _show(self, what: str, speed: float | None = None, errors: int = 0) -> None:
+        shown = "" if speed is None else f"{speed:,.0f}/s"
+        shown += f", {errors:,} errors" * (errors > 0)
+        self._bar.update(self._task, description=what, speed=shown)

@@ -10,13 +10,14 @@ from typing import Any
 import click
 from rich.text import Text
 
-from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import json_option
-from multipaxos.instruments.bugs import BUGS, Bug, UnknownBugError, find_bug
+from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.bug import Counterexample
+from multipaxos.instruments.cli.options import bug_named
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.trace.colours import ERROR_STYLE
+from multipaxos.trace.words.values import capitalized
 
 PROSE_WIDTH_MAX = 80
 """Longer lines are hard to read."""
@@ -35,7 +36,7 @@ def bugs(name: str | None, as_json: bool) -> None:
     Each is a few lines on top of the correct code. The description says what is wrong, which rule
     it breaks, where it occurs in practice, and which commands find it.
     """
-    bug = None if name is None else _bug_of(name)
+    bug = None if name is None else bug_named(name)
     if as_json:
         told = list(map(described, BUGS.values())) if bug is None else described(bug)
         click.echo(json.dumps(told))
@@ -44,14 +45,6 @@ def bugs(name: str | None, as_json: bool) -> None:
     width = min(console.width, PROSE_WIDTH_MAX)
     for line in table(width) if bug is None else story(bug, width):
         console.print(line)
-
-
-def _bug_of(name: str) -> Bug:
-    try:
-        return find_bug(name)
-    except UnknownBugError as error:
-        text = str(error)
-        raise BadInputError(f"{text[:1].upper()}{text[1:]}.") from error
 
 
 def described(bug: Bug) -> dict[str, Any]:
@@ -136,7 +129,7 @@ def _section(title: str, paragraphs: list[str], width: int) -> Iterator[Text]:
     indent = len("shortest") + len(GAP)
     head = f"{title:<{indent}}"
     for paragraph in paragraphs:
-        sentence = paragraph[:1].upper() + paragraph[1:]
+        sentence = capitalized(paragraph)
         for line in textwrap.wrap(sentence, max(20, width - indent), break_on_hyphens=False):
             yield Text.assemble((head, "bold"), line)
             head = " " * indent

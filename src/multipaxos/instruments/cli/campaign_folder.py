@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 from pathlib import Path
 
-from multipaxos.cli.entry import BadInputError, FailedError
+from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, RunReport
 from multipaxos.instruments.simulation.campaigns.dask_cluster import installed_version
 from multipaxos.instruments.simulation.campaigns.search import Search
@@ -98,13 +98,9 @@ class CampaignFolder:
     def _save(self, name: str, text: str) -> None:
         # An interrupted write must leave the old file intact.
         new = self.folder / f"{name}.new"
-        try:
+        with writing(self.folder / name):
             new.write_text(text, encoding="utf-8")
             new.replace(self.folder / name)
-        except OSError as error:
-            raise FailedError(
-                f"{self.folder / name} cannot be written: {error.strerror}."
-            ) from error
 
 
 def _options_of(plan: CampaignPlan) -> str:

@@ -13,22 +13,24 @@ from rich.text import Text
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
-    WholeNumber,
     bad_config_refused,
     config_option,
     data_option,
+    elect_master_option,
+    number_option,
+    quiet_option,
     read_config,
-    refuse_page_options,
+    refuse_options,
     state_directory,
     state_option,
     storage_option,
     transport_option,
+    verbose_option,
 )
-from multipaxos.cli.renamed import elect_master_option
 from multipaxos.cli.strategies import check_strategies, strategy_options, written
 from multipaxos.composition import compose, describe
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
-from multipaxos.instruments.cli.lab import PORT, PORT_MAX
+from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option
 from multipaxos.instruments.cli.processes import (
     POLL_SECONDS,
     ServerProcess,
@@ -47,37 +49,28 @@ CLIENT_PORTS = 7000
 
 
 @click.command(short_help="Run a whole cluster on this machine.")
-@click.option(
+@number_option(
     "--servers",
-    metavar="N",
-    type=WholeNumber(1, SERVERS_MAX),
+    within=(1, SERVERS_MAX),
     help=f"The number of servers, 1 to {SERVERS_MAX}. Default: {BUILT_IN_SERVERS}.",
 )
-@elect_master_option("Let the servers elect a master.")
+@elect_master_option(help="Let the servers elect a master.")
 @config_option
 @data_option
 @storage_option
 @state_option
 @transport_option
 @strategy_options
-@click.option("--quiet", is_flag=True, help="Do not print the traffic.")
-@click.option(
-    "--verbose",
-    is_flag=True,
-    help="Also list the strategies, and print routine traffic: lease renewals and syncs.",
-)
+@quiet_option
+@verbose_option
 @click.option(
     "--lab",
     "with_lab",
     is_flag=True,
     help="Show the cluster in the browser, where you can also inject faults.",
 )
-@click.option(
-    "--port",
-    metavar="N",
-    type=WholeNumber(0, PORT_MAX),
-    default=PORT,
-    help=f"With --lab: the port on 127.0.0.1; 0 picks a free one. Default: {PORT}.",
+@port_option(
+    default=PORT, help=f"With --lab: the port on 127.0.0.1; 0 picks a free one. Default: {PORT}."
 )
 @click.option(
     "--no-browser", is_flag=True, help="With --lab: print the URL without opening a browser."
@@ -92,8 +85,8 @@ def cluster(  # noqa: PLR0917 - click passes them by name
     transport: str,
     extra: tuple[str, ...],
     without: tuple[str, ...],
-    quiet: bool,
-    verbose: bool,
+    is_quiet: bool,
+    is_verbose: bool,
     with_lab: bool,
     port: int,
     no_browser: bool,
@@ -108,14 +101,14 @@ def cluster(  # noqa: PLR0917 - click passes them by name
     if servers is not None and config_path is not None:
         raise BadInputError("--config already sets the number of servers: leave out --servers.")
     if not with_lab:
-        refuse_page_options("{option} needs --lab: add it, or leave out {option}.")
+        refuse_options(PAGE_OPTIONS, "{option} needs --lab: add it, or leave out {option}.")
     strategies = check_strategies(master=master, without=without, extra=extra)
     config, options = _prepare(servers, config_path, directory)
     # All servers have the same strategies, so they are printed once, here.
     options += [] if storage is None else ["--storage-format", storage]
     options += ["--state-machine", state, "--transport", transport]
-    options += ["--brief"] + ["--elect-master"] * master + ["--quiet"] * quiet
-    options += ["--verbose"] * verbose
+    options += ["--brief"] + ["--elect-master"] * master + ["--quiet"] * is_quiet
+    options += ["--verbose"] * is_verbose
     options += written(without=without, extra=extra)
     # A reader that blocks this program's output must not block its servers.
     free_output()
@@ -124,7 +117,7 @@ def cluster(  # noqa: PLR0917 - click passes them by name
 
         sys.exit(run_with_lab(config, options, state, port=port, opens_browser=not no_browser))
     interrupt_at_end()
-    sys.exit(_Cluster(config, options, strategies).run())
+    sys.exit(_run(config, options, strategies))
 
 
 def _prepare(
@@ -158,50 +151,31 @@ def _prepare(
     return config, ["--config", str(path), "--state-dir", str(directory)]
 
 
-class _Cluster:
-    """Runs the servers as child processes that share one output."""
+def _run(config: Config, options: Sequence[str], strategies: Sequence[str]) -> int:
+    """Run the servers as child processes until they end or Ctrl+C; return the exit code."""
+    console, lock = open_console(), Lock()
 
-    def __init__(self, config: Config, options: Sequence[str], strategies: Sequence[str]) -> None:
-        self.config = config
-        self.strategies = strategies
-        self.options = options
-        self.console = open_console()
-        self._lock = Lock()
+    def write(line: Text) -> None:
+        with lock:
+            console.print(line)
 
-    def run(self) -> int:
-        """Start all servers, wait until they end or Ctrl+C; return the exit code."""
-        children: list[ServerProcess] = []
-        try:
-            self._introduce()
-            children.extend(
-                start_on(self.console, uid, self.options, on_line=self._write)
-                for uid in self.config.servers
-            )
-            self._watch(children)
-        except KeyboardInterrupt:
-            # A second Ctrl+C must not stop us from ending the children.
-            signal.signal(signal.SIGINT, signal.SIG_IGN)
-            return 0
-        finally:
-            end_all(children)
-        return EXIT_FAILED
-
-    def _introduce(self) -> None:
-        servers = ", ".join(self.config.servers)
-        self._write(Text(f"cluster {self.config.cluster}: servers {servers}", style="bold"))
-        stack = stack_lines(describe(compose(self.strategies)), self.console)
-        for line in stack if "--verbose" in self.options else [more_with_verbose()]:
-            self._write(line)
-
-    def _watch(self, children: Sequence[ServerProcess]) -> None:
-        running = list(children)
+    running: list[ServerProcess] = []
+    try:
+        write(Text(f"cluster {config.cluster}: servers {', '.join(config.servers)}", style="bold"))
+        stack = stack_lines(describe(compose(strategies)), console)
+        for line in stack if "--verbose" in options else [more_with_verbose()]:
+            write(line)
+        running.extend(start_on(console, uid, options, on_line=write) for uid in config.servers)
         while running:
-            for child in [child for child in running if child.exit_code is not None]:
-                running.remove(child)
-                assert child.exit_code is not None
-                self._write(end_of(child.uid, child.exit_code))
+            for child in list(running):
+                if (exit_code := child.exit_code) is not None:
+                    running.remove(child)
+                    write(end_of(child.uid, exit_code))
             time.sleep(POLL_SECONDS)
-
-    def _write(self, line: Text) -> None:
-        with self._lock:
-            self.console.print(line)
+    except KeyboardInterrupt:
+        # A second Ctrl+C must not stop us from ending the children.
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        return 0
+    finally:
+        end_all(running)
+    return EXIT_FAILED

@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from multipaxos.cli.output import open_console
-from multipaxos.cli.targets import Targets, find_servers
+from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.lab_page import open_lab
@@ -140,11 +140,7 @@ class _Children:
     # -- own affairs -------------------------------------------------------------------------------
 
     def _set(self, uid: str, value: str) -> str:
-        targets = Targets(
-            config=self._config,
-            servers=find_servers(self._config, uid),
-            timeout_seconds=ASK_SECONDS_MAX,
-        )
+        targets = Targets.of(self._config, ASK_SECONDS_MAX, uid)
         words = value.split(maxsplit=1) if self._has_keys else [value]
         began = time.monotonic()
         try:

@@ -2,16 +2,16 @@
 
 import sys
 import textwrap
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 
 import click
 from rich.text import Text
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError, FailedError
+from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError, refusing, writing
 from multipaxos.cli.output import open_console
-from multipaxos.cli.parameters import FilePath, StateKind, refuse_overwriting
-from multipaxos.cli.renamed import RenamedOption
+from multipaxos.cli.parameters import file_option, machine_option, refuse_overwriting
+from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
 from multipaxos.instruments.invariants.conformance import BadTracesError, Verdict, judge
 from multipaxos.instruments.invariants.conformance.verdict import count
 from multipaxos.instruments.invariants.linearizability import (
@@ -23,38 +23,27 @@ from multipaxos.instruments.invariants.linearizability import (
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.machines import find_machine
-from multipaxos.trace import printable, write_trace
+from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE
+from multipaxos.trace.file import format_line
 
 NAME_WIDTH = max(map(len, NAMES)) + 2
 STATE_WIDTH = 14
 WIDTH = 80
 
-Lines = Callable[[], Iterator[str]]
-
-
-def _file_option(name: str, parameter: str, text: str) -> Callable[..., Callable[..., None]]:
-    return click.option(
-        name, parameter, metavar="FILE", type=FilePath(what="file", dir_okay=False), help=text
-    )
+EXPORTS: Mapping[str, Callable[[Verdict], Iterable[str]]] = {
+    "merge": lambda verdict: map(format_line, verdict.merged),
+    "edn": lambda verdict: edn_lines(verdict.history, verdict.machine),
+    "history": lambda verdict: history_lines(verdict.history),
+    "porcupine": lambda verdict: porcupine_lines(verdict.history, verdict.machine),
+}
+"""The lines of the file that each of these options writes."""
 
 
 @click.command(short_help="Check the traces of a cluster against the invariants.")
-@click.argument(
-    "paths",
-    metavar="TRACE...",
-    type=FilePath(what="trace", dir_okay=False),
-    nargs=-1,
-    required=True,
-)
-@click.option(
-    "--state-machine",
-    "--state",
-    "state",
-    cls=RenamedOption,
-    metavar="KIND",
-    type=StateKind(),
-    help="What the servers replicate, if the traces do not say so: your own package.module:Class.",
+@traces_argument(metavar="TRACE...", required=True)
+@machine_option(
+    help="What the servers replicate, if the traces do not say so: your own package.module:Class."
 )
 @click.option(
     "--with",
@@ -69,29 +58,18 @@ def _file_option(name: str, parameter: str, text: str) -> Callable[..., Callable
     multiple=True,
     help="Refuse traces of servers that have this strategy.",
 )
-@_file_option(
-    "--merge",
-    "merge_path",
-    "Write all events to FILE in one order, with the moments when links are chosen.",
+@file_option(
+    "--merge", help="Write all events to FILE in one order, with the moments when links are chosen."
 )
-@_file_option("--edn", "edn_path", "Write the clients' calls to FILE in Jepsen's format (EDN).")
-@_file_option(
-    "--history", "history_path", "Write the clients' calls to FILE for multipaxos linearizable."
-)
-@_file_option(
-    "--porcupine", "porcupine_path", "Write the clients' calls to FILE as a log for Porcupine."
-)
-@click.pass_context
-def conform(  # noqa: PLR0917 - click passes them by name
-    context: click.Context,
+@file_option("--edn", help="Write the clients' calls to FILE in Jepsen's format (EDN).")
+@file_option("--history", help="Write the clients' calls to FILE for multipaxos linearizable.")
+@file_option("--porcupine", help="Write the clients' calls to FILE as a log for Porcupine.")
+def conform(
     paths: tuple[Path, ...],
     state: str | None,
     extra: tuple[str, ...],
     without: tuple[str, ...],
-    merge_path: Path | None,
-    edn_path: Path | None,
-    history_path: Path | None,
-    porcupine_path: Path | None,
+    **outputs: Path | None,
 ) -> None:
     """
     Check the traces of a cluster against the invariants.
@@ -102,40 +80,26 @@ def conform(  # noqa: PLR0917 - click passes them by name
     Exit code 2: the traces cannot be checked. Exit code 4: the search for a linearizable order gave
     up, and everything else holds.
     """
-    outputs = {
-        "--merge": merge_path,
-        "--edn": edn_path,
-        "--history": history_path,
-        "--porcupine": porcupine_path,
-    }
-    refuse_overwriting(outputs, paths)
+    refuse_overwriting({f"--{name}": outputs[name] for name in EXPORTS}, paths)
+    refuse_repeated(paths)
     verdict = _check(paths, state, extra=extra, without=without)
-    if merge_path is not None:
-        _write(merge_path, lambda: write_trace(merge_path, verdict.merged))
-    if edn_path is not None:
-        _write_lines(edn_path, edn_lines(verdict.history, verdict.machine))
-    if history_path is not None:
-        _write_lines(history_path, history_lines(verdict.history))
-    if porcupine_path is not None:
-        _write_lines(porcupine_path, porcupine_lines(verdict.history, verdict.machine))
+    for name, lines in EXPORTS.items():
+        if (path := outputs[name]) is not None:
+            with writing(path), refusing(NotExpressibleError):
+                path.write_text("".join(f"{line}\n" for line in lines(verdict)), encoding="utf-8")
     console = open_console()
     for line in lines_of(verdict):
         console.print(line)
     if verdict.violation is not None:
-        context.exit(EXIT_FAILED)
+        sys.exit(EXIT_FAILED)
     if verdict.undecided is not None:
-        context.exit(EXIT_UNDECIDED)
+        sys.exit(EXIT_UNDECIDED)
 
 
 def _check(
-    paths: tuple[Path, ...],
-    state: str | None,
-    *,
-    extra: tuple[str, ...],
-    without: tuple[str, ...],
+    paths: tuple[Path, ...], state: str | None, *, extra: tuple[str, ...], without: tuple[str, ...]
 ) -> Verdict:
-    if len({path.resolve() for path in paths}) < len(paths):
-        raise BadInputError("A trace is given twice: give one file per server.")
+
     is_watched = sys.stderr.isatty()
 
     def tell(events: int) -> None:
@@ -152,24 +116,9 @@ def _check(
             click.echo("\r\x1b[K", nl=False, err=True)
 
 
-def _write_lines(path: Path, lines: Iterable[str]) -> None:
-    try:
-        text = "".join(f"{line}\n" for line in lines)
-    except NotExpressibleError as error:
-        raise BadInputError(f"{error}.") from error
-    _write(path, lambda: path.write_text(text, encoding="utf-8"))
-
-
-def _write(path: Path, write: Callable[[], object]) -> None:
-    try:
-        write()
-    except OSError as error:
-        raise FailedError(f"{path} cannot be written: {error.strerror}.") from error
-
-
 def lines_of(verdict: Verdict) -> Iterator[Text]:
     """Yield the lines that show *verdict*: a table, its limits, and what is broken."""
-    files = "1 trace" if verdict.files == 1 else f"{verdict.files} traces"
+    files = count(verdict.files, "trace")
     yield Text(
         f"{files} of {in_words(verdict.servers)}: {count(verdict.events, 'event')}, "
         f"{count(verdict.links, 'link')} chosen, {count(verdict.calls, 'call')}"

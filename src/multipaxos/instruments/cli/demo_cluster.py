@@ -1,8 +1,9 @@
 """The demo's servers: real processes to ask, kill and restart."""
 
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from rich.text import Text
 
@@ -10,10 +11,10 @@ from multipaxos.chain.links import Chosen
 from multipaxos.client import Client, ClientError, HistoryLink
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
+    POLL_SECONDS,
     ServerProcess,
     end_all,
     loopback_servers,
-    wait_until,
     write_config,
 )
 from multipaxos.machines.state_machine import Result
@@ -22,6 +23,8 @@ UIDS = ("A", "B", "C")
 WAIT_SECONDS_MAX = 120.0
 """Ten times what any step needs, so that only a very busy machine reaches it."""
 HISTORY_COUNT = 1000
+
+T = TypeVar("T")
 
 
 class StepFailedError(Exception):
@@ -105,21 +108,34 @@ class DemoCluster:
         with self._client(uid) as client:
             return client.history(HISTORY_COUNT, timeout_seconds=WAIT_SECONDS_MAX)
 
-    def wait(self, condition: Callable[[], bool], otherwise: str) -> None:
-        """Wait until *condition* holds; fail the step if it never does."""
-        holds = wait_until(condition, seconds=WAIT_SECONDS_MAX)
-        check(holds, f"{otherwise} in {WAIT_SECONDS_MAX:.0f} seconds")
+    def wait(self, find: Callable[[], T | None], otherwise: str) -> T:
+        """Return the first true result of *find*; fail the step if none comes in time."""
+        deadline = time.monotonic() + WAIT_SECONDS_MAX
+        while not (found := find()):
+            check(time.monotonic() < deadline, f"{otherwise} in {WAIT_SECONDS_MAX:.0f} seconds")
+            time.sleep(POLL_SECONDS)
+        return found
 
     def wait_for_status(
         self, uid: str, condition: Callable[[dict[str, Any]], bool], otherwise: str
     ) -> None:
         """Wait until the status of *uid* meets *condition*; fail the step if it never does."""
+        self.wait(lambda: (found := self.status(uid)) and condition(found), otherwise)
 
-        def holds() -> bool:
-            found = self.status(uid)
-            return found is not None and condition(found)
+    def check_reads(self, value: str, uids: Iterable[str] = UIDS) -> None:
+        """Fail the step unless all of *uids* read *value*."""
+        read = {uid: self.get(uid) for uid in uids}
+        check(set(read.values()) == {value}, f'not all servers read "{value}": {read}')
 
-        self.wait(holds, otherwise)
+    def wait_for_master(self, uids: Sequence[str] = UIDS) -> str:
+        """Return the one among *uids* that holds a lease, once there is exactly one."""
+
+        def master() -> str | None:
+            leases = {uid: (self.status(uid) or {}).get("lease") for uid in uids}
+            holders = [uid for uid, lease in leases.items() if lease and lease["kind"] == "held"]
+            return holders[0] if len(holders) == 1 else None
+
+        return self.wait(master, f"none of {', '.join(uids)} became master")
 
     def output(self, uid: str, *words: str) -> list[Text]:
         """Return the lines that contain one of *words*, from the newest process of *uid*."""
@@ -137,9 +153,9 @@ class DemoCluster:
         own = self.config.servers[uid].client
         return Client([(own.host, own.port)])
 
-    def _chosen(self, outcome: Any, uid: str) -> Chosen:
-        check(isinstance(outcome, Chosen), f"server {uid} did not apply the update: {outcome}")
-        assert isinstance(outcome, Chosen)
+    def _chosen(self, outcome: object, uid: str) -> Chosen:
+        if not isinstance(outcome, Chosen):
+            raise StepFailedError(f"server {uid} did not apply the update: {outcome}")
         return outcome
 
 
@@ -147,12 +163,3 @@ def check(holds: bool, otherwise: str) -> None:
     """Fail the step with the message *otherwise* unless the claim *holds*."""
     if not holds:
         raise StepFailedError(otherwise)
-
-
-def masters(statuses: Sequence[dict[str, Any] | None]) -> list[str]:
-    """Return the servers that hold a master's lease."""
-    return [
-        found["uid"]
-        for found in statuses
-        if found is not None and found["lease"] and found["lease"]["kind"] == "held"
-    ]

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from rich.text import Text
 
-from multipaxos.instruments.cli.demo_cluster import UIDS, DemoCluster, check, masters
+from multipaxos.instruments.cli.demo_cluster import UIDS, DemoCluster, check
 from multipaxos.instruments.cli.narration import Narrator
 
 DemoStep: TypeAlias = Callable[[DemoCluster, Narrator], None]
@@ -44,8 +44,7 @@ def choose_a_value(cluster: DemoCluster, narrator: Narrator) -> None:
     )
     link = cluster.propose("A", FIRST)
     narrator.excerpt(cluster.output_of_link("A", link))
-    read = {uid: cluster.get(uid) for uid in UIDS}
-    check(set(read.values()) == {FIRST}, f"not all servers read it: {read}")
+    cluster.check_reads(FIRST)
     narrator.found(f'Link {link} holds "{FIRST}"; clients of A, B and C all read it.')
 
 
@@ -63,8 +62,7 @@ def let_one_win(cluster: DemoCluster, narrator: Narrator) -> None:
         ]
         won = [uid for uid, each in zip(uids, asked, strict=True) if each.result()]
     check(len(won) == 1, f"not exactly one of the two succeeded, but {won}")
-    read = {uid: cluster.get(uid) for uid in UIDS}
-    check(set(read.values()) == {f"{won[0]} was first"}, f"not all servers read its value: {read}")
+    cluster.check_reads(f"{won[0]} was first")
     narrator.found(
         f'One succeeded, and the other was told that it did not: all read "{won[0]} was first".'
     )
@@ -89,8 +87,7 @@ def choose_without_it(cluster: DemoCluster, narrator: Narrator) -> None:
     )
     link = cluster.propose("A", SECOND)
     narrator.excerpt(cluster.output_of_link("A", link)[-1:])
-    read = {uid: cluster.get(uid) for uid in ("A", "C")}
-    check(set(read.values()) == {SECOND}, f"not both A and C read it: {read}")
+    cluster.check_reads(SECOND, ("A", "C"))
     narrator.found(f'Link {link} holds "{SECOND}"; A and C read it.')
 
 
@@ -121,7 +118,7 @@ def elect_a_master(cluster: DemoCluster, narrator: Narrator) -> None:
     )
     cluster.stop_all()
     cluster.start(*UIDS, master=True)
-    master = _wait_for_master(cluster, set(UIDS))
+    master = cluster.wait_for_master()
     narrator.excerpt(cluster.output(master, f"= {master} is master", f"{master}  is master")[:2])
     check(cluster.get(master) == SECOND, "the value was lost when all servers restarted")
     narrator.found(f'{master} is the only master; the value is still "{SECOND}".')
@@ -133,20 +130,17 @@ def choose_in_one_round_trip(cluster: DemoCluster, narrator: Narrator) -> None:
         "A client asks a server that is not the master, which forwards the request. No Prepare, "
         "no Promise: one round trip."
     )
-    found: list[tuple[str, int, list[Text]]] = []
 
-    def is_chosen_without_phase_1() -> bool:
+    def chosen_without_phase_1() -> tuple[str, int, list[Text]] | None:
         # On a busy machine the lease may end before it is renewed, and phase 1 is needed again.
-        master = _wait_for_master(cluster, set(UIDS))
+        master = cluster.wait_for_master()
         link = cluster.propose(next(uid for uid in UIDS if uid != master), THIRD)
-        found[:] = [(master, link, cluster.output_of_link(master, link))]
-        return not any("Prepare" in line.plain for line in found[0][2])
+        lines = cluster.output_of_link(master, link)
+        return None if any("Prepare" in line.plain for line in lines) else (master, link, lines)
 
-    cluster.wait(is_chosen_without_phase_1, "no master skipped the Prepare")
-    ((master, link, lines),) = found
+    master, link, lines = cluster.wait(chosen_without_phase_1, "no master skipped the Prepare")
     narrator.excerpt(lines)
-    read = {uid: cluster.get(uid) for uid in UIDS}
-    check(set(read.values()) == {THIRD}, f"not all servers read it: {read}")
+    cluster.check_reads(THIRD)
     narrator.found(
         f'{master} put "{THIRD}" into link {link}, without phase 1; all servers read it.'
     )
@@ -154,8 +148,8 @@ def choose_in_one_round_trip(cluster: DemoCluster, narrator: Narrator) -> None:
 
 def lose_the_master(cluster: DemoCluster, narrator: Narrator) -> None:
     """Kill the master."""
-    old = _wait_for_master(cluster, set(UIDS))
-    left = {uid for uid in UIDS if uid != old}
+    old = cluster.wait_for_master()
+    left = [uid for uid in UIDS if uid != old]
     narrator.say(
         f"The master, {old}, is killed with kill -9. The others respect its lease until it ends, "
         f"because {old} might still be alive and answering reads. Then they elect one of "
@@ -163,14 +157,13 @@ def lose_the_master(cluster: DemoCluster, narrator: Narrator) -> None:
     )
     began = time.monotonic()
     cluster.kill(old)
-    new = _wait_for_master(cluster, left)
+    new = cluster.wait_for_master(left)
     seconds = time.monotonic() - began
     link = cluster.propose(new, FOURTH)
     cluster.output_of_link(new, link)
     words = (f"= {new} is master", f"{new}  is master", f"link {link} = ")
     narrator.excerpt(cluster.output(new, *words))
-    read = {uid: cluster.get(uid) for uid in sorted(left)}
-    check(set(read.values()) == {FOURTH}, f"not all living servers read it: {read}")
+    cluster.check_reads(FOURTH, left)
     narrator.found(f'{new} was master {seconds:.1f} seconds later; link {link} holds "{FOURTH}".')
 
 
@@ -204,15 +197,3 @@ STEPS: tuple[tuple[str, DemoStep], ...] = (
     ("The master dies, another takes over", lose_the_master),
     ("All servers agree on the whole chain", agree_on_everything),
 )
-
-
-def _wait_for_master(cluster: DemoCluster, uids: set[str]) -> str:
-    """Return the one among *uids* that holds a lease, once there is one."""
-    found: list[str] = []
-
-    def is_one() -> bool:
-        found[:] = masters([cluster.status(uid) for uid in sorted(uids)])
-        return len(found) == 1
-
-    cluster.wait(is_one, f"none of {', '.join(sorted(uids))} became master")
-    return found[0]

@@ -3,17 +3,17 @@
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import click
 
-from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.entry import BadInputError, refusing
 from multipaxos.cli.output import open_console
-from multipaxos.cli.parameters import FilePath, StateKind, WholeNumber
-from multipaxos.cli.renamed import elect_master_option
+from multipaxos.cli.parameters import F, elect_master_option, file_option, number_option, state_kind
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import SHORTCUTS
-from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
+from multipaxos.instruments.bugs import Bug
+from multipaxos.instruments.cli.options import bug_named, bug_option
 from multipaxos.instruments.exploration.result import Case
 
 JOBS_MAX = 64
@@ -21,29 +21,14 @@ STATES_MAX = 999_999_999
 MODELS = ("roles", "chain")
 BOUND_MAX = 99
 ROLES_ONLY = {"values"}
-CHAIN_ONLY = {
-    "links",
-    "writes",
-    "reads",
-    "swaps",
-    "retries",
-    "sessions",
-    "firings",
-    "joins",
-    "leaves",
-    "losses",
-    "handovers",
-    "master",
-    "elected",
-}
+SHARED = {"servers", "proposers", "rounds", "crashes"}
+"""The bounds of both models; all others, except ROLES_ONLY, are the chain's."""
 
 Stack: TypeAlias = Mapping[str, Any]
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 
 def _bound(name: str, text: str) -> Callable[[F], F]:
-    return click.option(f"--{name}", metavar="N", type=WholeNumber(0, BOUND_MAX), help=text)
+    return number_option(f"--{name}", within=(0, BOUND_MAX), help=text)
 
 
 @click.command(short_help="Explore every order of events of a small run.")
@@ -71,37 +56,31 @@ def _bound(name: str, text: str) -> Callable[[F], F]:
 )
 @_bound("losses", "Chain: the number of times a server loses its state. Default: 0.")
 @_bound("handovers", "Chain: the number of times a master is asked to hand over. Default: 0.")
-@elect_master_option("Chain: let the servers elect a master.")
+@elect_master_option(help="Chain: let the servers elect a master.")
 @click.option("--elected", is_flag=True, help="Chain: start with an elected master.")
 @strategy_options
 @click.option(
     "--state-machine",
     "state",
     metavar="KIND",
-    type=StateKind(),
+    type=state_kind,
     help="Chain: what the servers replicate: register (the default), dictionary, or your own "
     "package.module:Class, whose commands the clients take in turn.",
 )
-@click.option("--bug", metavar="NAME", help="Switch on a bug; multipaxos bugs lists them.")
-@click.option(
+@bug_option
+@number_option(
     "--jobs",
+    within=(1, JOBS_MAX),
     metavar="J",
-    type=WholeNumber(1, JOBS_MAX),
     default=1,
-    show_default=True,
     help="The number of processes that share the work.",
 )
-@click.option(
-    "--states-max",
-    metavar="N",
-    type=WholeNumber(1, STATES_MAX),
-    help="Stop after N states, even if there are more.",
+@number_option(
+    "--states-max", within=(1, STATES_MAX), help="Stop after N states, even if there are more."
 )
-@click.option(
+@file_option(
     "--trace",
     "trace_path",
-    metavar="FILE",
-    type=FilePath(what="file", dir_okay=False),
     help="Write a run that breaks an invariant to FILE, one JSON object per line.",
 )
 @reporting_strategy_errors()
@@ -132,29 +111,19 @@ def explore(  # noqa: PLR0917 - click passes them by name
 
     given = {name: number for name, number in bounds.items() if number is not None}
     given |= {name: 1 for name, on in (("master", master), ("elected", elected)) if on}
-    found = None if bug is None else _find_bug(bug)
+    found = None if bug is None else bug_named(bug)
+    if found is not None and found.not_explored:
+        raise BadInputError(f"The explorer cannot find the bug {bug}: {found.not_explored}")
     stack = _stack(model, found, without=without, extra=extra)
     if state is not None:
         _require_chain("--state-machine", model, found)
         stack = {**stack, "state": state}
-    try:
+    with refusing(ValueError):
         cases = _cases(model, given, found, stack)
-    except ValueError as error:
-        raise BadInputError(_sentence(error)) from error
     if jobs > 1 and cases[0].jobs_max == 1:
         raise BadInputError("The chain model runs in one process: leave out --jobs.")
     page = open_console()
     sys.exit(explore_cases(page, cases, found, jobs=jobs, states_max=states_max, path=trace_path))
-
-
-def _find_bug(name: str) -> Bug:
-    try:
-        bug = find_bug(name)
-    except UnknownBugError as error:
-        raise BadInputError(_sentence(error)) from error
-    if bug.not_explored:
-        raise BadInputError(f"The explorer cannot find the bug {name}: {bug.not_explored}")
-    return bug
 
 
 def _stack(
@@ -177,39 +146,21 @@ def _require_chain(option: str, model: str | None, bug: Bug | None) -> None:
 def _cases(
     model: str | None, given: dict[str, int], bug: Bug | None, stack: Stack
 ) -> Sequence[Case]:
+    from multipaxos.instruments.exploration.chain.case import chain_case, chain_parts
+    from multipaxos.instruments.exploration.roles.case import role_case
+
     if model == "chain" and not given and bug is None:
-        from multipaxos.instruments.exploration.chain.case import chain_parts
-
         return chain_parts(**stack)
-    return [_case(model, given, bug, stack)]
-
-
-def _case(model: str | None, given: dict[str, int], bug: Bug | None, stack: Stack) -> Case:
     if bug is not None:
         if model not in (None, bug.model):
             raise BadInputError(
                 f"The bug {bug.name} shows only in the model {bug.model}: leave out --model."
             )
         model = bug.model
-    wrong = given.keys() & (ROLES_ONLY if model == "chain" else CHAIN_ONLY)
+    wrong = given.keys() & ROLES_ONLY if model == "chain" else given.keys() - SHARED - ROLES_ONLY
     if wrong:
         other = "leave it out" if model == "chain" else "add --model chain"
         raise BadInputError(
             f"--{min(wrong)} does not apply to the {model or 'roles'} model: {other}."
         )
-    return _case_of(model or "roles")(given, bug, **stack)
-
-
-def _case_of(model: str) -> Callable[..., Case]:
-    if model == "chain":
-        from multipaxos.instruments.exploration.chain.case import chain_case
-
-        return chain_case
-    from multipaxos.instruments.exploration.roles.case import role_case
-
-    return role_case
-
-
-def _sentence(error: Exception) -> str:
-    text = str(error)
-    return f"{text[:1].upper()}{text[1:]}."
+    return [chain_case(given, bug, **stack) if model == "chain" else role_case(given, bug)]

@@ -1,20 +1,27 @@
 """Run ``multipaxos explore``, and print what it finds."""
 
-import json
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
 import click
 from rich.console import Console
 from rich.status import Status
-from rich.text import Text
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError
+from multipaxos.cli.entry import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    BadInputError,
+    FailedError,
+    sentence,
+    writing,
+)
 from multipaxos.instruments.bugs import Bug
+from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.processes import interrupt_at_end
+from multipaxos.instruments.cli.progress import status_line
 from multipaxos.instruments.cli.simulate_report import Page
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.exploration.chain.contents import UncopiableError, UnexploredChanceError
@@ -23,8 +30,9 @@ from multipaxos.instruments.exploration.result import Case, Exploration, Progres
 from multipaxos.instruments.exploration.roles.bounds import BoundsError
 from multipaxos.instruments.exploration.workers import WorkerLostError
 from multipaxos.instruments.invariants.names import RULES
-from multipaxos.trace import TraceEvent, write_trace
+from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
+from multipaxos.trace.words.values import counted
 
 WIDTH = 80
 
@@ -45,7 +53,7 @@ def explore_cases(
     """
     page = Page(console)
     if path is not None:
-        check_replaceable(path)
+        check_replaceable(path, "exploration")
     interrupt_at_end()
     for number, case in enumerate(cases, start=1):
         if len(cases) > 1:
@@ -59,59 +67,25 @@ def explore_cases(
 
 
 def _explore_case(
-    page: Page,
-    case: Case,
-    bug: Bug | None,
-    *,
-    jobs: int,
-    states_max: int | None,
-    path: Path | None,
+    page: Page, case: Case, bug: Bug | None, *, jobs: int, states_max: int | None, path: Path | None
 ) -> int:
     _tell_case(page, case, bug)
     if case.warning:
         click.echo(case.warning, err=True)
     try:
-        with _Line() as line:
-            found = explore(case.model, jobs=jobs, states_max=states_max, on_progress=line.show)
+        with status_line() as line:
+            show = partial(_show_progress, line)
+            found = explore(case.model, jobs=jobs, states_max=states_max, on_progress=show)
     except (UncopiableError, UnexploredChanceError) as error:
-        raise BadInputError(_sentence(error)) from error
+        raise BadInputError(sentence(error)) from error
     except (WorkerLostError, BoundsError) as error:
-        raise FailedError(_sentence(error)) from error
+        raise FailedError(sentence(error)) from error
     _tell_counts(page, found)
     page.say()
     if found.violation is None:
         return _tell_safety(page, found, bug)
     _tell_counterexample(page, case, found, path)
     return EXIT_FAILED
-
-
-def _sentence(error: Exception) -> str:
-    text = str(error)
-    return f"{text[:1].upper()}{text[1:]}."
-
-
-def check_replaceable(path: Path) -> None:
-    """Refuse a *path* that cannot be written, or holds anything but the trace of an exploration."""
-    try:
-        is_there = path.exists() and path.stat().st_size > 0
-        path.open("ab").close()
-        is_ours = not is_there or _is_trace_of_exploration(path)
-    except OSError as error:
-        raise BadInputError(f"{path} cannot be written: {error.strerror}.") from error
-    if not is_ours:
-        raise BadInputError(
-            f"{path} exists and is not the trace of an exploration, so it was not overwritten. "
-            "Name another file."
-        )
-
-
-def _is_trace_of_exploration(path: Path) -> bool:
-    with path.open(encoding="ascii", errors="surrogateescape") as lines:
-        try:
-            header = json.loads(lines.readline())
-            return bool(header["kind"] == "trace" and header["engine"] == "exploration")
-        except (ValueError, TypeError, LookupError):
-            return False
 
 
 # -- before and after ------------------------------------------------------------------------------
@@ -158,7 +132,7 @@ def _tell_counterexample(
 ) -> None:
     violation = found.violation
     assert violation is not None
-    steps = "1 step" if len(found.path) == 1 else f"{len(found.path)} steps"
+    steps = counted(len(found.path), "step")
     at = "" if violation.link is None else f" at link {violation.link}"
     page.say(f"{violation.name} is broken{at}, after {steps}.", style=f"bold {RED}")
     page.label("the rule", RULES.get(violation.name, ""))
@@ -168,7 +142,8 @@ def _tell_counterexample(
             page.label(f"at step {broken.step}", str(broken.violation))
     events = case.tell(found)
     if path is not None:
-        _write(events, path)
+        with writing(path):
+            write_trace(path, events)
     page.say()
     width = page.console.width if sys.stdout.isatty() else WIDTH
     page.console.print(text_diagram(events, width=width))
@@ -177,44 +152,11 @@ def _tell_counterexample(
         page.say(f"wrote {path}")
 
 
-def _write(events: Sequence[TraceEvent], path: Path) -> None:
-    try:
-        write_trace(path, events)
-    except OSError as error:
-        raise FailedError(f"{path} cannot be written: {error.strerror}.") from error
-
-
 # -- while it runs ---------------------------------------------------------------------------------
 
 
-class _Line:
-    """A progress line on standard error, if that is a terminal."""
-
-    def __init__(self) -> None:
-        console = Console(stderr=True, highlight=False)
-        self._status = Status("", console=console) if console.is_terminal else None
-
-    def __enter__(self) -> Self:
-        if self._status is not None:
-            self._status.start()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        if self._status is not None:
-            self._status.stop()
-
-    def show(self, progress: Progress) -> None:
-        """Show *progress*."""
-        if self._status is not None:
-            self._status.update(
-                Text(
-                    f"{progress.states:,} states, depth {progress.depth}, "
-                    f"{progress.states_per_second:,.0f} states/s, "
-                    f"{progress.memory_bytes / 1e6:,.0f} MB"
-                )
-            )
+def _show_progress(line: Status, progress: Progress) -> None:
+    line.update(
+        f"{progress.states:,} states, depth {progress.depth}, "
+        f"{progress.states_per_second:,.0f} states/s, {progress.memory_bytes / 1e6:,.0f} MB"
+    )

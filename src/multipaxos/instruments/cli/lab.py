@@ -6,33 +6,31 @@ from typing import TYPE_CHECKING
 
 import click
 
-from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.parameters import FilePath, WholeNumber, refuse_overwriting, refuse_page_options
+from multipaxos.cli.entry import BadInputError, sentence, writing
+from multipaxos.cli.parameters import (
+    FilePath,
+    directory_option,
+    file_option,
+    read_user_text,
+    refuse_options,
+    refuse_overwriting,
+)
 from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.cli.lab_page import open_lab
-from multipaxos.text_file import TextFileError, read_text, with_name
+from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option, traces_argument
+from multipaxos.text_file import with_name
 
 if TYPE_CHECKING:
     from multipaxos.instruments.lab.run import Run
 
-PORT = 7800
-PORT_MAX = 65535
 SCRIPT_LENGTH_MAX = 16_000_000
 """A larger file is refused: no script with its golden trace is this long."""
 
 
 @click.command(short_help="Step through runs in the browser, and change them.")
-@click.argument(
-    "paths", metavar="[TRACE...]", type=FilePath(what="trace", dir_okay=False), nargs=-1
-)
-@click.option(
-    "--port",
-    metavar="N",
-    type=WholeNumber(0, PORT_MAX),
-    default=PORT,
-    help=f"The port on 127.0.0.1; 0 picks a free one. Default: {PORT}.",
-)
+@traces_argument(metavar="[TRACE...]")
+@port_option(default=PORT, help=f"The port on 127.0.0.1; 0 picks a free one. Default: {PORT}.")
 @click.option("--no-browser", is_flag=True, help="Print the URL without opening a browser.")
 @click.option(
     "--script",
@@ -42,19 +40,13 @@ SCRIPT_LENGTH_MAX = 16_000_000
     help="Play the script, or scenario, in FILE.",
 )
 @strategy_options
-@click.option(
+@file_option(
     "--save",
     "save_path",
-    metavar="FILE",
-    type=FilePath(what="file", dir_okay=False),
     help="Write the run to FILE as one HTML page that needs no server, and exit.",
 )
-@click.option(
-    "--export",
-    "site_path",
-    metavar="DIR",
-    type=FilePath(what="directory", file_okay=False),
-    help="Write the story and the lab to DIR as a static site, and exit.",
+@directory_option(
+    "--export", "site_path", help="Write the story and the lab to DIR as a static site, and exit."
 )
 def lab(
     paths: tuple[Path, ...],
@@ -77,18 +69,20 @@ def lab(
     if site_path is not None:
         if paths or script_path is not None or save_path is not None or extra or without:
             raise BadInputError("--export writes only the story: leave out everything but DIR.")
-        refuse_page_options(
+        refuse_options(
+            PAGE_OPTIONS,
             "{option} is for the lab's server, but --export only writes files: leave out one of "
-            "the two."
+            "the two.",
         )
         _export(site_path)
         return
     if paths and script_path is not None:
         raise BadInputError("A trace and a script are different runs: name only one of them.")
     if save_path is not None:
-        refuse_page_options(
+        refuse_options(
+            PAGE_OPTIONS,
             "{option} is for the lab's server, but --save only writes a file: leave out one of "
-            "the two."
+            "the two.",
         )
         refuse_overwriting({"--save": save_path}, paths if script_path is None else [script_path])
     stack = {"extra": extra, "without": without}
@@ -122,14 +116,11 @@ def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> "Run":
     from multipaxos.instruments.lab.play import ScriptError, play
     from multipaxos.instruments.lab.run import run_of
 
+    script = read_user_text(path, "a script", length_max=SCRIPT_LENGTH_MAX)
     try:
-        return run_of(play(with_strategies(read_text(path, length_max=SCRIPT_LENGTH_MAX), **stack)))
-    except OSError as error:
-        raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
-    except TextFileError as error:
-        raise BadInputError(f"{path} is not a script: {error}.") from error
+        return run_of(play(with_strategies(script, **stack)))
     except ScriptError as error:
-        raise BadInputError(_sentence(with_name(path, error))) from error
+        raise BadInputError(sentence(with_name(path, error))) from error
 
 
 def _run_of_traces(paths: Sequence[Path]) -> "Run":
@@ -140,11 +131,7 @@ def _run_of_traces(paths: Sequence[Path]) -> "Run":
         events, title, judged, remarks = read_and_check(paths)
         return run_of_trace(events, title=title, judged=judged, remarks=remarks)
     except MultipaxosError as error:
-        raise BadInputError(_sentence(f"Cannot show this: {error}")) from error
-
-
-def _sentence(text: str) -> str:
-    return f"{text.removesuffix('.')}."
+        raise BadInputError(sentence(f"Cannot show this: {error}")) from error
 
 
 def _save(run: "Run | None", path: Path) -> None:
@@ -152,10 +139,8 @@ def _save(run: "Run | None", path: Path) -> None:
     from multipaxos.instruments.lab.service import Service
 
     page = page_of(Service().first() if run is None else run)
-    try:
+    with writing(path):
         path.write_text(page, encoding="utf-8")
-    except OSError as error:
-        raise FailedError(f"{path} cannot be written: {error.strerror}.") from error
     click.echo(f"Wrote {path}: open it with a browser.")
 
 
@@ -165,15 +150,13 @@ def _export(directory: Path) -> None:
     from multipaxos.instruments.lab.story.site import write_site
 
     worker, why_not = "", ""
-    try:
+    with writing(directory):
         directory.mkdir(parents=True, exist_ok=True)
         try:
             worker = write_worker(directory)
         except PyodideError as error:
             why_not = str(error)
         count = write_site(directory, worker=worker)
-    except OSError as error:
-        raise FailedError(f"{directory} cannot be written: {error.strerror}.") from error
     click.echo(f"Wrote {count} pages: open {directory / 'index.html'} with a browser.")
     if worker:
         click.echo("Runs can be changed where a web server hands them out, also a plain one.")
@@ -186,4 +169,4 @@ def _serve(opened: "Run | None", port: int, *, opens_browser: bool) -> None:
     from multipaxos.instruments.lab.service import Service
 
     service = Service(opened=opened, check=check_confined)
-    open_lab(service, port, opens_browser=opens_browser, notice="Press Ctrl+C to stop it.").run()
+    open_lab(service, port, opens_browser=opens_browser).run()

@@ -30,7 +30,9 @@ if TYPE_CHECKING:
     from multipaxos.instruments.lab.service import Service
 
 
-def open_lab(service: "Service", port: int, *, opens_browser: bool, notice: str) -> Any:
+def open_lab(
+    service: "Service", port: int, *, opens_browser: bool, notice: str = "Press Ctrl+C to stop it."
+) -> Any:
     """
     Serve *service* on *port*, or a free one if it is 0; print its URL and a *notice*.
 

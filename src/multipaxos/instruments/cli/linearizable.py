@@ -1,12 +1,12 @@
 """``multipaxos linearizable``: check a recorded history of client calls."""
 
+import sys
 from pathlib import Path
 
 import click
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError
-from multipaxos.cli.parameters import FilePath, StateKind
-from multipaxos.cli.renamed import RenamedOption
+from multipaxos.cli.parameters import FilePath, machine_option
 from multipaxos.instruments.invariants.linearizability import (
     BadHistoryError,
     UndecidedError,
@@ -17,21 +17,13 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines import find_machine
 from multipaxos.text_file import TextFileError, read_text, with_name
 from multipaxos.trace import printable
+from multipaxos.trace.words.values import counted
 
 
 @click.command(short_help="Check whether a history of calls is linearizable.")
 @click.argument("path", metavar="HISTORY", type=FilePath(what="history", dir_okay=False))
-@click.option(
-    "--state-machine",
-    "--state",
-    "state",
-    cls=RenamedOption,
-    metavar="KIND",
-    type=StateKind(),
-    help="What the calls used: register, dictionary, or your own package.module:Class.",
-)
-@click.pass_context
-def linearizable(context: click.Context, path: Path, state: str | None) -> None:
+@machine_option(help="What the calls used: register, dictionary, or your own package.module:Class.")
+def linearizable(path: Path, state: str | None) -> None:
     """
     Check whether a history is linearizable: whether atomic steps in some order explain it.
 
@@ -49,13 +41,13 @@ def linearizable(context: click.Context, path: Path, state: str | None) -> None:
         raise BadInputError(f"{path} cannot be read: {error.strerror}.") from error
     except (TextFileError, BadHistoryError) as error:
         raise BadInputError(printable(f"{with_name(path, error)}.")) from error
-    calls = "1 call" if len(history) == 1 else f"{len(history):,} calls"
+    calls = counted(len(history), "call")
     try:
         check_linearizable(history, machine)
     except InvariantViolation as violation:
         click.echo(f"no: {printable(violation.explanation)}")
-        context.exit(EXIT_FAILED)
+        sys.exit(EXIT_FAILED)
     except UndecidedError as error:
         click.echo(f"unknown: {printable(str(error))}")
-        context.exit(EXIT_UNDECIDED)
+        sys.exit(EXIT_UNDECIDED)
     click.echo(f"yes: atomic steps in some order explain what the clients saw, in {calls}")

@@ -3,22 +3,32 @@
 import os
 import re
 import sys
-from dataclasses import replace
+from dataclasses import fields, replace
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any
 
 import click
-from click.core import ParameterSource
-from typing_extensions import override
 
 from multipaxos.chain.settings import Settings
-from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.entry import BadInputError, refusing
 from multipaxos.cli.output import open_console
-from multipaxos.cli.parameters import FilePath, Seconds, StateKind, WholeNumber
-from multipaxos.cli.renamed import RenamedOption, elect_master_option
+from multipaxos.cli.parameters import (
+    FilePath,
+    Parsed,
+    elect_master_option,
+    file_option,
+    is_given,
+    machine_option,
+    must_be,
+    number_option,
+    option,
+    refuse_options,
+    seconds_option,
+)
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import needs_of
-from multipaxos.instruments.bugs import Bug, UnknownBugError, find_bug
+from multipaxos.instruments.bugs import Bug
+from multipaxos.instruments.cli.options import bug_named, bug_option
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS, PARTS
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
@@ -32,7 +42,6 @@ from multipaxos.instruments.simulation.plan import (
     RunPlan,
     parse_numbers,
 )
-from multipaxos.trace import printable
 
 if TYPE_CHECKING:
     # A campaign's code is imported only when needed, so that --help stays quick.
@@ -47,88 +56,52 @@ BUG_RUNS = 2_000
 RECIPE_OPTIONS = ("recipes", "seed", "runs", "jobs", "bug")
 
 
-class Rate(click.ParamType[float]):
-    """A number of requests per second."""
-
-    name = "rate"
-
-    @override
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> float:
-        text = str(value)
-        if re.fullmatch(r"[0-9]{0,9}\.?[0-9]{1,9}", text) and 0 < float(text) <= RATE_MAX:
-            return float(text)
-        raise BadInputError(
-            f"--rate must be a number of requests per second above 0 and at most {RATE_MAX:.0f}, "
-            f'not "{printable(text, length_max=40)}"'
-        )
+@Parsed
+def rate(text: str, name: str) -> float:
+    """Parse a number of requests per second."""
+    if re.fullmatch(r"[0-9]{0,9}\.?[0-9]{1,9}", text) and 0 < float(text) <= RATE_MAX:
+        return float(text)
+    raise must_be(name, f"a number of requests per second above 0 and at most {RATE_MAX:.0f}", text)
 
 
-class Numbers(click.ParamType[tuple[int, ...]]):
-    """The numbers of some of a run's faults or requests."""
-
-    name = "numbers"
-
-    @override
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> tuple[int, ...]:
-        try:
-            return parse_numbers(str(value))
-        except PlanError as error:
-            text = str(error)
-            raise BadInputError(f"{text[:1].upper()}{text[1:]}.") from error
+@Parsed
+def numbers(text: str, _name: str) -> tuple[int, ...]:
+    """Parse the numbers of some of a run's faults or requests."""
+    with refusing(PlanError):
+        return parse_numbers(text)
 
 
 @click.command(short_help="Run whole clusters in virtual time, under faults from a seed.")
-@click.option(
-    "--seed",
-    metavar="S",
-    type=WholeNumber(0, SEED_MAX),
-    help="The random seed. Default: a new one.",
+@number_option(
+    "--seed", within=(0, SEED_MAX), metavar="S", help="The random seed. Default: a new one."
 )
-@click.option(
+@number_option(
     "--servers",
-    metavar="N",
-    type=WholeNumber(1, SERVERS_MAX),
+    within=(1, SERVERS_MAX),
     help=f"The number of servers, 1 to {SERVERS_MAX}. Default: 3; in a campaign, 3 and 5.",
 )
-@click.option(
-    "--seconds",
-    metavar="T",
-    type=Seconds(),
-    help="The length of the phase with faults. Default: 60.",
-)
+@seconds_option("--seconds", metavar="T", help="The length of the phase with faults. Default: 60.")
 @click.option(
     "--faults",
     type=click.Choice(LEVELS),
     help="The level of faults. Default: rough; in a campaign, all levels.",
 )
-@elect_master_option("Let the servers elect a master.")
+@elect_master_option(help="Let the servers elect a master.")
 @strategy_options
-@click.option(
-    "--state-machine",
-    "--state",
-    "state",
-    cls=RenamedOption,
-    metavar="KIND",
-    type=StateKind(),
+@machine_option(
     help="What the servers replicate: register (the default), dictionary, or your own "
-    "package.module:Class.",
+    "package.module:Class."
 )
-@click.option(
+@number_option(
     "--sessions",
-    metavar="N",
-    type=WholeNumber(1, SESSIONS_MAX),
+    within=(1, SESSIONS_MAX),
     help=f"The number of clients that the chain remembers. Default: {Settings().sessions_max}.",
 )
-@click.option("--bug", metavar="NAME", help="Switch on a bug; multipaxos bugs lists them.")
-@click.option(
+@bug_option
+@option(
     "--storage",
     type=click.Choice(STORAGES),
     default="simulated",
-    show_default=True,
     help="The storage: simulated, or a real one on simulated disks.",
 )
 @click.option(
@@ -139,12 +112,10 @@ class Numbers(click.ParamType[tuple[int, ...]]):
 )
 @click.option("--founded", is_flag=True, help="Start with an existing chain.")
 @click.option("--inherited", is_flag=True, help="Start with a chain from an older version.")
-@click.option(
+@number_option(
     "--spares",
-    metavar="N",
-    type=WholeNumber(0, SERVERS_MAX - 1),
+    within=(0, SERVERS_MAX - 1),
     default=0,
-    show_default=True,
     help="Add N spare servers, and an operator who changes the members.",
 )
 @click.option(
@@ -156,21 +127,14 @@ class Numbers(click.ParamType[tuple[int, ...]]):
 @click.option(
     "--rate",
     metavar="R",
-    type=Rate(),
+    type=rate,
     help="Requests per second. Default: 1; in a campaign, several rates.",
 )
-@click.option(
-    "--clients",
-    metavar="N",
-    type=WholeNumber(1, CLIENTS_MAX),
-    default=3,
-    show_default=True,
-    help="The number of clients.",
-)
-@click.option(
+@number_option("--clients", within=(1, CLIENTS_MAX), default=3, help="The number of clients.")
+@number_option(
     "--variety",
+    within=(0, VARIETY_MAX),
     metavar="V",
-    type=WholeNumber(0, VARIETY_MAX),
     help="The seed of unusual limits, settings, and strategies of single servers.",
 )
 @click.option(
@@ -180,32 +144,31 @@ class Numbers(click.ParamType[tuple[int, ...]]):
 )
 @click.option(
     "--keep-faults",
+    "kept_faults",
     metavar="LIST",
-    type=Numbers(),
+    type=numbers,
     help="Keep only these faults and operator's steps, as in 1-3,7.",
 )
 @click.option(
-    "--keep-requests", metavar="LIST", type=Numbers(), help="Keep only these requests, as in 1-3,7."
+    "--keep-requests",
+    "kept_requests",
+    metavar="LIST",
+    type=numbers,
+    help="Keep only these requests, as in 1-3,7.",
 )
 @click.option(
     "--switch-off",
+    "switched_off",
     type=click.Choice(PARTS),
     multiple=True,
     help="Switch off one kind of random event. Can be repeated.",
 )
-@click.option(
-    "--trace",
-    metavar="FILE",
-    type=FilePath(what="file", dir_okay=False),
-    help="Write all events to FILE, one JSON object per line.",
-)
-@click.option(
-    "--runs", metavar="N", type=WholeNumber(1, RUNS_MAX), help="Run a campaign of N runs."
-)
-@click.option(
+@file_option("--trace", help="Write all events to FILE, one JSON object per line.")
+@number_option("--runs", within=(1, RUNS_MAX), help="Run a campaign of N runs.")
+@number_option(
     "--jobs",
+    within=(1, JOBS_MAX),
     metavar="J",
-    type=WholeNumber(1, JOBS_MAX),
     help="Run the campaign in J processes. Default: one per processor.",
 )
 @click.option(
@@ -237,7 +200,9 @@ def simulate(**options: Any) -> None:
     if options["recipes"]:
         sys.exit(_simulate_recipes(options))
     _refuse_contradictions(options)
-    bug = _find_bug(options["bug"])
+    bug = None if options["bug"] is None else bug_named(options["bug"])
+    if bug is not None and bug.not_simulated:
+        raise BadInputError(f"The simulator cannot find the bug {bug.name}: {bug.not_simulated}")
     seed, is_drawn = options["seed"], options["seed"] is None
     folder = None if options["keep"] is None else CampaignFolder(options["keep"])
     if is_drawn and folder is not None:
@@ -258,10 +223,8 @@ def _simulate_recipes(options: dict[str, Any]) -> int:
     from multipaxos.instruments.cli.simulate_recipes import simulate_recipes
     from multipaxos.instruments.cli.simulate_report import Page
 
-    for option in click.get_current_context().command.params:
-        name = str(option.name)
-        if name in options and name not in RECIPE_OPTIONS and _is_given(name):
-            raise BadInputError(f"{option.opts[0]} does not go with --recipes: leave it out.")
+    others = [name for name in options if name not in RECIPE_OPTIONS]
+    refuse_options(others, "{option} does not go with --recipes: leave it out.")
     seed, bug = options["seed"], options["bug"]
     runs = options["runs"] or (BUG_RUNS if bug is not None and seed is None else 1)
     return simulate_recipes(
@@ -280,94 +243,37 @@ def _processors() -> int:
 
 
 def _refuse_contradictions(options: dict[str, Any]) -> None:
-    def refuse(option: str, why: str) -> None:
-        if options[option.removeprefix("--").replace("-", "_")] not in (None, ()):
-            raise BadInputError(f"{option} {why}")
-
+    selections = ["kept_faults", "kept_requests"]
     if options["runs"] is None:
-        refuse("--dask", "is for a campaign: give --runs, too.")
-        refuse("--keep", "is for a campaign: give --runs, too.")
-        if options["bug"] is None or options["seed"] is not None:
-            refuse("--jobs", "is for a campaign: give --runs, too.")
+        searches = options["bug"] is not None and options["seed"] is None
+        of_campaigns = ["dask", "keep"] if searches else ["dask", "keep", "jobs"]
+        refuse_options(of_campaigns, "{option} is for a campaign: give --runs, too.")
     else:
-        for option in ("--trace", "--keep-faults", "--keep-requests", "--switch-off"):
-            refuse(option, "is for a single run: leave out --runs.")
-    if options["dask"] is not None:
-        refuse(
-            "--jobs",
-            "sets the number of processes here, but --dask runs the campaign elsewhere: leave out "
-            "one of the two.",
+        of_one_run = ["trace", *selections, "switched_off"]
+        refuse_options(of_one_run, "{option} is for a single run: leave out --runs.")
+    if options["dask"] is not None and options["jobs"] is not None:
+        raise BadInputError(
+            "--jobs sets the number of processes here, but --dask runs the campaign elsewhere: "
+            "leave out one of the two."
         )
-        if not options["dask"]:
-            raise BadInputError("--dask is empty: give the HOST:PORT of its scheduler.")
+    if options["dask"] == "":
+        raise BadInputError("--dask is empty: give the HOST:PORT of its scheduler.")
     if options["seed"] is None:
-        for option in ("--keep-faults", "--keep-requests"):
-            refuse(option, "selects faults or requests of one seed: give --seed, too.")
+        why = "{option} selects faults or requests of one seed: give --seed, too."
+        refuse_options(selections, why)
     check_strategies(master=True, without=options["without"], extra=options["extra"])
-
-
-def _find_bug(name: str | None) -> Bug | None:
-    if name is None:
-        return None
-    try:
-        bug = find_bug(name)
-    except UnknownBugError as error:
-        text = str(error)
-        raise BadInputError(f"{text[:1].upper()}{text[1:]}.") from error
-    if bug.not_simulated:
-        raise BadInputError(f"The simulator cannot find the bug {name}: {bug.not_simulated}")
-    return bug
-
-
-def _is_given(name: str) -> bool:
-    """Tell whether the option *name* was given, even with its default value."""
-    source = click.get_current_context().get_parameter_source(name)
-    return source is not ParameterSource.DEFAULT
 
 
 def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
     """Return the plan of a run: the given options, then the bug's own, then the defaults."""
-    said = {
-        name: options[name]
-        for name in (
-            "servers",
-            "seconds",
-            "faults",
-            "rate",
-            "without",
-            "extra",
-            "state",
-            "sessions",
-            "bug",
-            "storage",
-            "founded",
-            "inherited",
-            "clients",
-            "variety",
-            "focus",
-            "spares",
-            "operations",
-            "keep_faults",
-            "keep_requests",
-            "switch_off",
-        )
-        if _is_given(name)
-    }
-    renamed = {
-        "keep_faults": "kept_faults",
-        "keep_requests": "kept_requests",
-        "switch_off": "switched_off",
-    }
-    given: dict[str, Any] = {renamed.get(name, name): value for name, value in said.items()}
+    planned = {field.name for field in fields(RunPlan)} - {"seed"}
+    given = {name: value for name, value in options.items() if name in planned and is_given(name)}
     given["master"] = options["master"] or (bug is not None and bug.master)
     # A command with a seed must repeat the run, so it lists every deviation from the defaults.
     searches = bug is not None and options["seed"] is None and options["runs"] is None
     usual: dict[str, Any] = dict(bug.plan) if bug is not None and searches else {}
-    try:
+    with refusing(PlanError):
         return RunPlan(seed=seed, **{**usual, **given})
-    except PlanError as error:
-        text = str(error)
-        raise BadInputError(f"{text[:1].upper()}{text[1:]}.") from error
 
 
 def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> "CampaignPlan":
@@ -406,5 +312,5 @@ def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> "Camp
         combinations=tuple(dict.fromkeys(combinations)),
         rates=RATES if options["rate"] is None else (pattern.rate,),
         pattern=pattern,
-        settled=frozenset(name for name in (*FREE, "servers") if _is_given(name)),
+        settled=frozenset(name for name in (*FREE, "servers") if is_given(name)),
     )

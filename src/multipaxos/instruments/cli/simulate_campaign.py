@@ -5,13 +5,12 @@ from collections.abc import Generator
 from contextlib import ExitStack, closing
 from functools import partial
 from itertools import islice
-from typing import Self
 
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError
+from multipaxos.cli.entry import EXIT_FAILED, EXIT_INTERRUPTED, BadInputError, FailedError, sentence
 from multipaxos.instruments.cli.campaign_folder import CampaignFolder
+from multipaxos.instruments.cli.progress import progress_bar
 from multipaxos.instruments.cli.simulate_report import (
     Page,
     tell_command,
@@ -39,6 +38,7 @@ from multipaxos.instruments.simulation.campaigns.dask_cluster import (
 from multipaxos.instruments.simulation.campaigns.search import Search
 from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError, Workers
 from multipaxos.trace.colours import AMBER, GREEN, RED
+from multipaxos.trace.words.values import counted
 
 RUNS_ALONE = 5
 """Runs with a bug that this process tries before it starts others."""
@@ -55,7 +55,7 @@ def simulate_many(
 
     With a *folder*, resume after the runs in it, and continue after failed runs.
     """
-    runs = "1 run" if plan.runs == 1 else f"{plan.runs:,} runs"
+    runs = counted(plan.runs, "run")
     page.say(f"campaign of seed {plan.seed}: {runs}", style="bold")
     if folder is not None:
         folder.begin(plan)
@@ -68,37 +68,28 @@ def simulate_many(
     if failed is not None:
         return _tell_failure(page, tally, failed, seconds)
     tell_tally(page, tally)
-    if folder is not None:
-        tell_situations(page, search)
-        tell_speed(page, tally.total, seconds)
-        code = _tell_folder(page, folder, plan, interrupted=interrupted)
-        _tell_undecided(page, tally)
-        return code
-    if interrupted:
-        tell_situations(page, search)
-        tell_speed(page, tally.total, seconds)
-        page.say()
-        page.say(
-            f"Interrupted after {tally.total.runs:,} of {runs}: no invariant broke so far.",
-            style=f"bold {AMBER}",
-        )
-        _tell_undecided(page, tally)
-        return EXIT_INTERRUPTED
-    has_all = tell_sometimes(page, plan, tally.total)
+    has_all = interrupted or folder is not None or tell_sometimes(page, plan, tally.total)
     tell_situations(page, search)
     tell_speed(page, tally.total, seconds)
     page.say()
-    if plan.pattern.bug is not None:
+    if folder is not None:
+        _tell_folder(page, folder, plan, interrupted=interrupted)
+    elif interrupted:
+        so_far = f"{tally.total.runs:,} of {runs}"
+        page.say(f"Interrupted after {so_far}: no invariant broke so far.", style=f"bold {AMBER}")
+    elif plan.pattern.bug is not None:
         page.say(f"The bug {plan.pattern.bug} broke no invariant in {runs}.", style=f"bold {AMBER}")
     else:
         page.say(f"No invariant broke in {runs}.", style=f"bold {GREEN if has_all else AMBER}")
     _tell_undecided(page, tally)
-    return 0 if has_all else EXIT_FAILED
+    if interrupted:
+        return EXIT_INTERRUPTED
+    return EXIT_FAILED if not has_all or (folder is not None and folder.found) else 0
 
 
 def _tell_undecided(page: Page, tally: Tally) -> None:
     if tally.undecided:
-        runs = "1 run" if tally.undecided == 1 else f"{tally.undecided:,} runs"
+        runs = counted(tally.undecided, "run")
         page.say(
             f"Whether I11 Linearizable holds is unknown in {runs}: the search for an order gave "
             "up.",
@@ -108,9 +99,8 @@ def _tell_undecided(page: Page, tally: Tally) -> None:
 
 def _tell_folder(
     page: Page, folder: CampaignFolder, plan: CampaignPlan, *, interrupted: bool
-) -> int:
+) -> None:
     """Print the campaign's progress, and where to find the commands that repeat failed runs."""
-    page.say()
     runs = f"{folder.done:,} of {plan.runs:,} runs"
     if interrupted:
         page.say(f"Interrupted after {runs}: repeat the command to resume.", style=f"bold {AMBER}")
@@ -121,7 +111,6 @@ def _tell_folder(
         )
     else:
         page.say(f"No invariant broke in {runs}.", style=f"bold {GREEN}")
-    return EXIT_INTERRUPTED if interrupted else EXIT_FAILED if folder.found else 0
 
 
 def _play_all(
@@ -136,11 +125,10 @@ def _play_all(
     """Run to the end, a failure or Ctrl+C; return ``(totals, failure, interrupted)``."""
     tally = Tally()
     first = 0 if folder is None else folder.done
+    bar = progress_bar(BarColumn(bar_width=None), MofNCompleteColumn(), TimeRemainingColumn())
+    task, began = bar.add_task("runs", total=plan.runs, completed=first, speed=""), time.monotonic()
     try:
-        with (
-            closing(_reports(plan, search, first, jobs=jobs, dask=dask)) as reports,
-            _Bar(plan.runs, first) as bar,
-        ):
+        with closing(_reports(plan, search, first, jobs=jobs, dask=dask)) as reports, bar:
             for report in in_order(reports, first):
                 tally.add(report)
                 search.note(
@@ -149,7 +137,8 @@ def _play_all(
                     report.situations,
                     messages=report.statistics.delivered,
                 )
-                bar.advance(tally)
+                speed = tally.total.seconds / max(1e-3, time.monotonic() - began)
+                bar.update(task, advance=1, speed=f"{speed:,.0f} s/s")
                 if folder is not None:
                     folder.note(report)
                 elif report.failed:
@@ -157,11 +146,11 @@ def _play_all(
     except KeyboardInterrupt:
         return tally, None, True
     except ClusterError as error:
-        raise BadInputError(f"{_sentence(error)}.") from error
+        raise BadInputError(sentence(error)) from error
     except (WorkerLostError, ClusterLostError) as error:
         tell_tally(page, tally)
         page.say()
-        raise FailedError(f"{_sentence(error)}.") from error
+        raise FailedError(sentence(error)) from error
     return tally, None, False
 
 
@@ -203,42 +192,3 @@ def _tell_failure(page: Page, tally: Tally, failed: RunReport, seconds: float) -
         page.console.print(failed.fault.rstrip())
         tell_command(page, run.plan)
     return EXIT_FAILED
-
-
-class _Bar:
-    """The progress bar, on standard error if that is a terminal."""
-
-    def __init__(self, runs: int, done: int) -> None:
-        console = Console(stderr=True, highlight=False)
-        self._progress = Progress(
-            TextColumn("{task.description}"),
-            BarColumn(bar_width=None),
-            MofNCompleteColumn(),
-            TimeRemainingColumn(),
-            TextColumn("{task.fields[speed]}"),
-            console=console,
-            transient=True,
-            disable=not console.is_terminal,
-        )
-        self._task = self._progress.add_task("runs", total=runs, completed=done, speed="")
-        self._done = done
-        self._began = time.monotonic()
-
-    def __enter__(self) -> Self:
-        self._progress.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._progress.stop()
-
-    def advance(self, tally: Tally) -> None:
-        """Count one more finished run."""
-        speed = tally.total.seconds / max(1e-3, time.monotonic() - self._began)
-        self._progress.update(
-            self._task, completed=self._done + tally.total.runs, speed=f"{speed:,.0f} s/s"
-        )
-
-
-def _sentence(error: Exception) -> str:
-    text = str(error)
-    return text[:1].upper() + text[1:]

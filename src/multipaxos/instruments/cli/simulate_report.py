@@ -8,7 +8,7 @@ from dataclasses import replace
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.instruments.cli.simulated_storage import real_run
+from multipaxos.instruments.cli.simulated_storage import real_run, violation_in
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -19,6 +19,7 @@ from multipaxos.instruments.simulation.random_run import RunResult
 from multipaxos.instruments.simulation.statistics import MEANINGS, Sometimes, Statistics
 from multipaxos.machines.register import Register
 from multipaxos.trace.colours import AMBER, GREEN, RED
+from multipaxos.trace.words.values import counted
 
 WIDTH_MAX = 80
 INDENT = "  "
@@ -70,8 +71,7 @@ class Page:
 
 def tell_plan(page: Page, plan: RunPlan) -> None:
     """Print the plan of a run, and the random faults in it."""
-    servers = "1 server" if plan.servers == 1 else f"{plan.servers} servers"
-    words = [servers, "with masters" if plan.master else "without masters"]
+    words = [counted(plan.servers, "server"), "with masters" if plan.master else "without masters"]
     words += [f"with {name}" for name in plan.extra]
     words += [f"without {name}" for name in plan.without]
     words += [] if plan.state == Register.kind else [f"state: {plan.state}"]
@@ -233,11 +233,7 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
 def tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     """Print the run of *plan*, which was shrunk from *original*, as a diagram."""
     run = real_run(replace(plan, traced=True))
-    violation: InvariantViolation | None = None
-    try:
-        run.play()
-    except InvariantViolation as error:
-        violation = error
+    violation = violation_in(run)
     assert violation is not None, "equal plans give equal runs"
     page.say()
     page.say(
@@ -253,17 +249,9 @@ def tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
 
 
 def _size(plan: RunPlan) -> str:
-    def count(number: int, word: str) -> str:
-        return f"{number} {word}" if number == 1 else f"{number} {word}s"
-
-    return ", ".join(
-        (
-            count(plan.servers, "server"),
-            count(len(plan.fault_schedule()), "fault"),
-            count(len(plan.request_schedule()), "request"),
-            f"{plan.seconds:g} s",
-        )
-    )
+    faults, requests = len(plan.fault_schedule()), len(plan.request_schedule())
+    sizes = counted(plan.servers, "server"), counted(faults, "fault"), counted(requests, "request")
+    return f"{', '.join(sizes)}, {plan.seconds:g} s"
 
 
 def _shortened(lines: Sequence[Text]) -> Iterator[Text]:

@@ -291,8 +291,13 @@ def text(said: object, length_max: int = SENTENCE_LENGTH_MAX) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """Return *count* with *noun* in the right number: ``1 link``, ``2 links``."""
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
+    """Return *count* with *noun* in the right number: ``1 link``, ``2,000 links``."""
+    return f"1 {noun}" if count == 1 else f"{count:,} {noun}s"
+
+
+def capitalized(said: str) -> str:
+    """Return *said* with a capital first letter; unlike ``str.capitalize``, keep the rest."""
+    return said[:1].upper() + said[1:]
 
 
 def clipped(said: str, length_max: int) -> str:

@@ -1,0 +1,209 @@
+"""Run ``multipaxos attack``, and print what it finds."""
+
+import shlex
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from rich.console import Console
+from rich.text import Text
+
+from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError, FailedError, writing
+from multipaxos.cli.output import open_console
+from multipaxos.cli.parameters import read_user_text
+from multipaxos.instruments.attack.campaign import (
+    MARK,
+    SIZES,
+    Outcome,
+    Saved,
+    campaign,
+    from_file,
+    setups,
+    to_file,
+)
+from multipaxos.instruments.attack.picture import clients_view, excerpt, scene_of
+from multipaxos.instruments.attack.process import CannotStartError, Program
+from multipaxos.instruments.attack.protocol import DETERMINISM, LINEARIZABILITY, PROGRESS, STUCK
+from multipaxos.instruments.attack.run import REAL_TIME_SECONDS, Run
+from multipaxos.instruments.attack.shrink import script_of
+from multipaxos.instruments.attack.steps import FAULTS, USUAL_FAULTS, Action, Setup
+from multipaxos.instruments.cli.lab_page import open_lab
+from multipaxos.instruments.course.milestones import MILESTONES
+from multipaxos.instruments.diagram.text import draw_text, legend
+from multipaxos.trace import printable
+from multipaxos.trace.colours import GREEN, RED
+from multipaxos.trace.words.values import counted
+
+WIDTH = 100
+WIDTH_MAX = 160
+ROWS_MAX = 50
+
+RUNS = 300
+
+FAILURE_FILE = Path("attack.json")
+
+FILE_LENGTH_MAX = 200_000_000
+
+
+def run_attack(command: Sequence[str], options: dict[str, Any]) -> int:
+    """Attack the program *command* as the *options* say; return the exit code."""
+    options["faults"] = _faults(options["faults"])
+    saved = None if options["replay_path"] is None else _read(options["replay_path"])
+    with Program(command, timeout_seconds=options["timeout_seconds"]) as program:
+        try:
+            run, code = _attack(program, options) if saved is None else _replay(program, saved)
+        except CannotStartError as error:
+            raise BadInputError(str(error)) from error
+        if options["lab"] and run.events:
+            from multipaxos.instruments.lab.attacked import AttackService
+
+            service = AttackService(program, run)
+            open_lab(service, options["port"], opens_browser=not options["no_browser"]).run()
+    return code
+
+
+def _read(path: Path) -> Saved:
+    what = "a run that an attack saved"
+    try:
+        return msgspec.json.decode(
+            read_user_text(path, what, length_max=FILE_LENGTH_MAX), type=Saved
+        )
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise BadInputError(f"{path} is not {what}: {error}.") from error
+
+
+def _faults(typed: str | None) -> tuple[str, ...]:
+    if typed is None:
+        return USUAL_FAULTS
+    names = [name for name in typed.replace(",", " ").split() if name != "none"]
+    for name in names:
+        if name not in FAULTS:
+            raise BadInputError(
+                f'There is no fault "{printable(name)}"; choose from: none, {", ".join(FAULTS)}.'
+            )
+    return tuple(names)
+
+
+def _attack(program: Program, options: dict[str, Any]) -> tuple[Run, int]:
+    """Return the run to look at, and the exit code."""
+    console = open_console()
+    console.print(f"Attacking {_typed(program.command)}. It runs unconfined, with all your rights.")
+    with console.status("Starting") as status:
+        outcome = campaign(
+            program,
+            lambda is_lockstep: _setups(options, is_lockstep=is_lockstep),
+            on_progress=status.update,
+        )
+    run = outcome.last
+    if run.violation is None:
+        tell_success(console, outcome, milestone=options["milestone"])
+        return run, EXIT_UNDECIDED if outcome.undecided else 0
+    tell_failure(console, run)
+    if run.steps:
+        _save(program, outcome)
+    return run, EXIT_FAILED
+
+
+def _setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[Setup]:
+    if options["milestone"] is not None:
+        milestone = MILESTONES[options["milestone"] - 1]
+        return milestone.setups(options["seed"], options["runs"], is_lockstep=is_lockstep)
+    base = Setup(
+        workload=options["workload"],
+        seed=options["seed"],
+        faults=options["faults"],
+        seconds=options["seconds"] or (None if is_lockstep else REAL_TIME_SECONDS),
+    )
+    sizes = SIZES if is_lockstep else (base.nodes,)
+    runs = options["runs"] or (RUNS if is_lockstep else 1)
+    return setups(base, runs, sizes=(options["nodes"],) if options["nodes"] else sizes)
+
+
+def _save(program: Program, outcome: Outcome) -> None:
+    click.echo(f"\n{found_in_words(outcome)}")
+    with writing(FAILURE_FILE):
+        if FAILURE_FILE.exists() and MARK not in FAILURE_FILE.read_bytes():
+            raise FailedError(f"{FAILURE_FILE} is not a saved run, so it was not overwritten.")
+        FAILURE_FILE.write_bytes(to_file(outcome.last))
+    again = f"multipaxos attack --replay {FAILURE_FILE}"
+    if outcome.last.is_lockstep:
+        click.echo(f"  play it again    {again} -- {_typed(program.command)}")
+    click.echo(f"  step through it  {again} --lab -- {_typed(program.command)}")
+
+
+def _replay(program: Program, saved: Saved) -> tuple[Run, int]:
+    run = from_file(program, saved)
+    if not run.is_lockstep:
+        click.echo("A run in real time cannot be played again. This is what happened in it.")
+    if run.violation is not None:
+        tell_failure(open_console(), run)
+        return run, EXIT_FAILED
+    click.echo(
+        f"This run breaks no rule now; {run.calm_from} of its {len(saved.steps)} steps were still "
+        "possible. Attack again, to try other runs."
+    )
+    return run, 0
+
+
+def _typed(command: Sequence[str]) -> str:
+    join = subprocess.list2cmdline if sys.platform == "win32" else shlex.join
+    return printable(join(command))
+
+
+def tell_success(console: Console, outcome: Outcome, *, milestone: int | None) -> None:
+    """Print that no run broke a rule, and how much happened in them."""
+    mode = "lockstep" if outcome.last.is_lockstep else "real time, without crashes"
+    done = ", ".join(f"{count:,} {what}" for what, count in outcome.summary.items() if count)
+    console.print(f"{counted(outcome.runs, 'run')} in {mode}: {outcome.steps:,} steps, {done}.")
+    if outcome.undecided:
+        hard = counted(outcome.undecided, "run")
+        console.print(f"Undecided: the history of {hard} was too hard to check.", style="bold")
+        return
+    runs_due = 0 if milestone is None else sum(MILESTONES[milestone - 1].runs.values())
+    if outcome.runs < runs_due:
+        console.print(f"No rule was broken, but passing the milestone takes {runs_due:,} runs.")
+        return
+    verdict = "No rule was broken." if milestone is None else f"Milestone {milestone} is passed."
+    console.print(verdict, style=f"bold {GREEN}", end=" ")
+    console.print("That is no proof: another --seed tries other runs.")
+
+
+def found_in_words(outcome: Outcome) -> str:
+    """Say when the failure was found, and how far it was shrunk."""
+    steps = len(script_of(outcome.last))
+    if not outcome.last.is_lockstep or steps >= outcome.steps_before:
+        return f"Found in run {outcome.runs}."
+    if not steps:
+        return f"Found in run {outcome.runs}. It fails even without faults."
+    return f"Found in run {outcome.runs}, and shrunk from {outcome.steps_before} steps to {steps}."
+
+
+def tell_failure(console: Console, run: Run) -> None:
+    """Print the picture of *run*, the node's last log lines if they help, and what went wrong."""
+    violation = run.violation
+    assert violation is not None
+    width = min(console.width, WIDTH_MAX) if sys.stdout.isatty() else WIDTH
+    has_steps = any(event.kind == "step" for event in run.events)
+    if has_steps and violation.rule not in (STUCK, DETERMINISM):
+        keeps_end = violation.rule != PROGRESS and not (run.is_lockstep and violation.since)
+        scene = scene_of(run)
+        if violation.rule == LINEARIZABILITY and not run.is_lockstep:
+            scene = clients_view(scene)
+        scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
+        console.print(draw_text(scene, width=width))
+        if marks := legend(scene).plain.replace("saved first", "saved"):
+            console.print(Text(f"Legend: {marks}", style="dim"))
+        console.print()
+    if violation.log:
+        console.print("Its last lines of standard error:")
+        console.print(textwrap.indent("\n".join(violation.log), "  "), end="\n\n")
+    for line in map(printable, str(violation).splitlines()):
+        is_quotation = line.startswith(" ")
+        console.print(line if is_quotation else textwrap.fill(line, width), style=f"bold {RED}")
+    if not run.is_lockstep and any(step.action is Action.REPEAT for step in run.steps):
+        console.print("Some messages arrived twice, which Maelstrom never does; see --faults.")
