@@ -14,6 +14,7 @@ from multipaxos.composition import (
     compose,
     describe,
     names_in,
+    needs_of,
     strategy_names,
     try_out,
 )
@@ -37,12 +38,20 @@ def test_a_server_without_mastership_neither_seeks_nor_uses_it() -> None:
 
 @pytest.mark.parametrize("name", sorted(set(USUAL) - {*INDISPENSABLE, "courtesy"}))
 def test_most_strategies_can_be_left_out(name: str) -> None:
-    """To see what they are for."""
+    """Those that need one go with it."""
     names = strategy_names(master=True, without=(name,))
 
-    # The lane stands for all of them, and goes with each.
-    assert set(USUAL) - set(names) == {name, "express"}
+    assert set(USUAL) - set(names) == {name, *(n for n in USUAL if name in needs_of(n))}
     compose(names)
+
+
+def test_a_strategy_of_ones_own_turns_pipelining_off_unless_that_is_asked_for() -> None:
+    """It may count on seeing every Accept, as it did before there were early votes."""
+    own = f"{OWN}:Favourite"
+
+    assert "pipelining" not in strategy_names(master=True, extra=(own,))
+    assert "pipelining" in strategy_names(master=True, extra=(own, "pipelining"))
+    assert "pipelining" in strategy_names(master=True, extra=("thrifty",))
 
 
 @pytest.mark.parametrize("name", INDISPENSABLE)

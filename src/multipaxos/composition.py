@@ -90,11 +90,7 @@ MASTER_ONLY = _names_where(lambda strategy: strategy.for_masters)
 INDISPENSABLE = _names_where(lambda strategy: not strategy.is_removable)
 """Without these a server could break the promises of others; they cannot be left out."""
 NEEDLESS_IN_EXPLORATION = _names_where(lambda strategy: not strategy.is_explored)
-"""
-Strategies that are redundant if the network never loses or discards a message.
-
-The explorer's network is like that, so they would only multiply its states.
-"""
+"""Strategies that the explorer adds only on request, because they would multiply its states."""
 
 NOT_PLAIN = _names_where(lambda strategy: not strategy.is_plain)
 """Strategies that a plain server omits: it has only textbook Paxos and what safety needs."""
@@ -242,17 +238,19 @@ def strategy_names(
         if name not in (*removable, *FORMER):
             msg = f"{name!r} cannot be left out; these can: {', '.join(removable)}"
             raise UnknownStrategyError(msg)
-    left_out = (*without, *ON_REQUEST, *(() if master else MASTER_ONLY))
+    left_out = [*without, *ON_REQUEST, *(() if master else MASTER_ONLY)]
+    if any(name not in STRATEGIES for name in extra):
+        # Early votes bypass hooks that a user's strategy may rely on, such as receive_accept.
+        left_out.append(Pipelining.strategy.name)
     return _in_order([*left_of(STRATEGIES, left_out), *_with_needs(extra, without)])
 
 
 def left_of(strategies: Iterable[str], without: Container[str]) -> list[str]:
-    """Return *strategies*, minus those in *without* and their subclasses."""
-    missing = tuple(mixin for name, mixin in STRATEGIES.items() if name in without)
+    """Return *strategies*, minus the built-in ones that are in *without* or need one that is."""
     return [
         name
         for name in strategies
-        if name not in STRATEGIES or not issubclass(STRATEGIES[name], missing)
+        if name not in STRATEGIES or not any(n in without for n in (name, *needs_of(name)))
     ]
 
 

@@ -92,7 +92,7 @@ def test_help_lists_all_commands() -> None:
         (["server", "A", "--listen", "eth0"], "--listen must be a numeric address of this machine"),
         (
             ["server", "A", "--without", "luck"],
-            'no strategy "luck". You can leave out: express',
+            'no strategy "luck". You can leave out: pipelining',
         ),
         (["server", "A", "--without", "rejoin"], "'rejoin' cannot be left out"),
         (["server", "A", "--storage", "paper"], "'paper' is not one of"),

@@ -182,8 +182,8 @@ def test_conform_checks_the_strategies_of_a_trace(
         (("--with", "luck"), "There is no strategy 'luck'; the strategies are "),
         (("--with", "no.such:Thing"), "Cannot import no.such: No module named 'no'"),
         (("--with", f"{OWN}:Broken"), "No server can be made with these strategies: TypeError"),
-        (("--without", "luck"), 'There is no strategy "luck". You can leave out: express'),
-        (("--without", "lease"), "Strategy 'lease' cannot be left out; these can: express"),
+        (("--without", "luck"), 'There is no strategy "luck". You can leave out: pipelining'),
+        (("--without", "lease"), "Strategy 'lease' cannot be left out; these can: pipelining"),
         (
             ("--with", "fixed-order", "--without", "forwarding"),
             "Strategy 'fixed-order' needs 'forwarding', which is left out",

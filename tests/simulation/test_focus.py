@@ -11,7 +11,7 @@ from composable_paxos import Accepted, Promise
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.diagram.matching import match_messages
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, Combination
+from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.fault_plan import PARTS, FaultKind
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
@@ -82,18 +82,12 @@ def test_the_table_of_mistakes_names_what_broke() -> None:
 
 
 def test_a_campaign_gives_most_runs_without_faults_a_focus() -> None:
-    """Elections need a master, and windows pipelining. A fixed length or level means no focus."""
+    """Elections and windows need a master. A fixed length or level means no focus."""
     plan = CampaignPlan(seed=1, runs=100)
     focused = [run.plan for run in plan.all_runs() if run.plan.focus is not None]
 
     assert 30 < len(focused) < 50
-    assert {each.focus for each in focused} == set(FOCUSES) - {"windows"}
-    pipelined = replace(
-        plan,
-        pattern=replace(plan.pattern, extra=("pipelining",)),
-        combinations=[Combination(master=True)],
-    )
-    assert "windows" in {run.plan.focus for run in pipelined.all_runs()}
+    assert {each.focus for each in focused} == set(FOCUSES)
     assert {each.faults for each in focused} == {"rough"}
     assert all("master" in each.strategies for each in focused if each.focus == "elections")
     for fixed in (replace(plan, settled=frozenset({"seconds"})), replace(plan, levels=("calm",))):

@@ -28,9 +28,10 @@ from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
 Ts = TypeVarTuple("Ts")
 
-OWN = {"_covers_server", "_has_begun", "_complete", "_in_flight", "save_decides", "take_outbox"}
-"""What the twin lacks, the last of them because it is replaced here."""
-CACHED = {"_durable", "rng", "outbox"}
+OWN = {"_covers_server", "_has_begun", "_complete", "_in_flight", "save_decides"}
+OWN |= {"take_outbox", "roles"}
+"""What the twin lacks: the lane's state, and what this test and the audit have replaced."""
+CACHED = {"_durable", "_keys_by_link", "rng", "outbox"}
 """What may differ between events, and shows in what comes of them."""
 PARTS = (PaxosInstance, IncomingSnapshot, OutgoingSnapshot)
 MUTABLE = (dict, set, list, deque, Random, Outbox)
@@ -41,6 +42,7 @@ def twin_of(replica: BaseReplicatedValue) -> BaseReplicatedValue:
     server: type = type(replica)
     twin = object.__new__(class_without_lane(server))
     vars(twin).update(copied(replica))
+    twin.paxos.__class__ = twin.roles  # The audit knows only which link the original is at.
     return twin
 
 
@@ -219,7 +221,7 @@ def test_the_fast_path_covers_all_default_strategies() -> None:
     extended = [name for name in names_in(Express) if name != "express"]
 
     assert tuple(extended) == Express.strategy.needs
-    assert strategy_names(master=True) == ("express", *extended)
+    assert strategy_names(master=True) == ("pipelining", "express", *extended)
 
 
 @pytest.mark.parametrize("name", Express.strategy.needs)

@@ -39,7 +39,6 @@ from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Probed
 
-PIPELINING = strategy_names(master=True, extra=("pipelining",))
 ROUND_TRIP = 0.04
 
 # -- an acceptor -----------------------------------------------------------------------------------
@@ -173,7 +172,7 @@ def distant(
     arguments.setdefault("weather", NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay))
     cluster = SimulatedCluster(
         tuple(servers),
-        strategies=PIPELINING,
+        strategies=MASTER,
         founded=True,
         machine=Dictionary(),
         settings=Settings(election_seconds_max=1000),
@@ -228,7 +227,7 @@ def test_the_window_stays_closed_between_close_servers() -> None:
 
 def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
     """Until it is upgraded, one of its servers may not know them."""
-    strategies = strategy_names(master=True, without=("upgrade",), extra=("pipelining",))
+    strategies = strategy_names(master=True, without=("upgrade",))
     cluster = SimulatedCluster(strategies=strategies, founded=True, inherited=True)
     cluster.start()
     cluster.run_for(2)
@@ -262,8 +261,8 @@ def test_a_follower_reads_in_one_round_trip_and_writes_in_two() -> None:
 
 @pytest.mark.parametrize(
     "strategies",
-    [MASTER, strategy_names(master=True, without=(SHORTCUTS,))],
-    ids=["usual", "plain"],
+    [strategy_names(master=True, without=(name,)) for name in ("pipelining", SHORTCUTS)],
+    ids=["fast", "plain"],
 )
 def test_a_server_without_the_strategy_stays_a_full_member(strategies: tuple[str, ...]) -> None:
     """It gets ordinary requests, and decides with the master when the other follower dies."""
@@ -335,7 +334,7 @@ def test_a_follower_that_restarts_must_cast_its_uncounted_votes_again() -> None:
 
 def test_a_window_without_probes_is_always_open() -> None:
     """That is how the explorer runs it. Its links leave without a pause."""
-    always = type("Always", (compose(PIPELINING),), {"sends_probes": False})
+    always = type("Always", (compose(MASTER),), {"sends_probes": False})
     cluster, master = distant(replica_class=always)
 
     calls = stream(cluster, master, 5, every=0)

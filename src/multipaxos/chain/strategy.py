@@ -16,8 +16,8 @@ class Strategy:
 
     *needs* names the strategies that come with it. *is_usual*: on by default. *for_masters*: only
     in servers that elect a master. *is_removable*: false if other servers rely on it. *is_plain*:
-    in the textbook, or needed for safety. *is_explored*: false if it makes no difference in the
-    explorer, whose network loses nothing.
+    in the textbook, or needed for safety. *is_explored*: false if the explorer adds it only on
+    request, as when it makes no difference in a network that loses nothing.
 
     A strategy of your own needs no name: it is called ``package.module:Class``. It goes on top of
     the stack, or right below the strategy that *inside* names.

@@ -83,7 +83,7 @@ class Express(
     Handles the common case under a stable master on a fast path.
 
     It replaces exactly its base classes. If one is left out or another is added, it is not used.
-    The exception is pipelining, for which it steps aside only while the window is open.
+    The exception is pipelining, for which it steps aside only while a link is proposed early.
 
     State:
 
@@ -228,7 +228,7 @@ class Express(
                 self.take_update(update, origin=self.uid)
         if self._has_updates_only():
             self._propose()
-        elif not self.driving:
+        elif self.has_open_window or not self.driving:
             self.propose_next()
 
     @override
@@ -307,13 +307,12 @@ class Express(
         """Ask all to accept a link with the updates that wait, and accept it."""
         passed = self._passed() if self.machine.keeps_time else 0
         updates = tuple(self._first_that_fit(self.queue.values()))
+        link = Updates(updates=updates, passed=passed, tag=self.draw_tag())
         self._proposed_at = self.now
         self.driving = True
         self.cancel_timer(Timer.TAKEOVER)
         self.set_timer(Timer.RETRANSMIT, self.settings.retransmit_seconds)
-        accept = self.paxos.skip_prepare(
-            ProposalID(MASTERS_NUMBER, self.uid), Updates(updates=updates, passed=passed)
-        )
+        accept = self.paxos.skip_prepare(ProposalID(MASTERS_NUMBER, self.uid), link)
         self._stop_waiting()
         for uid in self.peers:
             self.send(uid, accept)
@@ -370,10 +369,10 @@ class Express(
         """
         Return whether this begins an event; if not, the strategies complete the event.
 
-        They also handle all events while several links may be in flight.
+        They also handle all events while several links are in flight.
         """
         is_first, self._has_begun, self._complete = not self._has_begun, True, None
-        return is_first and not (self.has_open_window or self.early_votes)
+        return is_first and not (self.window or self.early_votes)
 
     def _is_new_write(self, update: Update) -> bool:
         snapshot = self.snapshot

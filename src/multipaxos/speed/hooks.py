@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Message, PeerID
 from multipaxos.chain.effects import Outbox, Save
-from multipaxos.chain.links import DurableState, Update
+from multipaxos.chain.links import DurableState, EarlyVote, Update
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import MULTIPAXOS
@@ -24,6 +24,7 @@ class SpeedHooks(BaseReplicatedValue):
 
     *outgoing*: the snapshot that is being sent in parts; None if there is none.
     *has_open_window*: true while this server, as master, may have several links in flight.
+    *window*: its early proposals, from this instance on.
     """
 
     def __init__(self, **arguments: Any) -> None:
@@ -31,6 +32,11 @@ class SpeedHooks(BaseReplicatedValue):
         super().__init__(**arguments)
         self.outgoing: OutgoingSnapshot | None = None
         self.has_open_window = False
+        self.window: list[EarlyVote] = []
+
+    def draw_tag(self) -> str:
+        """Return the tag for the link of updates that is being proposed. Empty by default."""
+        return ""
 
     # -- saving ------------------------------------------------------------------------------------
 

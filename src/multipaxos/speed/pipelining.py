@@ -106,14 +106,19 @@ class Pipelining(SpeedHooks):
     links in flight name.
     """
 
-    strategy = Strategy("pipelining", needs=("master", "brevity"), is_usual=False, for_masters=True)
+    strategy = Strategy(
+        "pipelining",
+        needs=("master", "brevity"),
+        for_masters=True,
+        is_plain=False,
+        is_explored=False,
+    )
 
     sends_probes: ClassVar = True
     """If false, the window is always open. The explorer has no clock to time a probe with."""
 
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
-        self.window: list[EarlyVote] = []
         self.has_open_window = not self.sends_probes
         self._early_voters: dict[int, dict[PeerID, bool]] = {}
         self._round_trips: dict[PeerID, tuple[float, ...]] = {}
@@ -165,11 +170,18 @@ class Pipelining(SpeedHooks):
         link = super().next_link()
         if not (self.has_open_window and isinstance(link, Updates)):
             return link
+        may_be_followed = all(map(_keeps_members, link.updates))
+        return replace(link, tag=self.draw_tag()) if may_be_followed else link
+
+    @override
+    def draw_tag(self) -> str:
+        """Also start the pause before the next link, if the window is open."""
+        if not self.has_open_window:
+            return super().draw_tag()
         if self._pause_seconds:
             self._is_pausing = True
             self.set_timer(PACE, self._pause_seconds)
-        may_be_followed = all(map(_keeps_members, link.updates))
-        return replace(link, tag=self.draw_name()) if may_be_followed else link
+        return self.draw_name()
 
     def timeout_pace(self) -> None:
         """Propose the updates that have gathered since the last link."""
@@ -353,11 +365,11 @@ class Pipelining(SpeedHooks):
 
     @override
     def instance_began(self, *, learned: Link | None) -> None:
-        if self.sends_probes and (self.has_open_window or isinstance(learned, NewMaster)):
+        if self.sends_probes and (learned is None or isinstance(learned, NewMaster)):
             self._forget_silent_peers()
             # Only servers that know of tags and early votes can follow a chain with a quota.
             is_known = quota_mib_of(self.snapshot.charter) > 0
-            if isinstance(learned, NewMaster) and self.master == self.uid and is_known:
+            if self.master == self.uid and is_known:
                 for uid in self.peers:
                     self.send(uid, Probe(sent_at=self.now))
         super().instance_began(learned=learned)

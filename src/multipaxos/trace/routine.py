@@ -11,7 +11,7 @@ RENEWALS_REMEMBERED = 16
 
 class WithoutRoutine:
     """
-    Passes events on to a *sink*, except syncs and the links that only renew a master's lease.
+    Passes events on to a *sink*, except syncs, probes and the links that only renew a lease.
 
     State: the *master* that the newest election named, the server whose lease was last reported as
     *respected* or begun, and the numbers of the newest *renewals*.
@@ -38,6 +38,8 @@ class WithoutRoutine:
         match event.kind:
             case "sent" | "delivered":
                 return self._is_routine_message(fields["message"], fields["instance"])
+            case "refused":
+                return bool(fields["message"]["type"] == "Probe")
             case "resolved" | "learned" if master := _master_in(fields["link"]):
                 before, self._master = self._master, master
                 return master == before
@@ -50,7 +52,7 @@ class WithoutRoutine:
         return False
 
     def _is_routine_message(self, message: Any, instance: int) -> bool:
-        if message["type"] == "Sync":
+        if message["type"] in ("Sync", "Probe", "Probed"):
             return True
         # Only the master has number 1. A round with any other number is an election.
         if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":

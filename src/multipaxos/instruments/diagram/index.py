@@ -14,6 +14,8 @@ LATE_VOTES = "late votes"
 
 CHATTER = {
     "Sync": SYNC,
+    "Probe": SYNC,
+    "Probed": SYNC,
     "WhereAreYou": "position queries",
     "IAmAt": "position queries",
 }

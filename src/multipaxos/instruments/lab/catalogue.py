@@ -10,6 +10,7 @@ from multipaxos.composition import INDISPENSABLE, MASTER_ONLY, ON_REQUEST, STRAT
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.stage import COMMANDS, SETTINGS
+from multipaxos.instruments.simulation.stage.setup import ONLY_IF_NAMED
 
 
 def catalogue() -> dict[str, Any]:
@@ -25,12 +26,13 @@ def catalogue() -> dict[str, Any]:
 
 
 def _strategy(name: str) -> Mapping[str, object]:
+    is_on_request = name in (*ON_REQUEST, *ONLY_IF_NAMED)
     return {
         "name": name,
         "says": _first_line(STRATEGIES[name]),
-        "removable": name not in (*INDISPENSABLE, *ON_REQUEST),
+        "removable": not is_on_request and name not in INDISPENSABLE,
         "master_only": name in MASTER_ONLY,
-        "on_request": name in ON_REQUEST,
+        "on_request": is_on_request,
     }
 
 

@@ -22,8 +22,13 @@ from multipaxos.machines.state_machine import StateMachine
 READS = 0.4
 """The share of reads in what random clients ask for."""
 
-NEEDLESS = ("comparison",)
-"""All servers of a stage run one and the same program: their states cannot differ."""
+ONLY_IF_NAMED = ("comparison", "pipelining")
+"""
+Default strategies that a script gets only by ``with``.
+
+Its servers all run the same program, so their states cannot differ. And it names the messages that
+it delivers, so they must not depend on a measured round trip.
+"""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -106,7 +111,7 @@ class Setup:
 
     def _replica_class(self) -> type[BaseReplicatedValue]:
         strategies = strategy_names(master=self.master, without=self.without, extra=self.extra)
-        needless = {*NEEDLESS} - {*self.extra}
+        needless = {*ONLY_IF_NAMED} - {*self.extra}
         composed = compose_with([name for name in strategies if name not in needless], self.bug)
         if self.quorums is None:
             return composed
