@@ -57,7 +57,7 @@ def brief(kind: FaultKind) -> Fault:
         ("lease respected from the bid", "elections", "I10", 29),
         ("acceptance without a value", "rounds", "I10", 2),
         ("vouching compares only the link", "rounds", "I3", 20),
-        ("evidence taken for an echo", "rounds", "I3", 29),
+        ("evidence taken for an echo", "rounds", "I3", 138),
         ("forward never repeated", "rounds", "I12", 0),
     ],
 )
