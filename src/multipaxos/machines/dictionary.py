@@ -195,6 +195,8 @@ class Dictionary(FirstDictionary):
     @override
     def refusal(self, command: Command) -> str | None:
         """Return what is wrong with the form of *command*, its options included."""
+        if _PLAIN.get(command[0]) == len(command) and len(command[1]) <= KEY_CHARACTERS_MAX:
+            return None
         is_third = self.version >= THIRD_VERSION
         return super().refusal(with_duration(command) if is_third else command)
 

@@ -130,6 +130,8 @@ _SHORT_CHARACTERS = 2**20
 """Only one longer pipeline is kept."""
 _newest: dict[int, tuple[Command, tuple[Command, ...]]] = {}
 """The newest unpacked pipelines, by identity: several callers unpack those of one link."""
+_newest_keys: list[tuple[object, tuple[str, ...] | None]] = [(None, None)]
+"""The last commands whose keys were asked for, and those: digest, expiry and watches all ask."""
 
 
 def commands_of(command: Command) -> tuple[Command, ...]:
@@ -316,10 +318,12 @@ class Pipelining(StateMachine):
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
-        unpacked: list[Command] = []
-        for command in commands:
-            unpacked += commands_of(command)
-        return self.machine.keys_of_all(unpacked)
+        asked = (type(self.machine), *commands)
+        known, keys = _newest_keys[0]
+        if asked != known:
+            keys = self.machine.keys_of_all(chain.from_iterable(map(commands_of, asked[1:])))
+            _newest_keys[0] = asked, keys
+        return keys
 
     @override
     def steps(self, command: Command) -> tuple[Command, ...]:
