@@ -225,6 +225,40 @@ def test_the_window_stays_closed_between_close_servers() -> None:
     assert "AcceptEarly" not in messages(cluster)
 
 
+def test_updates_gather_while_the_work_for_a_link_outweighs_the_distance() -> None:
+    """Here the time goes into a network that has become slow. One quick link ends the waiting."""
+    cluster, master = distant()
+    usual = cluster.network.weather
+    cluster.network.weather = replace(usual, delay_seconds_min=0.05, delay_seconds_max=0.05)
+    stream(cluster, master, 40)
+
+    gathered = stream(cluster, master, 30)
+    cluster.network.weather = usual
+    stream(cluster, master, 30)
+    quick = stream(cluster, master, 30)
+    cluster.run_for(1)
+
+    assert len(set(map(link_of_call, gathered))) <= 4
+    assert slowest(quick) < 1.1 * ROUND_TRIP
+
+
+def test_an_accept_does_not_overtake_the_news_of_the_links_before_it() -> None:
+    """Followers would refuse it, and the master would wait a second before it asked again."""
+    cluster, master = distant()
+    cluster.run_for(0.1)
+    cluster.partition([master], others(cluster, master))
+    stream(cluster, master, 1)
+    cluster.heal()
+    stream(cluster, master, 2, every=ROUND_TRIP)
+    behind_window = cluster.submit(master, (MULTIPAXOS, "MEMBERS", "REMOVE", "0", "C"))
+
+    cluster.hurry(master, Timer.RETRANSMIT)  # Its answer decides three links at once.
+    cluster.run_for(2.1 * ROUND_TRIP)
+
+    assert behind_window.returned_at is not None
+    assert not [event for event in traced(cluster, "refused") if event.fields["reason"] == "ahead"]
+
+
 def test_a_chain_of_an_older_version_sees_no_new_message() -> None:
     """Until it is upgraded, one of its servers may not know them."""
     strategies = strategy_names(master=True, without=("upgrade",))

@@ -402,6 +402,8 @@ class Express(
         )
         after, outbox = effect.snapshot, self.outbox
         self._last_at = first_seen_at
+        if link.tag:
+            self.tag_decided(link.tag)
         decided = DecidedLink(number=number, link=link)
         self._keep(decided)
         self.unsaved_links.append(decided)

@@ -38,6 +38,9 @@ class SpeedHooks(BaseReplicatedValue):
         """Return the tag for the link of updates that is being proposed. Empty by default."""
         return ""
 
+    def tag_decided(self, tag: str) -> None:
+        """Handle the decision of the link with *tag*. Does nothing by default."""
+
     # -- saving ------------------------------------------------------------------------------------
 
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:  # noqa: ARG002 - for strategies

@@ -40,6 +40,12 @@ DISTANT_SECONDS = 0.001
 """A shorter round trip takes no longer than the work for a link, so larger batches pay more."""
 LINKS_PER_ROUND_TRIP = 16
 """A write waits for at most this fraction of a round trip before its link leaves."""
+SLOW_LINKS_MAX = 3
+"""
+After this many links in a row that took over two round trips, updates wait for the links in flight.
+
+The work for a link then outweighs the distance, so larger batches pay more.
+"""
 WINDOW_LINKS_MAX = 32
 """The most links in flight."""
 WINDOW_CHARACTERS_MAX = 2 * 2**20
@@ -100,10 +106,14 @@ class Pipelining(SpeedHooks):
     With each renewal the master probes its peers. The window opens if those that answer make a
     quorum, and are distant. Any other peer gets an ordinary Accept when the master reaches a link.
 
-    State of a master: the *window*, which holds its early proposals from this instance on; for each
-    of them, the peers that were asked and whether they have voted; each peer's recent round trips
-    and the time of its last answer; whether it pauses between two links; and the keys that the
-    links in flight name.
+    State of a master, beside its *window*:
+
+    - *_early_voters*: for each early link, the peers that were asked and whether they have voted.
+    - *_round_trips*, *_probed_at*: each peer's recent round trips, and when it last answered.
+    - *_round_trip*: the seconds to the nearest quorum that votes early.
+    - *_tagged_at*: when each link in flight left. *_slow_links*: how many in a row were slow.
+    - *_is_pausing*: true while updates wait for the timer, or for all links in flight.
+    - *_keys_by_link*: the keys that each link in flight may change.
     """
 
     strategy = Strategy(
@@ -123,7 +133,9 @@ class Pipelining(SpeedHooks):
         self._early_voters: dict[int, dict[PeerID, bool]] = {}
         self._round_trips: dict[PeerID, tuple[float, ...]] = {}
         self._probed_at: dict[PeerID, float] = {}
-        self._pause_seconds = 0.0
+        self._round_trip = 0.0
+        self._tagged_at: dict[str, float] = {}
+        self._slow_links = 0
         self._is_pausing = False
         self._keys_by_link: dict[int, frozenset[str] | None] = {}
 
@@ -178,10 +190,19 @@ class Pipelining(SpeedHooks):
         """Also start the pause before the next link, if the window is open."""
         if not self.has_open_window:
             return super().draw_tag()
-        if self._pause_seconds:
-            self._is_pausing = True
-            self.set_timer(PACE, self._pause_seconds)
-        return self.draw_name()
+        tag = self.draw_name()
+        if self.sends_probes:
+            self._tagged_at[tag], self._is_pausing = self.now, True
+            if self._slow_links < SLOW_LINKS_MAX:
+                self.set_timer(PACE, max(self._round_trip / LINKS_PER_ROUND_TRIP, DISTANT_SECONDS))
+        return tag
+
+    @override
+    def tag_decided(self, tag: str) -> None:
+        super().tag_decided(tag)
+        if tag in self._tagged_at:
+            is_slow = self.now - self._tagged_at.pop(tag) > 2 * self._round_trip
+            self._slow_links = self._slow_links + 1 if is_slow else 0
 
     def timeout_pace(self) -> None:
         """Propose the updates that have gathered since the last link."""
@@ -198,13 +219,19 @@ class Pipelining(SpeedHooks):
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
-        """Treat an early request like the Accept that it stands for."""
-        if not isinstance(message, AcceptEarly):
+        """
+        Treat an early request, and the news of a decision, like an Accept.
+
+        So they leave in order. A follower would refuse an Accept that came before that news.
+        """
+        own = ProposalID(MASTERS_NUMBER, self.uid)
+        if isinstance(message, AcceptEarly) or (type(message) is Sync and self.decided_by == own):
+            message = Accept(proposal_id=own, value=None)
+        elif not isinstance(message, Accept):
             return super().may_overtake_save(message)
         # Peers infer from a message's position that its sender has saved nearly as far.
         is_near = self.saved is not None and self.instance - self.saved.instance <= WINDOW_LINKS_MAX
-        accept = Accept(proposal_id=ProposalID(MASTERS_NUMBER, self.uid), value=message.value)
-        return is_near and super().may_overtake_save(accept)
+        return is_near and super().may_overtake_save(message)
 
     def _propose_early(self, link: Link) -> None:
         links = self.links_in_flight()
@@ -309,6 +336,7 @@ class Pipelining(SpeedHooks):
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
+        self.tag_decided(snapshot.tag)
         # The updates of a void window are still queued, and are proposed again.
         window = [vote for vote in self.window if vote.link >= instance]
         self.window = window if window and self.window_holds(window[0], snapshot) else []
@@ -390,6 +418,8 @@ class Pipelining(SpeedHooks):
         since = self.now - 2 * self.settings.lease_seconds
         peers = self.peers if self.master == self.uid else ()
         heard = {uid: at for uid, at in self._probed_at.items() if at >= since and uid in peers}
+        tags = set(map(tag_of, self.links_in_flight()))
+        self._tagged_at = {tag: at for tag, at in self._tagged_at.items() if tag in tags}
         if len(heard) < len(self._probed_at):
             self._probed_at = heard
             self._round_trips = {uid: self._round_trips[uid] for uid in heard}
@@ -399,9 +429,8 @@ class Pipelining(SpeedHooks):
         """Open or close the window, by the round trip to the nearest quorum that votes early."""
         nearest = sorted([0.0, *map(min, self._round_trips.values())])
         needed = self.quorums.accept_size
-        seconds = nearest[needed - 1] if needed <= len(nearest) else 0.0
-        self.has_open_window = seconds >= DISTANT_SECONDS
-        self._pause_seconds = max(seconds / LINKS_PER_ROUND_TRIP, DISTANT_SECONDS)
+        self._round_trip = nearest[needed - 1] if needed <= len(nearest) else 0.0
+        self.has_open_window = self._round_trip >= DISTANT_SECONDS
 
 
 def _updates_in(link: Link) -> tuple[Update, ...]:
