@@ -1,5 +1,6 @@
 """Forwarding: a server that must not propose hands its clients' updates to the master."""
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -31,7 +32,11 @@ from multipaxos.chain.links import NewMaster, Snapshot, Unknown, Updates
 from multipaxos.chain.messages import Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.strategies.forwarding import FORWARD_CHARACTERS_MAX, FORWARDS_AT_ONCE_MAX
+from multipaxos.strategies.forwarding import (
+    FORWARD_CHARACTERS_MAX,
+    FORWARDS_AT_ONCE_MAX,
+    REPEATED_CHARACTERS_MAX,
+)
 
 FORWARDING = compose(("detours", "forwarding", "lease"))
 LED_BY_B = stored(snapshot=Snapshot(master=MASTER_B))
@@ -193,6 +198,20 @@ def test_an_update_is_not_sent_straight_back_to_where_it_came_from() -> None:
 
     assert sent(outbox) == []
     assert list(hand.value.queue) == [request()]
+
+
+def test_long_updates_are_repeated_one_at_a_time_and_not_at_renewals() -> None:
+    """A server that encoded them all at each renewal would have no time left to send them."""
+    hand, value = follower(), "x" * REPEATED_CHARACTERS_MAX
+    hand.write(value, client="first")
+    hand.write(value, client="second")
+
+    at_renewal = sent(hand.decide(replace(MASTER_B, bid="renewal")))
+    at_timeout = sent(hand.timeout(Timer.FORWARD))
+
+    assert not [message for _, message in at_renewal if isinstance(message, Forward)]
+    repeated = {message.updates for _, message in at_timeout if isinstance(message, Forward)}
+    assert [update.request_id.client for updates in repeated for update in updates] == ["first"]
 
 
 def test_an_update_of_a_third_server_goes_on_to_the_master() -> None:

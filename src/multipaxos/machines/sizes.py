@@ -54,6 +54,9 @@ def _bytes_of(content: Result) -> int:
             return bytes_in_message(content)
         case Failure(text=text):
             return bytes_in_message(text) + len('{"error":}')
+        case tuple() if {*map(type, content)} == {str}:
+            # Each text has two quotes, and a comma or a bracket after it.
+            return bytes_in_message("".join(content)) + 3 * len(content) - 1  # type: ignore[arg-type]
         case tuple():
             return sum(map(_bytes_of, content)) + max(1, len(content)) + 1
         case _:

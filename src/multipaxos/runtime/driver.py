@@ -41,6 +41,16 @@ If a background save takes longer, the whole server waits for it.
 That bounds the backlog, and a server whose disk hangs does not look healthy.
 """
 
+SUSPECTING = frozenset(
+    {
+        *(Timer.RETRANSMIT, Timer.FORWARD, Timer.CATCH_UP),
+        *(Timer.TAKEOVER, Timer.FOREIGN_LEASE, Timer.ELECTION),
+    }
+)
+"""These timers take silence for a loss or a crash. It is always safe to delay them ..."""
+DELAY_SECONDS_MAX = 60.0
+"""... and they wait for busy peers, but not for longer than this."""
+
 
 class Observer(Protocol):
     """Observes a driver without changing anything: a trace writer or a checker."""
@@ -108,6 +118,7 @@ class Driver:
         on_saved: Callable[[float], None] = lambda _: None,
         worker: Worker | None = None,
         on_idle: Callable[[], None] = lambda: None,
+        peers_busy_seconds: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """
         Store the ports and the optional *observer*; nothing happens before :meth:`start`.
@@ -118,7 +129,8 @@ class Driver:
         that is applied, before it is saved. *on_fault* is called when an exception stops the
         driver; the exception still propagates.
         *on_saved* gets the seconds that each save took, by the *stopwatch*. *on_idle* is called
-        when the driver takes events again after a save by the *worker*.
+        when the driver takes events again after a save by the *worker*. *peers_busy_seconds* tells
+        for how much longer a long message may keep the peers from answering.
         """
         self.replica = replica
         self.storage = storage
@@ -136,6 +148,7 @@ class Driver:
         self.on_saved = on_saved
         self.worker = worker
         self.on_idle = on_idle
+        self.peers_busy_seconds = peers_busy_seconds
         self.save_seconds = 0.0
         self.halted = False
         self.halted_for_good = False
@@ -345,6 +358,11 @@ class Driver:
         if self._background is not None:
             self._backlog.append(partial(self._fire_if_unchanged, timer, self._cancel[timer]))
             return
+        if timer in SUSPECTING and (seconds := self.peers_busy_seconds()) > 0:
+            seconds = min(seconds, DELAY_SECONDS_MAX + self.seconds_left(timer))
+            if seconds > 0:
+                self._cancel[timer] = self.clock.call_later(seconds, partial(self._fire, timer))
+                return
         self._cancel.pop(timer)
         del self._deadlines[timer]
         if self.observer is not None:

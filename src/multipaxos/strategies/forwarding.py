@@ -1,6 +1,7 @@
 """Forwarding: a server that must not propose hands its clients' updates to the leader."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, islice
 from typing import Any, ClassVar
 
 from typing_extensions import override
@@ -17,6 +18,8 @@ FORWARDS_AT_ONCE_MAX = 64
 """The most updates in one message."""
 FORWARD_CHARACTERS_MAX = 48 * 1024
 """Roughly the most characters after a message's first update, so it usually fits a datagram."""
+REPEATED_CHARACTERS_MAX = 2**20
+"""The most characters that are sent again at once, unless the oldest update alone has more."""
 
 
 class Forwarding(BaseReplicatedValue):
@@ -102,8 +105,11 @@ class Forwarding(BaseReplicatedValue):
             done = [request_id for request_id in self._relays if request_id not in self.queue]
             for uid in sorted({self._relays.pop(request_id) for request_id in done}):
                 self.help_peer(uid, self.instance - 1)
-        if isinstance(learned, NewMaster):
-            self._forward_oldest(len(self.queue) if self._is_master_new else None)
+        if self._is_master_new:
+            self._forward_unsettled(tuple(self.queue.values()))
+        elif isinstance(learned, NewMaster):
+            # To send a long update may take until the next renewal, so only the timer repeats it.
+            self._forward_oldest(at_least=int(self._oldest_waiting is None))
         self._is_master_new = False
 
     def timeout_forward(self) -> None:
@@ -117,10 +123,15 @@ class Forwarding(BaseReplicatedValue):
     def _is_done(self, update: Update) -> bool:
         return update.request_id not in self.queue and not self.machine.is_read(update.command)
 
-    def _forward_oldest(self, count: int | None = None) -> None:
-        oldest = tuple(self.queue.values())[: count or self.forwards_at_once_max]
+    def _forward_oldest(self, at_least: int = 1) -> None:
+        oldest = tuple(islice(self.queue.values(), self.forwards_at_once_max))
+        totals = accumulate(update.characters for update in oldest)
+        count = sum(total <= REPEATED_CHARACTERS_MAX for total in totals)
+        self._forward_unsettled(oldest[: max(at_least, count)])
+
+    def _forward_unsettled(self, updates: Sequence[Update]) -> None:
         # There is no need to ask the master for an outcome that is known here.
-        self._forward([update for update in oldest if not self.settle(update, self.snapshot)])
+        self._forward([update for update in updates if not self.settle(update, self.snapshot)])
 
     def _forward(self, updates: Sequence[Update]) -> None:
         leader = self.leader()

@@ -32,6 +32,7 @@ from multipaxos.runtime.node.status import Addresses
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.key_watch import KeyWatch
+from multipaxos.runtime.peers.long_messages import LongMessages
 from multipaxos.runtime.peers.messenger import (
     PeerMessenger,
 )
@@ -98,6 +99,7 @@ class Node:
         self.is_plain = SHORTCUTS in options.without
         self._saves: Counter[bool] = Counter()
         self.replica = replica
+        self._long_messages = LongMessages(clock.seconds)
         self.messenger = PeerMessenger(
             self.config,
             options.uid,
@@ -109,6 +111,7 @@ class Node:
             uses_templates=isinstance(replica, Express),
             own_messages=own_messages(replica),
             rng=replica.rng,
+            on_transfer=self._long_messages.note,
         )
         self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
@@ -147,6 +150,7 @@ class Node:
             on_warning=tell,
             worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
             on_idle=self.requests.hand_over,
+            peers_busy_seconds=self._long_messages.seconds_left,
         )
         is_watched = is_monitored or options.is_managed
         self._majority = Majority(
@@ -406,7 +410,7 @@ class Node:
         self.driver.on_halt(reason)
 
     def _plan_look(self) -> None:
-        seconds = self.config.settings.retransmit_seconds
+        seconds = max(self.config.settings.retransmit_seconds, self._long_messages.seconds_left())
         self._look = self.reactor.callLater(seconds, self._look_for_majority)
 
     def _check_files(self) -> None:

@@ -1,6 +1,6 @@
 """The reasons for dropping a peer message, and the transports' interface to the messenger."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import StrEnum
 from typing import Protocol, TypeAlias
 
@@ -32,6 +32,8 @@ class Refusal(StrEnum):
 
 class Arrivals(Protocol):
     """What the TCP connections between servers need of their messenger."""
+
+    on_transfer: Callable[[int], None]
 
     def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
         """Deliver or refuse the messages that *arrived*."""

@@ -50,6 +50,11 @@ class FrameReader:
         """The size of what has not been returned yet."""
         return len(self._buffer)
 
+    @property
+    def announced_bytes(self) -> int:
+        """The length of the next message; 0 until that is known."""
+        return _LENGTH.unpack_from(self._buffer)[0] if len(self._buffer) >= _LENGTH.size else 0
+
     def feed(self, received: bytes) -> None:
         """Add the bytes that were *received*."""
         self._buffer += received
@@ -63,7 +68,7 @@ class FrameReader:
         """
         if len(self._buffer) < _LENGTH.size:
             return None
-        (length,) = _LENGTH.unpack_from(self._buffer)
+        length = self.announced_bytes
         if length > FRAME_BYTES_MAX:
             raise FrameTooLongError(f"a frame of {length} bytes, more than {FRAME_BYTES_MAX}")
         end = _LENGTH.size + length

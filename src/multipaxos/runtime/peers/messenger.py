@@ -24,6 +24,7 @@ from multipaxos.runtime.loop.reactor import Reactor
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
+from multipaxos.runtime.peers.long_messages import work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
 from multipaxos.runtime.peers.readiness import Position
 from multipaxos.runtime.peers.resolver import PeerAddresses, SocketAddress, look_up_own
@@ -51,7 +52,8 @@ class PeerMessenger:
     Sends and receives envelopes as the server *uid* of the cluster in *config*.
 
     *on_envelopes* receives incoming messages in batches. With *tcp_only* the messenger sends no
-    datagrams but still accepts them, so servers need not agree on this setting.
+    datagrams but still accepts them, so servers need not agree on this setting. *on_transfer* gets
+    the size of a message that is sent by TCP, and of one from a peer whenever more of it arrives.
 
     An incoming message must be well-formed, belong to this cluster, be addressed to this server,
     and come in its sender's own name, from an address that *address_book* accepts; *position*
@@ -77,6 +79,7 @@ class PeerMessenger:
         uses_templates: bool = False,
         own_messages: tuple[type, ...] = (),
         rng: Random | None = None,
+        on_transfer: Callable[[int], None] = lambda _: None,
     ) -> None:
         self._uid = uid
         self._own = config.server(uid).peer
@@ -94,6 +97,7 @@ class PeerMessenger:
         self._on_envelopes = on_envelopes
         self._on_refused = on_refused
         self._ask = ask
+        self.on_transfer = on_transfer
         self.refused: Counter[Refusal] = Counter()
         self.udp = Datagrams(self)
         self.stream_port = StreamPort(self)
@@ -156,6 +160,7 @@ class PeerMessenger:
             # A catch-up supersedes any earlier one.
             message = Message(text=text, supersedes=isinstance(envelope.message, CatchUp))
             self._stream_sender.send(message, receiver, *addresses)
+            self.on_transfer(work_in(text))
         else:
             reason = f"cannot be sent: {len(text)} bytes, more than {MESSAGE_BYTES_MAX}"
             self.refuse(Refusal.UNSENDABLE, reason, addresses[0])
@@ -213,6 +218,8 @@ class PeerMessenger:
         if fault is not None:
             self.refuse(*fault, source)
             return None
+        if by_stream:
+            self.on_transfer(work_in(text))
         if not is_bare:
             self.seals.note(envelope.sender, key)
         if not isinstance(envelope.message, _MARKED):

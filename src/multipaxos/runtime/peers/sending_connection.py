@@ -83,13 +83,14 @@ class SendingConnection(Protocol):
             return
         # Straight into the socket: the reactor's next turn may come only after a long save.
         self._begin_next_messages(partial(send, self.tcp))
-        if is_drained(self.tcp):
-            with suppress(OSError):  # The transport will meet the error again.
-                self._left = self._left[self.tcp.getHandle().send(self._left) :]
         self.resumeProducing()
 
     def resumeProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Write the next chunk: the transport's buffer is empty."""
+        if self._left and is_drained(self.tcp):
+            # One chunk in each turn would take a busy server minutes for a long message.
+            with suppress(OSError):  # The transport will meet the error again.
+                self._left = self._left[self.tcp.getHandle().send(self._left) :]
         if not self._left:
             self._begin_next_messages(self.tcp.write)
         if not self.under_way:

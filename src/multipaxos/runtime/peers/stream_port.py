@@ -8,7 +8,12 @@ from typing_extensions import override
 
 from multipaxos.runtime.loop.reactor import DelayedCall, Reactor, TcpTransport
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
-from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, FrameReader, FrameTooLongError
+from multipaxos.runtime.peers.frames import (
+    DATAGRAM_BYTES_MAX,
+    FRAME_BYTES_MAX,
+    FrameReader,
+    FrameTooLongError,
+)
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 CONNECTIONS_MAX = 64
@@ -100,6 +105,9 @@ class StreamConnection(Protocol):
         self._restart_time_out()
         self._reader.feed(data)
         arrivals = self._stream_port.arrivals
+        size = self._reader.announced_bytes
+        if DATAGRAM_BYTES_MAX < size <= FRAME_BYTES_MAX and not self.is_stranger:
+            arrivals.on_transfer(size)
         arrived: list[Arrived] = []
         try:
             while (message := self._reader.next_message()) is not None:

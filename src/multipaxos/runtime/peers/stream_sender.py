@@ -21,8 +21,8 @@ from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MA
 from multipaxos.runtime.peers.resolver import SocketAddress
 from multipaxos.runtime.peers.sending_connection import CHUNK_BYTES, SendingConnection
 
-WAITING_BYTES_MAX = MESSAGE_BYTES_MAX
-"""The queue limit per peer for long messages; any single message fits."""
+WAITING_BYTES_MAX = 2 * MESSAGE_BYTES_MAX
+"""The queue limit per peer for long messages: any Accept fits, with the Accepted that follows."""
 SHORT_WAITING_BYTES_MAX = 4 * 2**20
 """The queue limit per peer for short messages, equal to the datagram buffer."""
 CONNECT_SECONDS_MAX = 5.0

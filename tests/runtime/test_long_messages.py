@@ -1,0 +1,83 @@
+"""A long message makes servers wait, instead of repeating it or electing another master."""
+
+import pytest
+from tests.runtime.sockets import Server, from_a, to_a
+from tests.runtime.test_driver import Stage
+from tests.runtime.test_stream import accept, framed
+
+from multipaxos.chain.effects import Timer
+from multipaxos.runtime.codec import encode_envelope
+from multipaxos.runtime.driver import DELAY_SECONDS_MAX, SUSPECTING
+from multipaxos.runtime.peers.long_messages import (
+    BYTES_PER_SECOND,
+    LONG_BYTES,
+    LongMessages,
+    work_in,
+)
+
+
+def fired_at(timer: Timer, *, busy_until: float) -> int:
+    """Return the second at which a *timer* of one second fires while the peers are busy."""
+    stage = Stage()
+    stage.driver.peers_busy_seconds = lambda: busy_until - stage.time.now
+    stage.on_next_event(lambda: stage.value.set_timer(timer, 1.0))
+    stage.driver.start()
+    second = 0
+    while f"timeout {timer}" not in stage.value.seen:
+        second += 1
+        stage.time.run_until(second + 0.5)
+    return second
+
+
+@pytest.mark.parametrize("timer", sorted(SUSPECTING))
+def test_a_timer_that_suspects_a_loss_waits_for_busy_peers(timer: Timer) -> None:
+    """But not for ever."""
+    assert fired_at(timer, busy_until=0) == 1
+    assert fired_at(timer, busy_until=9) == 9
+    assert fired_at(timer, busy_until=1000) == 1 + DELAY_SECONDS_MAX
+
+
+@pytest.mark.parametrize("timer", [Timer.LEASE_LEFT, Timer.LEASE_RIGHT, Timer.RENEWAL])
+def test_a_masters_own_lease_is_never_extended(timer: Timer) -> None:
+    """The others may stop respecting it on time."""
+    assert fired_at(timer, busy_until=9) == 1
+
+
+def watched() -> tuple[Server, LongMessages]:
+    """Return a server, and what it knows of long messages."""
+    server = Server()
+    long_messages = LongMessages(server.reactor.seconds)
+    server.messenger.on_transfer = long_messages.note
+    return server, long_messages
+
+
+@pytest.mark.parametrize("size, seconds", [(LONG_BYTES // 2, 0), (BYTES_PER_SECOND, 1)])
+def test_the_sender_waits_according_to_the_size(size: int, seconds: float) -> None:
+    """A value of the default limit changes nothing."""
+    server, long_messages = watched()
+
+    server.messenger.send(from_a(accept(size)))
+
+    assert long_messages.seconds_left() == pytest.approx(seconds, abs=0.01)
+
+
+@pytest.mark.parametrize("host, seconds", [("127.0.0.1", 1), ("192.0.2.1", 0)])
+def test_the_receiver_waits_from_the_last_bytes_that_a_peer_sent(host: str, seconds: float) -> None:
+    """So it waits on a slow network too, but not for a peer that froze, or for a stranger."""
+    server, long_messages = watched()
+    frame = framed(encode_envelope(to_a(accept(BYTES_PER_SECOND, proposer="B"))))
+    connection = server.port.connect(host)
+    assert connection is not None
+
+    connection.arrive(frame[:1000])
+    assert long_messages.seconds_left() == pytest.approx(seconds, abs=0.01)
+    server.reactor.advance(5)
+    assert long_messages.seconds_left() < 0
+    connection.arrive(frame[1000:2000])
+
+    assert max(0, long_messages.seconds_left()) == pytest.approx(seconds, abs=0.01)
+
+
+def test_many_short_words_count_for_more_than_their_bytes() -> None:
+    """A transaction of 100,000 increments takes a second to apply."""
+    assert work_in(b'"2","INCR","a key",' * 100_000) > 2 * BYTES_PER_SECOND
