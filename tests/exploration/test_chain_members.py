@@ -109,7 +109,7 @@ def test_a_replay_shows_lost_disks_and_non_members(name: str) -> None:
     """The path is played again as a trace, for a diagram and the lab."""
     events = case_of(name).tell(disaster_of(name))
 
-    assert events[0].fields["about"]["bug"] == name  # type: ignore[index]
+    assert events[0].fields["about"]["bug"] == name
     assert any(event.kind == "wiped" for event in events) is (name == "memory-not-waited-out")
 
 

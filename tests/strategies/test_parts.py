@@ -509,7 +509,7 @@ def test_a_transfer_survives_loss_duplicates_and_the_helpers_crash(
     cluster.restart("C")
     assert cluster.run_until(
         lambda: any(
-            kind_of(e) == "SnapshotPart" and e.fields["message"]["number"] > 1  # type: ignore[index]
+            kind_of(e) == "SnapshotPart" and e.fields["message"]["number"] > 1
             for e in traced(cluster, "delivered", server="C")
         ),
         limit_seconds=60.0,

@@ -2,16 +2,7 @@
 
 import pytest
 
-from composable_paxos import (
-    LOWEST,
-    Accept,
-    Accepted,
-    Message,
-    Nack,
-    Prepare,
-    Promise,
-    ProposalID,
-)
+from composable_paxos import LOWEST, Accept, Accepted, Message, Nack, Prepare, Promise, ProposalID
 from multipaxos.chain.links import (
     DecidedLink,
     Founding,
@@ -145,7 +136,7 @@ MESSAGES: list[tuple[Message | ChainMessage, str]] = [
         SnapshotPart(founding=FOUNDING, at=9, number=2, is_last=True, snapshot=Snapshot()),
         "SnapshotPart  2 of the state at link 9",
     ),
-    (FetchPart(at=9, number=2), "FetchPart  2 of the state at link 9"),
+    (FetchPart(at=9, number=2), "FetchPart  at 9, number 2"),
     (OtherChain(), "OtherChain"),
     (Forward(updates=_updates(("SET", "v"), ("GET",)).updates), 'Forward  "v", a read'),
     (

@@ -2,7 +2,7 @@
 
 import textwrap
 from collections.abc import Callable
-from typing import Any, TextIO
+from typing import TextIO
 
 from rich.console import Console
 from rich.text import Text
@@ -10,7 +10,7 @@ from typing_extensions import override
 
 from multipaxos.trace.colours import AMBER, GREEN, RED, SKY, VIOLET, uid_style
 from multipaxos.trace.events import TraceEvent
-from multipaxos.trace.words.events import describe_refusal, describe_strange_datagram, how_resolved
+from multipaxos.trace.words.events import EVENTS, how_resolved
 from multipaxos.trace.words.messages import describe_message
 from multipaxos.trace.words.values import describe_link, printable
 
@@ -41,8 +41,10 @@ STYLES = {
 }
 """Colours by kind of event and type of message; all else is dim."""
 
-TRAFFIC = frozenset({"sent", "delivered", "refused", "datagram refused"})
-"""Kinds whose repetitions are only counted while there is no progress."""
+NO_PROGRESS = frozenset(
+    {"sent", "delivered", "refused", "datagram refused", "waiting", "round lost"}
+)
+"""Kinds whose repetitions are only counted until another kind comes."""
 STACK_INDENT = 4
 STACK_NAME_WIDTH = 20
 STACK_WIDTH_MIN = 40
@@ -128,7 +130,7 @@ class ConsoleSink:
             return
         self._print_repetitions(event.server)
         self._reminder_pause = REMINDER_SECONDS
-        if event.kind not in TRAFFIC and not _is_state_of_waiting(event):
+        if event.kind not in NO_PROGRESS:
             self._shown.clear()
         if len(self._shown) < REMEMBERED_MAX:
             self._shown.add(line.plain)
@@ -188,14 +190,9 @@ def stack_lines(description: str, console: Console) -> list[Text]:
     return shown
 
 
-def _is_state_of_waiting(event: TraceEvent) -> bool:
-    # These events repeat, and are not progress.
-    return event.kind in ("waiting", "round lost")
-
-
 def line_of(event: TraceEvent) -> Text:
     """Return the line that shows *event*."""
-    fields: Any = event.fields
+    fields = event.fields
     line = Text.assemble((printable(event.server), uid_style(event.server)))
     match event.kind:
         case "sent" | "delivered":
@@ -206,24 +203,19 @@ def line_of(event: TraceEvent) -> Text:
             line.append(f"  link {fields['instance']}  ", style="dim")
             style = STYLES.get(fields["message"]["type"], "dim")
             line.append(describe_message(fields["message"]), style=style)
-        case "resolved":
-            line.append(f"  {_describe_resolution(fields)}", style=STYLES["resolved"])
-        case "learned":
-            told_by = printable(fields["told_by"])
-            said = (
-                f"link {fields['instance']} = {describe_link(fields['link'])}  (told by {told_by})"
-            )
-            line.append(f"  {said}", style=STYLES[event.kind])
-        case "refused":
-            line.append(f"  {describe_refusal(fields)}", style=STYLES[event.kind])
-        case "datagram refused":
-            line.append(f"  {describe_strange_datagram(fields)}", style=STYLES[event.kind])
         case _:
-            said = fields.get("text") or fields.get("reason") or event.kind
-            line.append(f"  {printable(str(said))}", style=STYLES.get(event.kind, "dim"))
+            line.append(f"  {_words(event)}", style=STYLES.get(event.kind, "dim"))
     return line
 
 
-def _describe_resolution(fields: Any) -> str:
-    chosen = describe_link(fields["link"])
-    return f"link {fields['instance']} = {chosen}  ({how_resolved(fields)})"
+def _words(event: TraceEvent) -> str:
+    fields = event.fields
+    match event.kind:
+        case "resolved" | "learned":
+            told_by = fields.get("told_by")
+            how = how_resolved(fields) if told_by is None else f"told by {printable(told_by)}"
+            return f"link {fields['instance']} = {describe_link(fields['link'])}  ({how})"
+        case "refused" | "datagram refused":
+            return EVENTS[event.kind].line(fields)
+        case _:
+            return printable(fields.get("text") or fields.get("reason") or event.kind)

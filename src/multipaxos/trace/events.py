@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 from typing_extensions import override
 
@@ -31,7 +31,7 @@ class TraceEvent:
     seconds: float
     server: str
     kind: str
-    fields: Mapping[str, object]
+    fields: Mapping[str, Any]
 
 
 class Sink(Protocol):

@@ -5,6 +5,7 @@ import json
 import os
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from multipaxos.text_file import TextFileError, read_lines, with_name
@@ -50,11 +51,8 @@ class FileSink:
 
     def close(self) -> None:
         """Close the file."""
-        try:
+        with suppress(OSError):  # Unwritten data is lost, but the file is closed anyway.
             self._file.close()
-        except OSError:
-            # Unwritten data is lost, but the file is closed anyway.
-            assert self._file.closed
 
 
 def format_line(event: TraceEvent) -> str:
@@ -101,17 +99,12 @@ def read_trace(path: Path, *, leaves_out_half_line: bool = False) -> Iterator[Tr
     """
     try:
         for number, event in numbered_events(read_lines(path)):
-            if event is None:
-                _skip_truncated_line(number, is_allowed=leaves_out_half_line)
-            else:
+            if event is not None:
                 yield event
+            elif not leaves_out_half_line:
+                raise TraceError(f"line {number}: the line is cut off; remove it to read the rest")  # noqa: TRY301
     except (TextFileError, TraceError) as error:
         raise TraceError(with_name(path, error)) from error
-
-
-def _skip_truncated_line(number: int, *, is_allowed: bool) -> None:
-    if not is_allowed:
-        raise TraceError(f"line {number}: the line is cut off; remove it to read the rest")
 
 
 def numbered_events(lines: Iterable[str]) -> Iterator[tuple[int, TraceEvent | None]]:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import fields, is_dataclass
 from functools import cache
-from typing import Final
+from typing import Any, Final
 
 from immutables import Map
 
@@ -15,7 +15,7 @@ PLAIN_ALREADY: Final = frozenset({str, int, float, bool, type(None)})
 """The most common types in a message, checked first as a fast path."""
 
 
-def plain(value: object) -> object:
+def plain(value: object) -> Any:
     """
     Return *value* made of dicts, lists, strings, numbers, booleans and None only.
 
@@ -50,3 +50,17 @@ def plain(value: object) -> object:
 def _names_of_fields(kind: type) -> tuple[str, ...] | None:
     """Return the field names of *kind*, or None if it is not a dataclass."""
     return tuple(field.name for field in fields(kind)) if is_dataclass(kind) else None
+
+
+def master_in(link: object) -> str | None:
+    """Return the master that the plain *link* names, if it names one."""
+    match link:
+        case {"type": "NewMaster", "uid": str(uid)}:
+            return uid
+        case _:
+            return None
+
+
+def voters_in(charter: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the members of the plain *charter* that vote."""
+    return tuple(member["uid"] for member in charter["members"] if member["birth"])

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from composable_paxos import Quorums
+from multipaxos.trace.plain import voters_in
 
 if TYPE_CHECKING:
     from multipaxos.trace.events import TraceEvent
@@ -50,13 +51,13 @@ class QuorumsByLink:
         """Scan all *events*; *usual* are the quorums stated in the headers."""
         self._usual = usual
         headers = (event.fields for event in events if event.kind == "trace")
-        has_sizes = any("quorums" in header["about"] for header in headers)  # type: ignore[operator]
+        has_sizes = any("quorums" in header["about"] for header in headers)
         self._sizes = (usual.promise_size, usual.accept_size) if has_sizes else (0, 0)
         known: dict[int, Quorums] = {}
         for event in events:
             if event.kind == "members":
-                charter: Any = event.fields["charter"]
-                voters = [member["uid"] for member in charter["members"] if member["birth"]]
+                charter = event.fields["charter"]
+                voters = voters_in(charter)
                 if charter["since"] == 0:
                     known[0] = _all_of(voters)
                 known[charter["since"] + 1] = self._quorums(voters, charter["rules"])
@@ -92,5 +93,5 @@ def _all_of(voters: Iterable[str]) -> Quorums:
 
 def _tells_of_founding_by_all(event: "TraceEvent") -> bool:
     """Return whether *event* is from a version that needs all servers' votes to found a chain."""
-    message: Any = event.fields.get("message")
+    message = event.fields.get("message")
     return isinstance(message, Mapping) and bool(message.get("release"))

@@ -4,6 +4,7 @@ from collections import deque
 from typing import Any
 
 from multipaxos.trace.events import Sink, TraceEvent
+from multipaxos.trace.plain import master_in
 
 RENEWALS_REMEMBERED = 16
 """Late votes on this many of the newest renewals are recognized."""
@@ -34,13 +35,13 @@ class WithoutRoutine:
         self._sink.close()
 
     def _is_routine(self, event: TraceEvent) -> bool:
-        fields: Any = event.fields
+        fields = event.fields
         match event.kind:
             case "sent" | "delivered":
                 return self._is_routine_message(fields["message"], fields["instance"])
             case "refused":
                 return bool(fields["message"]["type"] == "Probe")
-            case "resolved" | "learned" if master := _master_in(fields["link"]):
+            case "resolved" | "learned" if master := master_in(fields["link"]):
                 before, self._master = self._master, master
                 return master == before
             case "lease began" | "foreign lease":
@@ -57,15 +58,6 @@ class WithoutRoutine:
         # Only the master has number 1. A round with any other number is an election.
         if message["type"] not in ("Accept", "Accepted") or message["proposal_id"][:2] != "1.":
             return False
-        if _master_in(message.get("value")) and instance not in self._renewals:
+        if master_in(message.get("value")) and instance not in self._renewals:
             self._renewals.append(instance)
         return instance in self._renewals
-
-
-def _master_in(link: Any) -> str | None:
-    """Return the master that the plain *link* names, if it names one."""
-    match link:
-        case {"type": "NewMaster", "uid": str(uid)}:
-            return uid
-        case _:
-            return None

@@ -167,7 +167,7 @@ def check_event(event: TraceEvent) -> None:
     """Raise TraceError unless *event* matches the schema."""
     if not _is_number(event.seconds):
         raise TraceError("an event's time must be a number of seconds")
-    if not _are_texts(event.server, event.kind):
+    if not all(isinstance(name, str) for name in (event.server, event.kind)):
         raise TraceError("an event's server and kind must be strings")
     if event.kind not in KINDS:
         raise TraceError(f"{event.kind!r} is not a kind of event")
@@ -186,16 +186,8 @@ def check_event(event: TraceEvent) -> None:
     if known < len(event.fields):
         unknown_fields = [name for name in event.fields if not {name, f"{name}?"} & fields.keys()]
         raise TraceError(f"{event.kind!r} has no field {unknown_fields[0]!r}")
-    _check_together(event)
-
-
-def _check_together(event: TraceEvent) -> None:
-    """Check the constraints between the fields of *event*."""
-    match event.kind:
-        case "refused":
-            _check_refusal(event.fields)
-        case "trace":
-            _check_quorums(event.fields)
+    if event.kind in _CONSTRAINTS:
+        _CONSTRAINTS[event.kind](event.fields)
 
 
 def _check_quorums(fields: Mapping[str, Any]) -> None:
@@ -214,6 +206,10 @@ def _check_refusal(fields: Mapping[str, Any]) -> None:
         raise TraceError(f"'refused' for {reason!r} without its field {wanted!r}")
     if reason == Reason.PROMISED and "proposal_id" not in fields["message"]:
         raise TraceError(f"'refused' for {reason!r} is about a message without a proposal")
+
+
+_CONSTRAINTS = {"refused": _check_refusal, "trace": _check_quorums}
+"""The checks between the fields of an event, by kind."""
 
 
 def check_header(event: TraceEvent) -> None:
@@ -257,10 +253,6 @@ def check_next(event: TraceEvent, *, is_first: bool) -> None:
 def _is_number(value: object) -> bool:
     # Python's JSON parser accepts NaN and Infinity, which would break comparisons.
     return isinstance(value, int | float) and not isinstance(value, bool) and isfinite(value)
-
-
-def _are_texts(*values: object) -> bool:
-    return all(isinstance(value, str) for value in values)
 
 
 def _is_count(value: object) -> bool:

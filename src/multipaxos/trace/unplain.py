@@ -116,9 +116,10 @@ def _reader(hint: Any) -> _Reader:
 
 
 def _read_union(hints: Sequence[Any]) -> _Reader:
-    classes = {hint.__name__: _reader(hint) for hint in hints if _is_class(hint)}
+    records = [hint for hint in hints if is_dataclass(hint)]
+    classes = {hint.__name__: _reader(hint) for hint in hints if hint in records}
     lists = [_reader(hint) for hint in hints if get_origin(hint) is tuple]
-    scalars = tuple(hint for hint in hints if isinstance(hint, type) and not _is_class(hint))
+    scalars = tuple(hint for hint in hints if isinstance(hint, type) and hint not in records)
 
     def read(value: Any) -> Any:
         if isinstance(value, dict):
@@ -178,10 +179,6 @@ def _read_result(value: Any) -> Result:
             return value
         case _:
             raise TypeError
-
-
-def _is_class(hint: Any) -> bool:
-    return is_dataclass(hint)
 
 
 def _as_list(value: Any) -> Any:

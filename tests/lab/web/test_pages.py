@@ -15,10 +15,11 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.web import http
 
+from multipaxos.instruments.lab.json_api import Reply
 from multipaxos.instruments.lab.service import Service
 from multipaxos.instruments.lab.web import files
 from multipaxos.instruments.lab.web.guard import Guard
-from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages, Reply
+from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages
 from multipaxos.instruments.lab.web.port import BOUNDS, CONNECTIONS_MAX
 from multipaxos.runtime.monitoring.bounded_http import BoundedConnections
 

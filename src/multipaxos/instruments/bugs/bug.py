@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Any, cast
 
 from composable_paxos import PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -102,3 +103,28 @@ class Bug:
     def _paragraph(self, heading: str) -> str:
         (text,) = [p for p in self._paragraphs() if p.startswith(heading)]
         return text.removeprefix(heading)
+
+
+def bug(
+    name: str,
+    culprit: type,
+    *,
+    shortest: Mapping[str, tuple[int, int]] | None = None,
+    **fields: Any,
+) -> Bug:
+    """
+    Return a Bug that plugs in where the class of its *culprit* belongs.
+
+    *shortest* holds the steps and the states searched of each counterexample, by invariant.
+    """
+    if issubclass(culprit, BaseReplicatedValue):
+        fields["mixin"] = culprit
+    elif issubclass(culprit, PaxosInstance):
+        fields = {"roles": culprit, "model": Model.ROLES, **fields}
+    else:
+        fields = {"quorums": cast("Any", culprit).of, "model": Model.ROLES, **fields}
+    examples = tuple(
+        Counterexample(breaks=breaks, steps=steps, states=states)
+        for breaks, (steps, states) in (shortest or {}).items()
+    )
+    return Bug(name=name, culprit=culprit, shortest=examples, **fields)

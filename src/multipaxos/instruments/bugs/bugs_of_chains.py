@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from multipaxos.instruments.bugs.bug import Bug, Counterexample
+from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.bugs.catching_up import SendsPartsOfAnotherSnapshot
 from multipaxos.instruments.bugs.early_votes import (
     AcceptsLateRequestsDespitePromise,
@@ -48,19 +48,20 @@ from multipaxos.instruments.bugs.requests import (
     NotesAgeAnew,
 )
 from multipaxos.instruments.bugs.saving import SavesAfterSending, SavesHalf
-
-_AGREEMENT = "I1 Agreement"
-_ONE_VALUE = "I2 OneValuePerNumber"
-_PROMISE = "I3 PromiseKept"
-_SAFE = "I4 ValueIsSafe"
-_QUORUMS = "I6 QuorumsIntersect"
-_RESOLVED = "I7 ResolvedMeansChosen"
-_SAVED = "I8 SavedBeforeSent"
-_ONCE = "I9 AppliedOnce"
-_READER = "I10 OneReader"
-_LINEARIZABLE = "I11 Linearizable"
-_PROGRESS = "I12 Progress"
-_EARLY = "I13 NothingEndsEarly"
+from multipaxos.instruments.invariants.names import (
+    AGREEMENT,
+    APPLIED_ONCE,
+    LINEARIZABLE,
+    NOTHING_ENDS_EARLY,
+    ONE_READER,
+    ONE_VALUE_PER_NUMBER,
+    PROGRESS,
+    PROMISE_KEPT,
+    QUORUMS_INTERSECT,
+    RESOLVED_MEANS_CHOSEN,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
 
 _NOTHING_COMES = (
     "the explorer looks for bad states, but here the good state is never reached; multipaxos "
@@ -84,264 +85,237 @@ _QUICK = ("brevity", "group-commit")
 """These add many states, but no new way to win or lose a lease."""
 
 BUGS_OF_CHAINS = (
-    Bug(
-        name="memory-not-waited-out",
-        culprit=VotesAtOnce,
-        mixin=VotesAtOnce,
-        breaks=(_PROMISE, _SAFE, _AGREEMENT),
+    bug(
+        "memory-not-waited-out",
+        VotesAtOnce,
+        breaks=(PROMISE_KEPT, VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "cruel"},
         bounds={"losses": 1, "writes": 1, "firings": 0},
-        shortest=(Counterexample(breaks=_PROMISE, steps=4, states=16),),
+        shortest={PROMISE_KEPT: (4, 16)},
     ),
-    Bug(
-        name="change-counts-early",
-        culprit=ChangesAtOnce,
-        mixin=ChangesAtOnce,
-        breaks=(_RESOLVED, _SAFE, _AGREEMENT, _PROGRESS),
+    bug(
+        "change-counts-early",
+        ChangesAtOnce,
+        breaks=(RESOLVED_MEANS_CHOSEN, VALUE_IS_SAFE, AGREEMENT, PROGRESS),
         plan={"faults": "cruel", "spares": 2, "servers": 1},
         bounds={"joins": 1, "leaves": 1, "links": 3, "writes": 0, "firings": 0},
-        shortest=(Counterexample(breaks=_RESOLVED, steps=4, states=5),),
+        shortest={RESOLVED_MEANS_CHOSEN: (4, 5)},
     ),
-    Bug(
-        name="votes-before-named",
-        culprit=VotesBeforeItIsNamed,
-        mixin=VotesBeforeItIsNamed,
-        breaks=(_QUORUMS, _RESOLVED, _SAVED, _AGREEMENT, _PROGRESS),
+    bug(
+        "votes-before-named",
+        VotesBeforeItIsNamed,
+        breaks=(QUORUMS_INTERSECT, RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT, AGREEMENT, PROGRESS),
         plan={"faults": "cruel", "spares": 2},
         bounds={"joins": 1, "leaves": 1, "writes": 1, "firings": 0},
-        shortest=(Counterexample(breaks=_RESOLVED, steps=3, states=7),),
+        shortest={RESOLVED_MEANS_CHOSEN: (3, 7)},
     ),
-    Bug(
-        name="saved-after-sent",
-        culprit=SavesAfterSending,
-        mixin=SavesAfterSending,
-        breaks=(_SAVED,),
+    bug(
+        "saved-after-sent",
+        SavesAfterSending,
+        breaks=(SAVED_BEFORE_SENT,),
         bounds={"writes": 1},
-        shortest=(Counterexample(breaks=_SAVED, steps=1, states=2),),
+        shortest={SAVED_BEFORE_SENT: (1, 2)},
     ),
-    Bug(
-        name="saved-by-halves",
-        culprit=SavesHalf,
-        mixin=SavesHalf,
-        breaks=(_ONCE,),
+    bug(
+        "saved-by-halves",
+        SavesHalf,
+        breaks=(APPLIED_ONCE,),
         bounds={"writes": 1},
-        shortest=(Counterexample(breaks=_ONCE, steps=5, states=7),),
+        shortest={APPLIED_ONCE: (5, 7)},
     ),
-    Bug(
-        name="vote-saved-later",
-        culprit=SavesVotesWithTheirLink,
-        mixin=SavesVotesWithTheirLink,
-        breaks=(_SAVED,),
+    bug(
+        "vote-saved-later",
+        SavesVotesWithTheirLink,
+        breaks=(SAVED_BEFORE_SENT,),
         bounds={"writes": 1},
-        shortest=(Counterexample(breaks=_SAVED, steps=1, states=2),),
+        shortest={SAVED_BEFORE_SENT: (1, 2)},
     ),
-    Bug(
-        name="prepare-before-save",
-        culprit=PreparesBeforeSaving,
-        mixin=PreparesBeforeSaving,
-        breaks=(_SAVED,),
+    bug(
+        "prepare-before-save",
+        PreparesBeforeSaving,
+        breaks=(SAVED_BEFORE_SENT,),
         bounds={"writes": 1},
-        shortest=(Counterexample(breaks=_SAVED, steps=1, states=2),),
+        shortest={SAVED_BEFORE_SENT: (1, 2)},
     ),
-    Bug(
-        name="vote-left-behind",
-        culprit=OvertakesTheDecidingVote,
-        mixin=OvertakesTheDecidingVote,
-        breaks=(_RESOLVED, _SAVED),
+    bug(
+        "vote-left-behind",
+        OvertakesTheDecidingVote,
+        breaks=(RESOLVED_MEANS_CHOSEN, SAVED_BEFORE_SENT),
         master=True,
         plan={"variety": 18, "faults": "cruel", "founded": True, "rate": 15.0, "seconds": 8.0},
         bounds={"writes": 1, "crashes": 1, "firings": 0, "elected": 1},
         unexplored=("brevity",),
-        shortest=(Counterexample(breaks=_RESOLVED, steps=4, states=452),),
+        shortest={RESOLVED_MEANS_CHOSEN: (4, 452)},
     ),
-    Bug(
-        name="number-one-for-all",
-        culprit=TakesNumberOne,
-        mixin=TakesNumberOne,
-        breaks=(_ONE_VALUE, _SAFE, _AGREEMENT),
+    bug(
+        "number-one-for-all",
+        TakesNumberOne,
+        breaks=(ONE_VALUE_PER_NUMBER, VALUE_IS_SAFE, AGREEMENT),
         bounds={"writes": 2},
-        shortest=(Counterexample(breaks=_ONE_VALUE, steps=2, states=6),),
+        shortest={ONE_VALUE_PER_NUMBER: (2, 6)},
     ),
-    Bug(
-        name="number-one-twice",
-        culprit=UsesNumberOneTwice,
-        mixin=UsesNumberOneTwice,
-        breaks=(_ONE_VALUE,),
+    bug(
+        "number-one-twice",
+        UsesNumberOneTwice,
+        breaks=(ONE_VALUE_PER_NUMBER,),
         master=True,
         bounds={"proposers": 1, "crashes": 1, "firings": 2},
-        shortest=(Counterexample(breaks=_ONE_VALUE, steps=8, states=262),),
+        shortest={ONE_VALUE_PER_NUMBER: (8, 262)},
     ),
-    Bug(
-        name="number-one-inherited",
-        culprit=UsesNumberOneOfAnEarlierLife,
-        mixin=UsesNumberOneOfAnEarlierLife,
-        breaks=(_ONE_VALUE,),
+    bug(
+        "number-one-inherited",
+        UsesNumberOneOfAnEarlierLife,
+        breaks=(ONE_VALUE_PER_NUMBER,),
         master=True,
         plan={"faults": "cruel"},
         bounds={"writes": 0, "crashes": 1, "firings": 2, "elected": 1},
-        shortest=(Counterexample(breaks=_ONE_VALUE, steps=2, states=15),),
+        shortest={ONE_VALUE_PER_NUMBER: (2, 15)},
     ),
-    Bug(
-        name="lease-guards-the-log",
-        culprit=TrustsItsLeaseForTheLog,
-        mixin=TrustsItsLeaseForTheLog,
-        breaks=(_SAFE,),
+    bug(
+        "lease-guards-the-log",
+        TrustsItsLeaseForTheLog,
+        breaks=(VALUE_IS_SAFE,),
         master=True,
         # An Accept that leaves before its proposer's vote breaks another rule first.
         plan={"without": ("group-commit",)},
         bounds={"writes": 0},
-        shortest=(Counterexample(breaks=_SAFE, steps=6, states=40),),
+        shortest={VALUE_IS_SAFE: (6, 40)},
     ),
-    Bug(
-        name="guessed-value",
-        culprit=TakesItsValueForDecided,
-        mixin=TakesItsValueForDecided,
-        breaks=(_AGREEMENT, _RESOLVED, _ONCE),
+    bug(
+        "guessed-value",
+        TakesItsValueForDecided,
+        breaks=(AGREEMENT, RESOLVED_MEANS_CHOSEN, APPLIED_ONCE),
         master=True,
         bounds={"servers": 3, "proposers": 1, "writes": 1, "firings": 1, "elected": 1},
         unexplored=("group-commit", "forwarding"),
-        shortest=(Counterexample(breaks=_AGREEMENT, steps=9, states=13_616),),
+        shortest={AGREEMENT: (9, 13_616)},
     ),
-    Bug(
-        name="lease-from-learning",
-        culprit=CountsFromLearning,
-        mixin=CountsFromLearning,
-        breaks=(_READER, _LINEARIZABLE),
+    bug(
+        "lease-from-learning",
+        CountsFromLearning,
+        breaks=(ONE_READER, LINEARIZABLE),
         master=True,
         plan={"faults": "cruel", "servers": 5},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_READER, steps=12, states=1_028),),
+        shortest={ONE_READER: (12, 1_028)},
     ),
-    Bug(
-        name="lease-from-asking",
-        culprit=CountsFromAsking,
-        mixin=CountsFromAsking,
-        breaks=(_READER, _LINEARIZABLE),
+    bug(
+        "lease-from-asking",
+        CountsFromAsking,
+        breaks=(ONE_READER, LINEARIZABLE),
         master=True,
         plan={"faults": "rough", "servers": 5},
         bounds={"servers": 3, "proposers": 2, "firings": 2, "elected": 1},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_READER, steps=8, states=13_906),),
+        shortest={ONE_READER: (8, 13_906)},
     ),
-    Bug(
-        name="lease-from-catch-up",
-        culprit=CountsFromCatchUp,
-        mixin=CountsFromCatchUp,
-        breaks=(_READER, _LINEARIZABLE),
+    bug(
+        "lease-from-catch-up",
+        CountsFromCatchUp,
+        breaks=(ONE_READER, LINEARIZABLE),
         master=True,
         plan={"faults": "cruel", "rate": 4.0},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_READER, steps=12, states=1_239),),
+        shortest={ONE_READER: (12, 1_239)},
     ),
-    Bug(
-        name="lease-not-given-up",
-        culprit=HandsOverWithItsLease,
-        mixin=HandsOverWithItsLease,
-        breaks=(_READER, _LINEARIZABLE),
+    bug(
+        "lease-not-given-up",
+        HandsOverWithItsLease,
+        breaks=(ONE_READER, LINEARIZABLE),
         master=True,
         # With brevity the old master is usually the first to learn the link.
         plan={"operations": True, "without": ("brevity",)},
         bounds={"servers": 3, "links": 3, "elected": 1, "handovers": 1, "firings": 0},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_READER, steps=9, states=17_357),),
+        shortest={ONE_READER: (9, 17_357)},
     ),
-    Bug(
-        name="lease-not-waited-out",
-        culprit=ForgetsLeasesAtRestart,
-        mixin=ForgetsLeasesAtRestart,
-        breaks=(_READER, _LINEARIZABLE),
+    bug(
+        "lease-not-waited-out",
+        ForgetsLeasesAtRestart,
+        breaks=(ONE_READER, LINEARIZABLE),
         master=True,
         plan={"faults": "rough", "rate": 4.0},
         bounds={"writes": 0, "crashes": 1, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_READER, steps=12, states=3_709),),
+        shortest={ONE_READER: (12, 3_709)},
     ),
-    Bug(
-        name="lease-not-caught-up",
-        culprit=ForgetsLeasesInCatchUp,
-        mixin=ForgetsLeasesInCatchUp,
-        breaks=(_READER, _LINEARIZABLE),
+    bug(
+        "lease-not-caught-up",
+        ForgetsLeasesInCatchUp,
+        breaks=(ONE_READER, LINEARIZABLE),
         master=True,
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_READER, steps=11, states=927),),
+        shortest={ONE_READER: (11, 927)},
     ),
-    Bug(
-        name="lease-respected-early",
-        culprit=RespectsFromPrepare,
-        mixin=RespectsFromPrepare,
-        breaks=(_READER, _LINEARIZABLE),
+    bug(
+        "lease-respected-early",
+        RespectsFromPrepare,
+        breaks=(ONE_READER, LINEARIZABLE),
         master=True,
         plan={"variety": 214, "founded": True, "faults": "calm", "seconds": 10.0},
         bounds={"writes": 0, "firings": 2},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_READER, steps=12, states=1_504),),
+        shortest={ONE_READER: (12, 1_504)},
     ),
-    Bug(
-        name="no-second-look",
-        culprit=ReadsWithoutSecondLook,
-        mixin=ReadsWithoutSecondLook,
-        breaks=(_LINEARIZABLE,),
+    bug(
+        "no-second-look",
+        ReadsWithoutSecondLook,
+        breaks=(LINEARIZABLE,),
         master=True,
         plan={"faults": "cruel", "seconds": 300.0, "rate": 2.0},
         bounds={"servers": 3, "proposers": 1, "writes": 1, "reads": 1, "firings": 0, "elected": 1},
         unexplored=(*_QUICK, "forwarding"),
-        shortest=(Counterexample(breaks=_LINEARIZABLE, steps=8, states=8_254),),
+        shortest={LINEARIZABLE: (8, 8_254)},
     ),
-    Bug(
-        name="read-past-a-link",
-        culprit=ReadsPastTheLinkInFlight,
-        mixin=ReadsPastTheLinkInFlight,
-        breaks=(_LINEARIZABLE,),
+    bug(
+        "read-past-a-link",
+        ReadsPastTheLinkInFlight,
+        breaks=(LINEARIZABLE,),
         master=True,
         # With brevity the proposer is the first to learn what was chosen, nearly always.
         plan={"faults": "rough", "rate": 30.0, "without": ("brevity",)},
         bounds={"writes": 1, "reads": 1, "firings": 0, "elected": 1},
         unexplored=_QUICK,
-        shortest=(Counterexample(breaks=_LINEARIZABLE, steps=6, states=597),),
+        shortest={LINEARIZABLE: (6, 597)},
     ),
-    Bug(
-        name="read-from-anybody",
-        culprit=ReadsFromAnybody,
-        mixin=ReadsFromAnybody,
-        breaks=(_LINEARIZABLE,),
+    bug(
+        "read-from-anybody",
+        ReadsFromAnybody,
+        breaks=(LINEARIZABLE,),
         plan={"faults": "rough", "rate": 4.0},
         bounds={"writes": 1, "reads": 1},
-        shortest=(Counterexample(breaks=_LINEARIZABLE, steps=6, states=29),),
+        shortest={LINEARIZABLE: (6, 29)},
     ),
-    Bug(
-        name="retry-without-id",
-        culprit=IgnoresRequestIDs,
-        mixin=IgnoresRequestIDs,
-        breaks=(_ONCE, _LINEARIZABLE),
+    bug(
+        "retry-without-id",
+        IgnoresRequestIDs,
+        breaks=(APPLIED_ONCE, LINEARIZABLE),
         bounds={"writes": 1, "retries": 1},
-        shortest=(Counterexample(breaks=_ONCE, steps=10, states=53),),
+        shortest={APPLIED_ONCE: (10, 53)},
     ),
-    Bug(
-        name="age-of-newest-try",
-        culprit=NotesAgeAnew,
-        mixin=NotesAgeAnew,
-        breaks=(_ONCE, _LINEARIZABLE),
+    bug(
+        "age-of-newest-try",
+        NotesAgeAnew,
+        breaks=(APPLIED_ONCE, LINEARIZABLE),
         plan={"state": "dictionary", "sessions": 2, "clients": 20, "rate": 10.0},
         bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1, "crashes": 1},
-        shortest=(Counterexample(breaks=_ONCE, steps=17, states=1_897),),
+        shortest={APPLIED_ONCE: (17, 1_897)},
     ),
-    Bug(
-        name="newest-client-lost",
-        culprit=ForgetsTheNewestClient,
-        mixin=ForgetsTheNewestClient,
-        breaks=(_ONCE, _LINEARIZABLE),
+    bug(
+        "newest-client-lost",
+        ForgetsTheNewestClient,
+        breaks=(APPLIED_ONCE, LINEARIZABLE),
         plan={"sessions": 2, "clients": 6},
         bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1},
-        shortest=(Counterexample(breaks=_ONCE, steps=11, states=217),),
+        shortest={APPLIED_ONCE: (11, 217)},
     ),
-    Bug(
-        name="mixed-snapshots",
-        culprit=SendsPartsOfAnotherSnapshot,
-        mixin=SendsPartsOfAnotherSnapshot,
-        breaks=(_ONCE,),
+    bug(
+        "mixed-snapshots",
+        SendsPartsOfAnotherSnapshot,
+        breaks=(APPLIED_ONCE,),
         master=True,
         # In this variety, a part has a single entry, and servers often fall behind.
         plan={
@@ -354,80 +328,71 @@ BUGS_OF_CHAINS = (
         },
         not_explored=_NO_PARTS,
     ),
-    Bug(
-        name="early-vote-counted",
-        culprit=CountsVotesWithoutTheirCondition,
-        mixin=CountsVotesWithoutTheirCondition,
-        breaks=(_SAVED, _RESOLVED, _ONE_VALUE, _AGREEMENT),
+    bug(
+        "early-vote-counted",
+        CountsVotesWithoutTheirCondition,
+        breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, ONE_VALUE_PER_NUMBER, AGREEMENT),
         master=True,
         plan=_WINDOWS,
         not_explored=_TOO_DEEP,
     ),
-    Bug(
-        name="early-vote-forgotten",
-        culprit=ForgetsEarlyVotes,
-        mixin=ForgetsEarlyVotes,
-        breaks=(_SAFE, _AGREEMENT, _ONE_VALUE),
+    bug(
+        "early-vote-forgotten",
+        ForgetsEarlyVotes,
+        breaks=(VALUE_IS_SAFE, AGREEMENT, ONE_VALUE_PER_NUMBER),
         master=True,
         plan=_WINDOWS,
         not_explored=_TOO_DEEP,
     ),
-    Bug(
-        name="early-vote-skipped",
-        culprit=ForgetsEarlyVotesInCatchUp,
-        mixin=ForgetsEarlyVotesInCatchUp,
-        breaks=(_SAFE, _AGREEMENT),
+    bug(
+        "early-vote-skipped",
+        ForgetsEarlyVotesInCatchUp,
+        breaks=(VALUE_IS_SAFE, AGREEMENT),
         master=True,
         plan={**_WINDOWS, "without": ("replay",)},
         not_explored=_TOO_DEEP,
     ),
-    Bug(
-        name="void-vote-kept",
-        culprit=KeepsVoidVotes,
-        mixin=KeepsVoidVotes,
-        breaks=(_ONE_VALUE, _AGREEMENT, _EARLY),
+    bug(
+        "void-vote-kept",
+        KeepsVoidVotes,
+        breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY),
         master=True,
         plan=_WINDOWS,
         not_explored=_TOO_DEEP,
     ),
-    Bug(
-        name="late-accept-unchecked",
-        culprit=AcceptsLateRequestsUnchecked,
-        mixin=AcceptsLateRequestsUnchecked,
-        breaks=(_ONE_VALUE, _AGREEMENT, _EARLY),
+    bug(
+        "late-accept-unchecked",
+        AcceptsLateRequestsUnchecked,
+        breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY),
         master=True,
         plan=_WINDOWS,
         not_explored=_TOO_DEEP,
     ),
-    Bug(
-        name="late-request-wins",
-        culprit=AcceptsLateRequestsDespitePromise,
-        mixin=AcceptsLateRequestsDespitePromise,
-        breaks=(_PROMISE, _AGREEMENT),
+    bug(
+        "late-request-wins",
+        AcceptsLateRequestsDespitePromise,
+        breaks=(PROMISE_KEPT, AGREEMENT),
         master=True,
         plan=_WINDOWS,
         not_explored=_TOO_DEEP,
     ),
-    Bug(
-        name="seconds-counted-twice",
-        culprit=CountsSecondsTwice,
-        mixin=CountsSecondsTwice,
-        breaks=(_EARLY,),
+    bug(
+        "seconds-counted-twice",
+        CountsSecondsTwice,
+        breaks=(NOTHING_ENDS_EARLY,),
         not_explored=_NO_TIME,
     ),
-    Bug(
-        name="no-retransmission",
-        culprit=NeverRepeats,
-        mixin=NeverRepeats,
-        breaks=(_PROGRESS,),
+    bug(
+        "no-retransmission",
+        NeverRepeats,
+        breaks=(PROGRESS,),
         plan={"faults": "rough"},
         not_explored=_NOTHING_COMES,
     ),
-    Bug(
-        name="backoff-in-step",
-        culprit=BacksOffInStep,
-        mixin=BacksOffInStep,
-        breaks=(_PROGRESS,),
+    bug(
+        "backoff-in-step",
+        BacksOffInStep,
+        breaks=(PROGRESS,),
         plan={"faults": "none", "rate": 8.0, "seconds": 1.0},
         not_explored=_NOTHING_COMES,
     ),

@@ -6,7 +6,7 @@ from multipaxos.instruments.bugs.acceptors import (
     PromisesWithoutRecord,
     PromisesWithoutReport,
 )
-from multipaxos.instruments.bugs.bug import Bug, Counterexample, Model
+from multipaxos.instruments.bugs.bug import Model, bug
 from multipaxos.instruments.bugs.learners import ResolvesAtOnce, TakesAnyRoundForItsNewest
 from multipaxos.instruments.bugs.memory import ForgetsItsAcceptance, ForgetsItsPromise
 from multipaxos.instruments.bugs.proposers import (
@@ -18,184 +18,119 @@ from multipaxos.instruments.bugs.proposers import (
     SkipsPhaseOne,
 )
 from multipaxos.instruments.bugs.quorums import EitherMembership, HalfIsEnough, PromisesOfTooFew
-
-_AGREEMENT = "I1 Agreement"
-_ONE_VALUE = "I2 OneValuePerNumber"
-_PROMISE = "I3 PromiseKept"
-_SAFE = "I4 ValueIsSafe"
-_WITHIN = "I5 AcceptedWithinPromise"
-_QUORUMS = "I6 QuorumsIntersect"
-_CHOSEN = "I7 ResolvedMeansChosen"
-_SAVED = "I8 SavedBeforeSent"
-_READER = "I10 OneReader"
-_PROGRESS = "I12 Progress"
+from multipaxos.instruments.invariants.names import (
+    ACCEPTED_WITHIN_PROMISE,
+    AGREEMENT,
+    ONE_READER,
+    ONE_VALUE_PER_NUMBER,
+    PROGRESS,
+    PROMISE_KEPT,
+    QUORUMS_INTERSECT,
+    RESOLVED_MEANS_CHOSEN,
+    SAVED_BEFORE_SENT,
+    VALUE_IS_SAFE,
+)
 
 BUGS_OF_DECISIONS = (
-    Bug(
-        name="no-phase-one",
-        culprit=SkipsPhaseOne,
-        roles=SkipsPhaseOne,
-        breaks=(_SAFE, _AGREEMENT),
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_SAFE, steps=1, states=2),
-            Counterexample(breaks=_AGREEMENT, steps=4, states=33),
-        ),
+    bug(
+        "no-phase-one",
+        SkipsPhaseOne,
+        breaks=(VALUE_IS_SAFE, AGREEMENT),
+        shortest={VALUE_IS_SAFE: (1, 2), AGREEMENT: (4, 33)},
     ),
-    Bug(
-        name="changed-mind",
-        culprit=ChangesItsMind,
-        roles=ChangesItsMind,
-        breaks=(_ONE_VALUE, _AGREEMENT),
+    bug(
+        "changed-mind",
+        ChangesItsMind,
+        breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT),
         plan={"faults": "rough", "rate": 4.0},
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_ONE_VALUE, steps=8, states=2_260),
-            Counterexample(breaks=_AGREEMENT, steps=9, states=5_192),
-        ),
+        shortest={ONE_VALUE_PER_NUMBER: (8, 2_260), AGREEMENT: (9, 5_192)},
     ),
-    Bug(
-        name="forgotten-numbers",
-        culprit=ForgetsItsNumbers,
-        roles=ForgetsItsNumbers,
-        breaks=(_ONE_VALUE, _SAVED, _AGREEMENT),
-        model=Model.ROLES,
+    bug(
+        "forgotten-numbers",
+        ForgetsItsNumbers,
+        breaks=(ONE_VALUE_PER_NUMBER, SAVED_BEFORE_SENT, AGREEMENT),
         bounds={"proposers": 1, "rounds": 2, "crashes": 1},
-        shortest=(
-            Counterexample(breaks=_ONE_VALUE, steps=9, states=792),
-            Counterexample(breaks=_AGREEMENT, steps=11, states=1_655),
-        ),
+        shortest={ONE_VALUE_PER_NUMBER: (9, 792), AGREEMENT: (11, 1_655)},
     ),
-    Bug(
-        name="own-value",
-        culprit=KeepsItsWish,
-        roles=KeepsItsWish,
-        breaks=(_SAFE, _AGREEMENT),
+    bug(
+        "own-value",
+        KeepsItsWish,
+        breaks=(VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "rough", "rate": 4.0},
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_SAFE, steps=6, states=328),
-            Counterexample(breaks=_AGREEMENT, steps=8, states=2_007),
-        ),
+        shortest={VALUE_IS_SAFE: (6, 328), AGREEMENT: (8, 2_007)},
     ),
-    Bug(
-        name="any-value",
-        culprit=AdoptsAnyValue,
-        roles=AdoptsAnyValue,
-        breaks=(_SAFE,),
+    bug(
+        "any-value",
+        AdoptsAnyValue,
+        breaks=(VALUE_IS_SAFE,),
         plan={"faults": "cruel", "servers": 5, "rate": 4.0},
-        model=Model.ROLES,
         bounds={"rounds": 2},
-        shortest=(Counterexample(breaks=_SAFE, steps=9, states=74_833),),
+        shortest={VALUE_IS_SAFE: (9, 74_833)},
     ),
-    Bug(
-        name="doubled-promise",
-        culprit=CountsPromisesTwice,
-        roles=CountsPromisesTwice,
-        breaks=(_SAFE, _AGREEMENT),
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_SAFE, steps=2, states=4),
-            Counterexample(breaks=_AGREEMENT, steps=6, states=839),
-        ),
+    bug(
+        "doubled-promise",
+        CountsPromisesTwice,
+        breaks=(VALUE_IS_SAFE, AGREEMENT),
+        shortest={VALUE_IS_SAFE: (2, 4), AGREEMENT: (6, 839)},
     ),
-    Bug(
-        name="silent-promise",
-        culprit=PromisesWithoutReport,
-        roles=PromisesWithoutReport,
-        breaks=(_SAFE, _AGREEMENT),
+    bug(
+        "silent-promise",
+        PromisesWithoutReport,
+        breaks=(VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "rough", "rate": 4.0},
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_SAFE, steps=6, states=314),
-            Counterexample(breaks=_AGREEMENT, steps=8, states=1_741),
-        ),
+        shortest={VALUE_IS_SAFE: (6, 314), AGREEMENT: (8, 1_741)},
     ),
-    Bug(
-        name="forgetful-acceptor",
-        culprit=PromisesWithoutRecord,
-        roles=PromisesWithoutRecord,
-        breaks=(_SAVED, _SAFE, _AGREEMENT),
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_SAVED, steps=1, states=2),
-            Counterexample(breaks=_SAFE, steps=3, states=11),
-            Counterexample(breaks=_AGREEMENT, steps=8, states=2_186),
-        ),
+    bug(
+        "forgetful-acceptor",
+        PromisesWithoutRecord,
+        breaks=(SAVED_BEFORE_SENT, VALUE_IS_SAFE, AGREEMENT),
+        shortest={SAVED_BEFORE_SENT: (1, 2), VALUE_IS_SAFE: (3, 11), AGREEMENT: (8, 2_186)},
     ),
-    Bug(
-        name="gullible-acceptor",
-        culprit=AcceptsAnything,
-        roles=AcceptsAnything,
-        breaks=(_PROMISE, _SAFE, _AGREEMENT),
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_PROMISE, steps=5, states=108),
-            Counterexample(breaks=_SAFE, steps=6, states=403),
-            Counterexample(breaks=_AGREEMENT, steps=8, states=2_682),
-        ),
+    bug(
+        "gullible-acceptor",
+        AcceptsAnything,
+        breaks=(PROMISE_KEPT, VALUE_IS_SAFE, AGREEMENT),
+        shortest={PROMISE_KEPT: (5, 108), VALUE_IS_SAFE: (6, 403), AGREEMENT: (8, 2_682)},
     ),
-    Bug(
-        name="promise-left-behind",
-        culprit=AcceptsAboveItsPromise,
-        roles=AcceptsAboveItsPromise,
-        breaks=(_WITHIN,),
-        model=Model.ROLES,
-        shortest=(Counterexample(breaks=_WITHIN, steps=4, states=37),),
+    bug(
+        "promise-left-behind",
+        AcceptsAboveItsPromise,
+        breaks=(ACCEPTED_WITHIN_PROMISE,),
+        shortest={ACCEPTED_WITHIN_PROMISE: (4, 37)},
     ),
-    Bug(
-        name="one-promise-of-three",
-        culprit=PromisesOfTooFew,
-        quorums=PromisesOfTooFew.of,
-        breaks=(_QUORUMS, _AGREEMENT),
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_QUORUMS, steps=0, states=1),
-            Counterexample(breaks=_AGREEMENT, steps=4, states=141),
-        ),
+    bug(
+        "one-promise-of-three",
+        PromisesOfTooFew,
+        breaks=(QUORUMS_INTERSECT, AGREEMENT),
+        shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (4, 141)},
     ),
-    Bug(
-        name="half-is-enough",
-        culprit=HalfIsEnough,
-        quorums=HalfIsEnough.of,
-        breaks=(_QUORUMS, _AGREEMENT),
+    bug(
+        "half-is-enough",
+        HalfIsEnough,
+        breaks=(QUORUMS_INTERSECT, AGREEMENT),
         plan={"faults": "rough", "servers": 4},
-        model=Model.ROLES,
         bounds={"servers": 4},
-        shortest=(
-            Counterexample(breaks=_QUORUMS, steps=0, states=1),
-            Counterexample(breaks=_AGREEMENT, steps=8, states=8_385),
-        ),
+        shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (8, 8_385)},
     ),
-    Bug(
-        name="either-membership",
-        culprit=EitherMembership,
-        quorums=EitherMembership.of,
-        breaks=(_QUORUMS, _AGREEMENT, _PROGRESS),
+    bug(
+        "either-membership",
+        EitherMembership,
+        breaks=(QUORUMS_INTERSECT, AGREEMENT, PROGRESS),
         plan={"faults": "rough", "servers": 5},
-        model=Model.ROLES,
         bounds={"servers": 5},
-        shortest=(
-            Counterexample(breaks=_QUORUMS, steps=0, states=1),
-            Counterexample(breaks=_AGREEMENT, steps=9, states=59_704),
-        ),
+        shortest={QUORUMS_INTERSECT: (0, 1), AGREEMENT: (9, 59_704)},
     ),
-    Bug(
-        name="resolved-at-once",
-        culprit=ResolvesAtOnce,
-        roles=ResolvesAtOnce,
-        breaks=(_CHOSEN, _AGREEMENT),
-        model=Model.ROLES,
-        shortest=(
-            Counterexample(breaks=_CHOSEN, steps=3, states=11),
-            Counterexample(breaks=_AGREEMENT, steps=6, states=340),
-        ),
+    bug(
+        "resolved-at-once",
+        ResolvesAtOnce,
+        breaks=(RESOLVED_MEANS_CHOSEN, AGREEMENT),
+        shortest={RESOLVED_MEANS_CHOSEN: (3, 11), AGREEMENT: (6, 340)},
     ),
-    Bug(
-        name="late-vote-misread",
-        culprit=TakesAnyRoundForItsNewest,
-        roles=TakesAnyRoundForItsNewest,
-        breaks=(_ONE_VALUE, _CHOSEN, _AGREEMENT, _READER),
+    bug(
+        "late-vote-misread",
+        TakesAnyRoundForItsNewest,
+        model=Model.CHAIN,
+        breaks=(ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN, AGREEMENT, ONE_READER),
         master=True,
         # In this variety, votes arrive late and proposers do not wait for them.
         plan={
@@ -212,32 +147,20 @@ BUGS_OF_DECISIONS = (
             "round. That is too deep for the explorer; multipaxos simulate gets there."
         ),
     ),
-    Bug(
-        name="forgotten-promise",
-        culprit=ForgetsItsPromise,
-        roles=ForgetsItsPromise,
-        breaks=(_PROMISE, _SAFE, _AGREEMENT),
+    bug(
+        "forgotten-promise",
+        ForgetsItsPromise,
+        breaks=(PROMISE_KEPT, VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "cruel", "rate": 4.0},
-        model=Model.ROLES,
         bounds={"crashes": 1},
-        shortest=(
-            Counterexample(breaks=_PROMISE, steps=2, states=4),
-            Counterexample(breaks=_SAFE, steps=4, states=57),
-            Counterexample(breaks=_AGREEMENT, steps=9, states=12_670),
-        ),
+        shortest={PROMISE_KEPT: (2, 4), VALUE_IS_SAFE: (4, 57), AGREEMENT: (9, 12_670)},
     ),
-    Bug(
-        name="forgotten-acceptance",
-        culprit=ForgetsItsAcceptance,
-        roles=ForgetsItsAcceptance,
-        breaks=(_SAVED, _SAFE, _AGREEMENT),
+    bug(
+        "forgotten-acceptance",
+        ForgetsItsAcceptance,
+        breaks=(SAVED_BEFORE_SENT, VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "cruel", "rate": 4.0},
-        model=Model.ROLES,
         bounds={"crashes": 1},
-        shortest=(
-            Counterexample(breaks=_SAVED, steps=4, states=49),
-            Counterexample(breaks=_SAFE, steps=7, states=1_338),
-            Counterexample(breaks=_AGREEMENT, steps=9, states=8_661),
-        ),
+        shortest={SAVED_BEFORE_SENT: (4, 49), VALUE_IS_SAFE: (7, 1_338), AGREEMENT: (9, 8_661)},
     ),
 )

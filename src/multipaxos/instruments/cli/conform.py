@@ -13,7 +13,6 @@ from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import file_option, machine_option, refuse_overwriting
 from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
 from multipaxos.instruments.invariants.conformance import BadTracesError, Verdict, judge
-from multipaxos.instruments.invariants.conformance.verdict import count
 from multipaxos.instruments.invariants.linearizability import (
     NotExpressibleError,
     edn_lines,
@@ -26,6 +25,7 @@ from multipaxos.machines import find_machine
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE
 from multipaxos.trace.file import format_line
+from multipaxos.trace.words.values import counted
 
 NAME_WIDTH = max(map(len, NAMES)) + 2
 STATE_WIDTH = 14
@@ -118,10 +118,10 @@ def _check(
 
 def lines_of(verdict: Verdict) -> Iterator[Text]:
     """Yield the lines that show *verdict*: a table, its limits, and what is broken."""
-    files = count(verdict.files, "trace")
+    files = counted(verdict.files, "trace")
     yield Text(
-        f"{files} of {in_words(verdict.servers)}: {count(verdict.events, 'event')}, "
-        f"{count(verdict.links, 'link')} chosen, {count(verdict.calls, 'call')}"
+        f"{files} of {in_words(verdict.servers)}: {counted(verdict.events, 'event')}, "
+        f"{counted(verdict.links, 'link')} chosen, {counted(verdict.calls, 'call')}"
     )
     broken = None if verdict.violation is None else verdict.violation.name
     for name in NAMES:

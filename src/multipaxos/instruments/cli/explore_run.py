@@ -28,8 +28,8 @@ from multipaxos.instruments.exploration.chain.contents import UncopiableError, U
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Case, Exploration, Progress
 from multipaxos.instruments.exploration.roles.bounds import BoundsError
-from multipaxos.instruments.exploration.workers import WorkerLostError
 from multipaxos.instruments.invariants.names import RULES
+from multipaxos.instruments.simulation.campaigns.workers import WorkerLostError
 from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted

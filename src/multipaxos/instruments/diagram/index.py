@@ -7,6 +7,7 @@ from typing import Any
 
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.trace.events import TraceEvent
+from multipaxos.trace.plain import master_in
 
 SYNC = "sync"
 RENEWAL = "renewals"
@@ -36,16 +37,15 @@ class Routine:
         links: dict[int, Any] = {}
         for event in events:
             if event.kind in _TOLD_OF_LINK:
-                fields: Mapping[str, Any] = event.fields
+                fields = event.fields
                 links[fields["instance"]] = fields.get("link") or fields["value"]
         self.renewals: set[int] = set()
         master = None
         for instance in sorted(links):
-            match links[instance]:
-                case {"type": "NewMaster", "uid": uid}:
-                    if uid == master:
-                        self.renewals.add(instance)
-                    master = uid
+            named = master_in(links[instance])
+            if named is not None and named == master:
+                self.renewals.add(instance)
+            master = named or master
 
     def of_message(self, message: Mapping[str, Any], instance: int | None) -> str:
         """Return the purpose of a routine *message* about *instance*, otherwise ""."""
@@ -131,8 +131,7 @@ class TraceIndex:
 
 
 def _is_step_of_a_round(event: TraceEvent) -> bool:
-    message: Any = event.fields.get("message")
-    return event.kind in ENDINGS and "proposal_id" in message
+    return event.kind in ENDINGS and "proposal_id" in event.fields["message"]
 
 
 def _servers(headers: Sequence[Mapping[str, Any]], events: Sequence[TraceEvent]) -> tuple[str, ...]:

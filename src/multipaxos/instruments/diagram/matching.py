@@ -90,7 +90,7 @@ def match_messages(events: Iterable[TraceEvent]) -> list[Transmission]:
 
 
 def _transmission(event: TraceEvent, copy: _Copy | None, *, ended: int | None) -> Transmission:
-    fields: Any = event.fields
+    fields = event.fields
     return Transmission(
         sender=fields["sender"],
         receiver=fields["receiver"],

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from heapq import merge
 from operator import attrgetter
 from pathlib import Path
-from typing import Any
 
 from multipaxos.trace.events import TraceEvent
 from multipaxos.trace.file import read_trace
@@ -70,7 +69,7 @@ def with_missing_choices(events: Sequence[TraceEvent]) -> Iterator[TraceEvent]:
         yield event
         if event.kind not in ("chosen", "accepted"):
             continue
-        fields: Any = event.fields
+        fields = event.fields
         chosen, value = values.setdefault(fields["instance"], []), fields["value"]
         if event.kind == "chosen":
             chosen.append(value)

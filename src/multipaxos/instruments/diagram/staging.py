@@ -24,6 +24,7 @@ from multipaxos.instruments.diagram.steps import (
     Tip,
 )
 from multipaxos.trace.events import TraceEvent
+from multipaxos.trace.plain import voters_in
 from multipaxos.trace.words.events import choice, outcome, wires_in_words
 from multipaxos.trace.words.messages import brief_label
 from multipaxos.trace.words.values import BRIEF_VALUE_MAX, brief, call, text
@@ -90,7 +91,7 @@ class _Stager:
             case "chosen":
                 yield from self._chosen(place, event)
             case "wires":
-                words = wires_in_words(event.fields["blocked"], self.index.servers)  # type: ignore[arg-type]
+                words = wires_in_words(event.fields["blocked"], self.index.servers)
                 yield Banner(**self._placed(place), words=words, kind=BannerKind.WIRES)
             case "members":
                 yield from self._members(place, event)
@@ -106,7 +107,7 @@ class _Stager:
             if "saved" in self.index.effects(place):
                 self._unmarked[event.server] = place
         if event.kind in ("resolved", "learned"):
-            instance: Any = event.fields["instance"]
+            instance = event.fields["instance"]
             self._over.add((event.server, instance))
 
     # -- messages ----------------------------------------------------------------------------------
@@ -173,7 +174,7 @@ class _Stager:
     # -- clients -----------------------------------------------------------------------------------
 
     def _call(self, place: int, event: TraceEvent) -> Arrow:
-        fields: Any = event.fields
+        fields = event.fields
         client, server, is_call = str(fields["client"]), event.server, event.kind == "called"
         words = call(fields, length_max=BRIEF_VALUE_MAX) if is_call else outcome(fields)
         return Arrow(
@@ -191,7 +192,7 @@ class _Stager:
     # -- notes and banners -------------------------------------------------------------------------
 
     def _chosen(self, place: int, event: TraceEvent) -> Iterator[Banner]:
-        instance: Any = event.fields["instance"]
+        instance = event.fields["instance"]
         routine = self.routine.of_link(instance)
         yield from self._turn_to(place, instance, routine)
         placed = self._placed(place, instance, routine)
@@ -201,12 +202,11 @@ class _Stager:
         yield Banner(**placed, words=choice(event.fields, brief, again=again), kind=kind)
 
     def _members(self, place: int, event: TraceEvent) -> Iterator[Banner]:
-        charter: Any = event.fields["charter"]
+        charter = event.fields["charter"]
         if self._changed_in is not None and charter["since"] <= self._changed_in:
             return
         is_first, self._changed_in = self._changed_in is None, charter["since"]
-        voters = {member["uid"] for member in charter["members"] if member["birth"]}
-        self.outside = {*self.index.servers} - voters
+        self.outside = {*self.index.servers} - {*voters_in(charter)}
         self.lives = self._lives()
         # Skip the first banner if all servers are members.
         if self.outside or not is_first:
@@ -215,7 +215,7 @@ class _Stager:
             yield Banner(**self._placed(place), words=words, kind=BannerKind.MEMBERS)
 
     def _note(self, place: int, event: TraceEvent) -> Iterator[Step]:
-        fields: Any = event.fields
+        fields = event.fields
         words = note_words(event.kind, event.server, fields, self.index.origin)
         routine = self._routine_of_note(event)
         is_first_start = event.kind == "started" and event.server not in self._met
@@ -243,7 +243,7 @@ class _Stager:
         return not self.index.effects(trigger) & NOTED_LATER
 
     def _routine_of_note(self, event: TraceEvent) -> str:
-        fields: Any = event.fields
+        fields = event.fields
         match event.kind:
             case "lease began":
                 return RENEWAL if event.server in self.trusting else ""

@@ -1,14 +1,16 @@
-"""The visited states, and the path back from each to an initial state."""
+"""The visited states, level by level, and the path back from each to an initial state."""
 
 import gc
 import sys
 from array import array
-from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
+from collections import deque
+from collections.abc import Collection, Hashable, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import islice, pairwise
-from typing import Generic
+from itertools import islice
+from typing import Generic, NamedTuple
 
 from multipaxos.instruments.exploration.model import Action, Model, State
+from multipaxos.instruments.invariants.violation import InvariantViolation
 
 SAMPLE, SAMPLE_QUICK = 5_000, 100
 """Sample sizes for estimating memory: for the result, and for progress reports."""
@@ -18,46 +20,87 @@ NO_PARENT = 2**64 - 1
 OBJECTS_PER_COLLECTION = 1_000_000
 
 
-class Store(Generic[State]):
+class Standing(NamedTuple):
+    """
+    How far the search of one Store has come.
+
+    *unexpanded* counts the rest of its level, and *discovered* the next level. *missing* names the
+    "sometimes" properties that none of its states has.
+    """
+
+    states: int = 0
+    transitions: int = 0
+    unexpanded: int = 0
+    discovered: int = 0
+    found: tuple[InvariantViolation, int] | None = None
+    missing: tuple[str, ...] = ()
+
+
+class Store(Generic[State, Action]):
     """
     An exact set of states in the order of their discovery, with the parent of each.
 
     A dictionary without values provides both the set and the order. The parent of state *i* is
     ``parents[i]``, which costs eight bytes. Whole states are stored because a collision of
     fingerprints would skip a state, and in Python a fingerprint is hardly smaller.
+
+    *level* holds the states still to expand, and *frontier* the next level. *found* is the first
+    violation, with the index of its state.
     """
 
-    def __init__(self) -> None:
-        """Begin empty."""
+    def __init__(self, model: Model[State, Action]) -> None:
+        """Begin without any state of *model*."""
+        self.model = model
         self.index: dict[State, None] = {}
         self.parents = array("Q")
+        self.level: deque[State] = deque()
+        self.frontier: list[State] = []
+        self.transitions = 0
+        self.found: tuple[InvariantViolation, int] | None = None
+        self.missing = list(model.sometimes)
 
     def add(self, state: State, parent: int) -> None:
-        """Store a new *state*, discovered from the state with the index *parent*."""
+        """Store and check a new *state*, discovered from the state with the index *parent*."""
         self.index[state] = None
         self.parents.append(parent)
+        self.frontier.append(state)
+        self.note(self.model.violation(state), len(self.parents) - 1)
+        if self.missing:
+            self.missing = [name for name in self.missing if not self.model.sometimes[name](state)]
 
-    def states_to(self, position: int) -> tuple[State, ...]:
-        """Return the path from an initial state to the state at *position*."""
-        positions = [position]
-        while self.parents[positions[-1]] != NO_PARENT:
-            positions.append(self.parents[positions[-1]])
-        found = self.states_at(positions)
-        return tuple(found[at] for at in reversed(positions))
+    def note(self, violation: InvariantViolation | None, position: int) -> None:
+        """Keep *violation*, by the state at *position*, if it is the first."""
+        if violation is not None and self.found is None:
+            self.found = (violation, position)
+
+    def begin_level(self) -> None:
+        """Make the frontier the current level."""
+        self.level, self.frontier = deque(self.frontier), []
+
+    def take(self, count: int) -> Iterator[tuple[int, State]]:
+        """Remove up to *count* states from the level; return each after its position."""
+        first = len(self.index) - len(self.frontier) - len(self.level)
+        return enumerate([self.level.popleft() for _ in range(min(count, len(self.level)))], first)
+
+    def standing(self) -> Standing:
+        """Return how far its search has come."""
+        sizes = len(self.index), self.transitions, len(self.level), len(self.frontier)
+        return Standing(*sizes, self.found, tuple(self.missing))
 
     def states_at(self, positions: Collection[int]) -> dict[int, State]:
         """Return the states at *positions*. Slow: it scans all states."""
         wanted = set(positions)
         return {at: state for at, state in enumerate(self.index) if at in wanted}
 
-    def memory_bytes(self, newest: Sequence[State] = ()) -> int:
+    def memory_bytes(self) -> int:
         """
         Estimate the memory of the states and their parents from a sample, erring high.
 
-        If *newest* is given, the sample comes from there, which avoids a full scan.
+        If there is a frontier, the sample comes from there, which avoids a full scan.
         """
         containers = sys.getsizeof(self.index) + sys.getsizeof(self.parents)
-        count = len(self.index)
+        containers += 8 * (len(self.frontier) + len(self.level))
+        count, newest = len(self.index), self.frontier
         if newest:
             sample = list(newest[:: -(-len(newest) // SAMPLE_QUICK)])
         else:
@@ -74,14 +117,6 @@ def rare_collections() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*thresholds)
-
-
-def path_through(model: Model[State, Action], states: Sequence[State]) -> tuple[Action, ...]:
-    """Return the actions that lead from each of *states* to the next."""
-    return tuple(
-        next(action for action, successor in model.successors(before) if successor == after)
-        for before, after in pairwise(states)
-    )
 
 
 def _sizes(states: Iterable[Hashable]) -> Iterator[int]:

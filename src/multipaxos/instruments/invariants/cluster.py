@@ -7,7 +7,7 @@ protocol's own logic. The same checkers serve the simulator and the traces of a 
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
 from composable_paxos import LOWEST, Accept, Accepted, PeerID, Promise, ProposalID, Quorums
 from multipaxos.chain.effects import Answer, Outbox, Save
@@ -117,7 +117,7 @@ class Invariants:
         """Check an acknowledgement: it is in the chain, on the disk, and the same each time."""
         self.run_check(partial(self.answers.check, uid, command, answer, earlier=earlier))
 
-    def run_check(self, check: Callable[[], None]) -> None:
+    def run_check(self, check: Callable[[], object]) -> None:
         """Run *check*, and report any violation that it raises."""
         try:
             check()
@@ -271,11 +271,5 @@ class ServerCheck:
         votes.voted(link, proposal_id, self.uid, life=self.disk.life)
         votes.promised(link, proposal_id, self.uid, life=self.disk.life)
 
-    def _accepted(self, link: int, proposal_id: ProposalID, value: object) -> None:
-        self.cluster.votes.accepted(
-            link,
-            proposal_id,
-            value,  # type: ignore[arg-type]
-            self.uid,
-            life=self.disk.life,
-        )
+    def _accepted(self, link: int, proposal_id: ProposalID, value: Any) -> None:
+        self.cluster.votes.accepted(link, proposal_id, value, self.uid, life=self.disk.life)

@@ -1,9 +1,11 @@
 """What is known of each link, as the checkers write it down."""
 
 from dataclasses import dataclass, field
+from typing import Any
 
 from composable_paxos import PeerID, ProposalID
 from multipaxos.chain.links import EarlyVote, Link
+from multipaxos.trace.plain import plain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -14,6 +16,12 @@ class ChosenLink:
     proposal_id: ProposalID
     value: Link
     acceptors: tuple[PeerID, ...]
+
+    @property
+    def traced(self) -> dict[str, Any]:
+        """The fields of its ``chosen`` event."""
+        said = {"proposal_id": self.proposal_id, "value": self.value, "acceptors": self.acceptors}
+        return {"instance": self.link, **plain(said)}
 
 
 @dataclass(slots=True)

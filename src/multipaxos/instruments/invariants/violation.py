@@ -6,6 +6,7 @@ from typing import TypeAlias
 from typing_extensions import override
 
 from multipaxos.instruments.invariants.names import NAMES
+from multipaxos.trace.events import TraceEvent
 
 
 class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name says so
@@ -47,3 +48,9 @@ def violation_of(error: AssertionError) -> InvariantViolation:
         if name.endswith(f" {word}"):
             return InvariantViolation(name, None, explanation)
     raise error
+
+
+def violation_event(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
+    """Return the ``violated`` event that reports *violation* in a trace."""
+    fields = {**vars(violation), "text": str(violation)}
+    return TraceEvent(seconds=seconds, server="", kind="violated", fields=fields)

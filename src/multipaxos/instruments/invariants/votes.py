@@ -5,16 +5,13 @@ It defines promised, accepted and chosen by itself, without using the roles' cod
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 
 from composable_paxos import LOWEST, Accepted, PeerID, ProposalID
 from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import EarlyVote, Founding, Link, tag_of
-from multipaxos.instruments.invariants.names import (
-    AGREEMENT,
-    ONE_VALUE_PER_NUMBER,
-    PROMISE_KEPT,
-)
+from multipaxos.instruments.invariants.names import AGREEMENT, ONE_VALUE_PER_NUMBER, PROMISE_KEPT
 from multipaxos.instruments.invariants.promises import check_binding, check_kept
 from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
 from multipaxos.instruments.invariants.records import Ballot, ChosenLink, LinkRecord
@@ -24,6 +21,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, OnVi
 from multipaxos.machines.charter import Charter
 
 
+@dataclass(eq=False)
 class Votes:
     """
     The votes of the whole cluster, and the links that they have chosen.
@@ -34,22 +32,13 @@ class Votes:
     counts. *charter_before* returns who votes on a link.
     """
 
-    def __init__(
-        self,
-        quorums: QuorumsInUse,
-        on_chosen: Callable[[ChosenLink], None],
-        unseen: Callable[[int], int] = lambda _link: 0,
-        on_violation: OnViolation = raise_it,
-        charter_before: Callable[[int], Charter | None] = lambda _link: None,
-    ) -> None:
-        """Begin without a vote."""
-        self.quorums = quorums
-        self.charter_before = charter_before
-        self.on_chosen = on_chosen
-        self.on_violation = on_violation
-        self.unseen = unseen
-        self.chosen: dict[int, ChosenLink] = {}
-        self.records: dict[int, LinkRecord] = {}
+    quorums: QuorumsInUse
+    on_chosen: Callable[[ChosenLink], None]
+    unseen: Callable[[int], int] = lambda _link: 0
+    on_violation: OnViolation = raise_it
+    charter_before: Callable[[int], Charter | None] = lambda _link: None
+    chosen: dict[int, ChosenLink] = field(default_factory=dict, init=False)
+    records: dict[int, LinkRecord] = field(default_factory=dict, init=False)
 
     def quorums_on(self, link: int, value: Link | None = None) -> QuorumsInUse:
         """Return the quorums in use on *link*, where *value* is voted on."""

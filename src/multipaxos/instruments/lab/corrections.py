@@ -5,9 +5,8 @@ A server reports the start of a lease before it changes its timers. A buggy serv
 the timer, and trust the lease for longer than it reported.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
 from multipaxos.trace import TraceEvent
 
@@ -45,7 +44,7 @@ def with_what_is_trusted(events: Sequence[TraceEvent]) -> list[TraceEvent]:
     began: dict[str, int] = {}
     rates: dict[str, float] = {}
     for place, event in enumerate(events):
-        fields: Mapping[str, Any] = event.fields
+        fields = event.fields
         if event.kind == "clock rate":
             rates[event.server] = fields["rate"]
         elif event.kind in TRIGGERS:

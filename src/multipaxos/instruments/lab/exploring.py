@@ -11,6 +11,7 @@ from multipaxos.instruments.exploration.result import Exploration
 from multipaxos.instruments.exploration.roles.case import role_case
 from multipaxos.instruments.lab.run import run_of_trace
 from multipaxos.instruments.lab.trace_files import with_findings
+from multipaxos.trace.words.values import counted
 
 STATES_MAX = 200_000
 """More than correct servers have. A count, unlike a time limit, gives one result everywhere."""
@@ -42,7 +43,7 @@ def _explorable(name: str) -> Bug:
 
 def _in_words(found: Exploration[Any, Any]) -> str:
     if found.violation is not None:
-        steps = "1 step" if len(found.path) == 1 else f"{len(found.path)} steps"
+        steps = counted(len(found.path), "step")
         return (
             f"{found.violation.name.partition(' ')[2]} breaks after {steps}, and in no shorter "
             f"run. The search visited {found.states:,} states."

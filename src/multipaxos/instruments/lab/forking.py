@@ -1,8 +1,8 @@
 """Variations of a script: fork it at an instant, or run it with other strategies."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import takewhile
+from typing import NamedTuple
 
 from multipaxos.instruments.lab.play import (
     Played,
@@ -18,8 +18,7 @@ TICKS_PER_SECOND = 1_000_000
 """Times in a script that the lab writes are whole microseconds."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Fork:
+class Fork(NamedTuple):
     """A *played* run that diverges from another after *events* events."""
 
     played: Played

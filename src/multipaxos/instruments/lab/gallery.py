@@ -1,9 +1,10 @@
 """The gallery: the scenarios of the package, each a story with captions and a question."""
 
 import re
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import cache
 from importlib.resources import files
+from itertools import takewhile
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.lab.play import Line, read_lines
@@ -43,15 +44,7 @@ class Story:
 
     def plain(self) -> dict[str, str]:
         """Return the story as JSON data, without its script."""
-        return {
-            "name": self.name,
-            "number": self.number,
-            "title": self.title,
-            "why": self.why,
-            "look": self.look,
-            "question": self.question,
-            "answer": self.answer,
-        }
+        return {name: text for name, text in asdict(self).items() if name != "script"}
 
 
 @cache
@@ -76,12 +69,8 @@ def find(name: str) -> Story:
 def story_of(name: str, text: str) -> Story:
     """Return the story in the *text* of a scenario file, called *name*."""
     script = script_in(text)
-    top: list[str] = []
-    for line in script.splitlines():
-        if not line.startswith("#"):
-            break
-        top.append(line.lstrip("#").strip())
-    parts = _parts(top)
+    top = takewhile(lambda line: line.startswith("#"), script.splitlines())
+    parts = _parts([line.lstrip("#").strip() for line in top])
     number = NUMBER.match(name)
     return Story(
         name=name,

@@ -11,14 +11,20 @@ from typing import NamedTuple
 from multipaxos.instruments.lab.service import NoSuchPageError, Service
 
 
-class Answer(NamedTuple):
-    """A JSON *body* and its *status*. Unless that is OK, the body has an ``error`` message."""
+class Reply(NamedTuple):
+    """
+    A *body* of *content_type*, and its *status*; the browser may keep what *never_changes*.
+
+    Unless the status is OK, the body is JSON with an ``error`` message.
+    """
 
     body: bytes
     status: HTTPStatus = HTTPStatus.OK
+    content_type: str = "application/json"
+    never_changes: bool = False
 
 
-def answer_to(service: Service, name: str, body: bytes) -> Answer:
+def answer_to(service: Service, name: str, body: bytes) -> Reply:
     """Answer the page's request *name*. Never raises."""
     try:
         request = json.loads(body or b"{}")
@@ -35,9 +41,9 @@ def answer_to(service: Service, name: str, body: bytes) -> Answer:
     except Exception as error:  # noqa: BLE001 - the lab goes on, whatever one run meets
         fault = f"This met a fault in the program, please report it: {error!r}"
         return refusal(HTTPStatus.INTERNAL_SERVER_ERROR, fault)
-    return Answer(json.dumps(answer, separators=(",", ":")).encode("ascii"))
+    return Reply(json.dumps(answer, separators=(",", ":")).encode("ascii"))
 
 
-def refusal(status: HTTPStatus, sentence: str) -> Answer:
+def refusal(status: HTTPStatus, sentence: str) -> Reply:
     """Return an error response."""
-    return Answer(json.dumps({"error": sentence}).encode("ascii"), status)
+    return Reply(json.dumps({"error": sentence}).encode("ascii"), status)

@@ -23,34 +23,22 @@ CALLS_MAX = 60
 """Maximum calls to check; the search could take too long for more."""
 
 
-def check_calls(cluster: SimulatedCluster) -> None:
-    """Raise InvariantViolation unless the clients' history is linearizable."""
-    if _are_few_enough(cluster):
-        with suppress(UndecidedError):  # checked_invariants leaves it out.
+def check_calls(cluster: SimulatedCluster) -> bool:
+    """Raise InvariantViolation if the history is not linearizable; return False if unknown."""
+    if len(cluster.calls) <= CALLS_MAX:
+        with suppress(UndecidedError):
             check_linearizable(_in_order_of_events(cluster), cluster.machine)
+            return True
+    return False
 
 
 def checked_invariants(cluster: SimulatedCluster) -> list[str]:
     """Return the names of the invariants that are checked for a run on *cluster*."""
-    # A finite run cannot show liveness.
-    left_out = {PROGRESS} if _is_decided(cluster) else {PROGRESS, LINEARIZABLE}
+    left_out = {PROGRESS}  # A finite run cannot show liveness.
+    with suppress(InvariantViolation):
+        if not check_calls(cluster):
+            left_out.add(LINEARIZABLE)
     return [name for name in NAMES if name not in left_out]
-
-
-def _are_few_enough(cluster: SimulatedCluster) -> bool:
-    return len(cluster.calls) <= CALLS_MAX
-
-
-def _is_decided(cluster: SimulatedCluster) -> bool:
-    if not _are_few_enough(cluster):
-        return False
-    try:
-        check_linearizable(_in_order_of_events(cluster), cluster.machine)
-    except UndecidedError:
-        return False
-    except InvariantViolation:
-        return True
-    return True
 
 
 def _in_order_of_events(cluster: SimulatedCluster) -> list[Operation]:

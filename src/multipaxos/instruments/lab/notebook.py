@@ -1,7 +1,7 @@
 """Run a simulation in a notebook, and display it like the lab's page."""
 
 import html
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from numbers import Integral, Real
@@ -49,22 +49,9 @@ class Simulation:
 
     def __post_init__(self) -> None:
         """Check the types now, so that an error points to the caller."""
-        for name in ("servers", "seed", "clients"):
-            _must_be(_is_whole(getattr(self, name)), name, "a whole number", getattr(self, name))
-        for name in ("seconds", "rate"):
-            _must_be(_is_number(getattr(self, name)), name, "a number", getattr(self, name))
-        _must_be(isinstance(self.master, bool), "master", "True or False", self.master)
-        _must_be(isinstance(self.faults, str), "faults", "a level by name", self.faults)
-        _must_be(self.bug is None or isinstance(self.bug, str), "bug", "a name", self.bug)
-        are_texts = _are_texts(self.extra)
-        _must_be(are_texts, "extra", 'a list of names, as in ["thrifty"]', self.extra)
-        are_texts = _are_texts(self.without)
-        _must_be(are_texts, "without", 'a list of names, as in ["sync"]', self.without)
-        are_texts = _are_texts(self.commands)
-        _must_be(are_texts, "commands", 'a list of texts, as in ["crash B"]', self.commands)
-        are_settings = self.settings is None or _are_settings(self.settings)
-        wanted = 'a dict of numbers, as in {"lease_seconds": 2}'
-        _must_be(are_settings, "settings", wanted, self.settings)
+        for name, (is_valid, wanted) in _TYPES.items():
+            if not is_valid(found := getattr(self, name)):
+                raise ScriptError(f"{name} must be {wanted}, not {found!r}")
 
     @property
     def script(self) -> str:
@@ -150,11 +137,6 @@ def _number(value: Any) -> str:
     return repr(exact).removesuffix(".0")
 
 
-def _must_be(condition: bool, name: str, wanted: str, found: object) -> None:  # noqa: FBT001
-    if not condition:
-        raise ScriptError(f"{name} must be {wanted}, not {found!r}")
-
-
 def _is_whole(value: object) -> bool:
     return isinstance(value, Integral) and not isinstance(value, bool)
 
@@ -171,6 +153,20 @@ def _are_texts(values: object) -> bool:
 
 
 def _are_settings(values: object) -> bool:
-    return isinstance(values, Mapping) and all(
-        isinstance(name, str) and _is_number(value) for name, value in values.items()
-    )
+    if not isinstance(values, Mapping):
+        return values is None
+    return all(isinstance(name, str) and _is_number(value) for name, value in values.items())
+
+
+_TYPES: Mapping[str, tuple[Callable[[object], bool], str]] = {
+    **dict.fromkeys(("servers", "seed", "clients"), (_is_whole, "a whole number")),
+    **dict.fromkeys(("seconds", "rate"), (_is_number, "a number")),
+    "master": (lambda value: isinstance(value, bool), "True or False"),
+    "faults": (lambda value: isinstance(value, str), "a level by name"),
+    "bug": (lambda value: isinstance(value, str | None), "a name"),
+    "extra": (_are_texts, 'a list of names, as in ["thrifty"]'),
+    "without": (_are_texts, 'a list of names, as in ["sync"]'),
+    "commands": (_are_texts, 'a list of texts, as in ["crash B"]'),
+    "settings": (_are_settings, 'a dict of numbers, as in {"lease_seconds": 2}'),
+}
+"""Each argument's check, and its description in error messages."""

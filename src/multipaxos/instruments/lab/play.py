@@ -31,9 +31,9 @@ class ScriptError(MultipaxosError, ValueError):
 class Line:
     """One command of a script. *number* counts from 1, and *caption* is the comment above it."""
 
-    number: int
+    number: int = 0
     command: str
-    caption: str
+    caption: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +81,7 @@ def go_on(played: Played, command: str) -> Played:
     does.
     """
     script = f"{played.script.rstrip()}\n{command}\n"
-    line = Line(number=len(script.splitlines()), command=command, caption="")
+    line = Line(number=len(script.splitlines()), command=command)
     perform(played.stage, line)
     return Played(script=script, lines=(*played.lines, line), stage=played.stage)
 

@@ -103,7 +103,7 @@ def title_of(script: str) -> str:
 
 def _run(events: Sequence[TraceEvent], explanation: Explanation, *, title: str, source: str) -> Run:
     header = next(event for event in events if event.kind == "trace")
-    servers: Any = header.fields["servers"]
+    servers = header.fields["servers"]
     names = [event.server for event in events if event.server]
     calls = [str(event.fields["client"]) for event in events if event.kind == "called"]
     explained = explanation.plain()

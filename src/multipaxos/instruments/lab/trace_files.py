@@ -6,14 +6,10 @@ from typing import Any, NamedTuple
 
 from multipaxos.instruments.diagram.reading import choice_at, with_choices, with_missing_choices
 from multipaxos.instruments.invariants.conformance import Verdict
-from multipaxos.instruments.invariants.conformance.source import (
-    checked,
-    read_source,
-    sizes_at_once,
-)
+from multipaxos.instruments.invariants.conformance.source import checked, read_source, sizes_at_once
 from multipaxos.instruments.invariants.conformance.verdict import check_sources
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import InvariantViolation, violation_event
 from multipaxos.text_file import TextFileError, read_lines
 from multipaxos.trace import TraceError, TraceEvent
 from multipaxos.trace.words.values import joined, name
@@ -88,32 +84,18 @@ def with_findings(events: Sequence[TraceEvent], violation: InvariantViolation) -
     shown = list(with_choices(events))
     if any(event.kind == "violated" and event.fields["name"] == violation.name for event in shown):
         return shown
-    return [*shown, _told(violation, seconds=shown[-1].seconds)]
+    return [*shown, violation_event(violation, seconds=shown[-1].seconds)]
 
 
 def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
     """Append the violation that the exploration found in its last state."""
-    about: Any = events[0].fields["about"]
+    about = events[0].fields["about"]
     broken = about.get("broken")
     if broken not in NAMES or any(event.kind == "violated" for event in events):
         return events
     explanation = "the last step breaks it, and no shorter explored run does"
     violation = InvariantViolation(broken, None, explanation)
-    return [*events, _told(violation, seconds=events[-1].seconds)]
-
-
-def _told(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
-    return TraceEvent(
-        seconds=seconds,
-        server="",
-        kind="violated",
-        fields={
-            "name": violation.name,
-            "link": violation.link,
-            "explanation": violation.explanation,
-            "text": str(violation),
-        },
-    )
+    return [*events, violation_event(violation, seconds=events[-1].seconds)]
 
 
 def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
@@ -149,7 +131,7 @@ def _with_violation(events: Sequence[TraceEvent], verdict: Verdict) -> list[Trac
     if violation is None or told:
         return list(events)
     place = min(verdict.violated_at, len(events))
-    broken = _told(violation, seconds=events[place - 1].seconds)
+    broken = violation_event(violation, seconds=events[place - 1].seconds)
     return list(with_missing_choices([*events[:place], broken, *events[place:]]))
 
 

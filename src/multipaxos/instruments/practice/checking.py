@@ -16,7 +16,7 @@ from multipaxos.instruments.practice.exercise import Case, Exercise, Orders
 from multipaxos.instruments.practice.lines import last_statements
 from multipaxos.instruments.practice.narration import story_of_script, story_of_votes
 from multipaxos.instruments.practice.orders import play_orders
-from multipaxos.instruments.practice.runs import Harm, play_run, replay, settings_for
+from multipaxos.instruments.practice.runs import Harm, play_run, replay
 from multipaxos.instruments.practice.solution import Solution, SolutionError, UnwrittenError
 from multipaxos.instruments.practice.tampering import Untouched
 from multipaxos.instruments.practice.words import in_words
@@ -24,7 +24,7 @@ from multipaxos.instruments.practice.yours import read_solution
 from multipaxos.text_file import TextFileError, read_text
 from multipaxos.trace import printable
 from multipaxos.trace.file import format_line
-from multipaxos.trace.words.values import counted, phrase
+from multipaxos.trace.words.values import capitalized, counted, phrase
 
 TRACE_LENGTH_MAX = 500_000
 OUTPUT_LENGTH_MAX = 2**20
@@ -183,7 +183,7 @@ def _numbered(lines: Mapping[int, str]) -> str:
 
 def _attack(name: str, exercise: Exercise, solution: Solution) -> tuple[Harm | None, Sequence[str]]:
     """Return the first harm that *solution* does, and what was tried, in words."""
-    head = settings_for(name, exercise.settings)
+    head = ["without shortcuts", *exercise.settings, f"with {__package__}.yours:{name}"]
     tried: list[str] = []
     runs = 0
     for attack in exercise.attacks:
@@ -215,4 +215,4 @@ def _script(name: str, harm: Harm) -> str:
 def _sentence(error: SolutionError) -> str:
     text = str(error)
     # A file's name stays as it is.
-    return f"{text[:1].upper()}{text[1:]}." if text.startswith(("in ", "the ")) else f"{text}."
+    return f"{capitalized(text)}." if text.startswith(("in ", "the ")) else f"{text}."

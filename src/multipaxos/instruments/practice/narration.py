@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from typing_extensions import override
 
@@ -54,7 +53,7 @@ def story_of_script(commands: Sequence[str]) -> list[str]:
 
 
 def _step_of(event: TraceEvent, chosen: Sequence[str]) -> _Step | None:
-    fields: Any = event.fields
+    fields = event.fields
     match event.kind:
         case "promised":
             verb, rest = "promise", fields["proposal_id"]

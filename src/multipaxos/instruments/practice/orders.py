@@ -2,8 +2,9 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial, partialmethod
 
-from composable_paxos import AcceptorState, PaxosInstance, PeerID, Quorums
+from composable_paxos import PaxosInstance, PeerID
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
@@ -18,7 +19,7 @@ from multipaxos.instruments.exploration.roles.server import (
     Restart,
     Sent,
 )
-from multipaxos.instruments.invariants.names import AGREEMENT, HARMS, NAMES
+from multipaxos.instruments.invariants.names import AGREEMENT, HARMS
 from multipaxos.instruments.practice.exercise import Exercise, Orders
 from multipaxos.instruments.practice.runs import Harm, broken_on
 from multipaxos.instruments.practice.solution import Solution, SolutionError
@@ -36,47 +37,29 @@ def play_orders(
     If there is none, return None and the number of events that were tried in every order. Two
     chosen values teach more than a rule broken on the way, so the search goes on for those.
     """
-    found = _explore(orders, exercise, solution, NAMES)
+    roles, quorums = parts_of(exercise, solution)
+    bounds = RoleBounds(servers=orders.servers, crashes=orders.crashes)
+    model = partial(RolesModel, bounds, roles=_numbered_as_in_a_chain(roles), quorums=quorums)
+    found = explore(model(), states_max=orders.states_max)
     if found.violation is None:
         # The deepest level is incomplete.
         return None, found.depth - (1 if found.complete else 2)
     worst = found
     with suppress(SolutionError):  # On the way there, the solution itself may fail.
-        two_values = _explore(orders, exercise, solution, (AGREEMENT,))
+        two_values = explore(model(checked=(AGREEMENT,)), states_max=orders.states_max)
         worst = found if two_values.violation is None else two_values
-    harm = _play(head, orders, worst.path) or _told(orders, exercise, solution, worst)
+    harm = _play(head, orders, worst.path) or _told(orders, model(), worst)
     return harm, len(worst.path)
 
 
-def _explore(
-    orders: Orders, exercise: Exercise, solution: Solution, checked: Sequence[str]
-) -> Exploration[int, Event]:
-    model = _model(orders, exercise, solution, checked)
-    return explore(model, states_max=orders.states_max)
-
-
-def _model(
-    orders: Orders, exercise: Exercise, solution: Solution, checked: Sequence[str]
-) -> RolesModel:
-    roles, quorums = parts_of(exercise, solution)
-    return RolesModel(
-        RoleBounds(servers=orders.servers, crashes=orders.crashes),
-        roles=_numbered_as_in_a_chain(roles),
-        quorums=quorums,
-        checked=checked,
-    )
-
-
-def _told(
-    orders: Orders, exercise: Exercise, solution: Solution, found: Exploration[int, Event]
-) -> Harm:
+def _told(orders: Orders, model: RolesModel, found: Exploration[int, Event]) -> Harm:
     """
     Return the run as the explorer saw it, without a script.
 
     Real servers agree on links instead of letters, so a solution that inspects values may behave
     differently there.
     """
-    story = RoleReplay(_model(orders, exercise, solution, NAMES), {})
+    story = RoleReplay(model, {})
     story.play(found.path)
     assert found.violation is not None, "only a run that does harm is told"
     return Harm(
@@ -85,16 +68,7 @@ def _told(
 
 
 def _numbered_as_in_a_chain(roles: type[PaxosInstance]) -> type[PaxosInstance]:
-    def begin(
-        self: PaxosInstance,
-        uid: PeerID,
-        quorums: Quorums,
-        state: AcceptorState,
-        *,
-        lowest_number: int = LOWEST_ORDINARY_NUMBER,
-    ) -> None:
-        roles.__init__(self, uid, quorums, state, lowest_number=lowest_number)
-
+    begin = partialmethod(roles.__init__, lowest_number=LOWEST_ORDINARY_NUMBER)
     return type(roles.__name__, (roles,), {"__init__": begin})
 
 

@@ -37,11 +37,6 @@ class Harm:
     events: Sequence[TraceEvent]
 
 
-def settings_for(name: str, settings: Sequence[str]) -> list[str]:
-    """Return the first lines of a script that uses the solution of the exercise *name*."""
-    return ["without shortcuts", *settings, f"with {__package__}.yours:{name}"]
-
-
 def play_run(head: Sequence[str], run: Run) -> Harm | None:
     """Return the harm that is done in *run*, the shortest of all seeds; None if there is none."""
     found = [

@@ -73,7 +73,9 @@ class Solution:
                 raise SolutionError(f"{filename} has no function {name}")
         self._remembered = self._memory()
 
-    def ask(self, function: str, *arguments: object, gives: type | tuple[type, ...]) -> Any:
+    def ask(
+        self, function: str, *arguments: object, gives: type | tuple[type, ...] = object
+    ) -> Any:
         """
         Call *function* with *arguments*, and return what it *gives*.
 

@@ -26,7 +26,7 @@ def _told(value: object) -> str:
         case str():
             return value or '""'
         case _ if isinstance(value, Message):
-            words = describe_message(plain(value)).split()  # type: ignore[arg-type]
+            words = describe_message(plain(value)).split()
             text = " ".join("nothing" if word == str(LOWEST) else word for word in words)
             return f"{value.acceptor} says {text}" if hasattr(value, "acceptor") else text
         case _:

@@ -17,6 +17,7 @@ from multipaxos.trace.words.values import (
     brief,
     brief_name,
     call,
+    capitalized,
     clipped,
     decided,
     describe_link,
@@ -84,11 +85,7 @@ def _wires(fields: Fields, servers: Sequence[str]) -> str:
     words = wires_in_words(pairs, list(dict.fromkeys([*servers[:NAMES_MAX], *named])))
     # Other descriptions start with a server's name, which must keep its case.
     is_capital = words.startswith(("the partition", "partition:"))
-    return _capital(words) if is_capital else f"{words}."
-
-
-def _capital(words: str) -> str:
-    return f"{words[0].upper()}{words[1:]}."
+    return f"{capitalized(words) if is_capital else words}."
 
 
 # -- processes, disks and clocks -------------------------------------------------------------------
@@ -389,7 +386,7 @@ EVENTS: Mapping[str, Words] = {
         ),
         sentence=_accepted_early,
     ),
-    "chosen": Words(line=choice, sentence=lambda _, fields: _capital(choice(fields))),
+    "chosen": Words(line=choice, sentence=lambda _, fields: f"{capitalized(choice(fields))}."),
     "resolved": Words(line=_resolved, note=_brief_link),
     "learned": Words(line=_learned, note=_brief_link),
     "caught up": Words(line=_caught_up, note=lambda fields: f"skips to link {fields['instance']}"),

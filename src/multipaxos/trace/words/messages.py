@@ -64,7 +64,7 @@ def message_content(  # noqa: C901, PLR0911, PLR0912 - one case per message
             return f"value {describe_state(message['snapshot']['value'])}"
         case "Decided":
             return links_in_words([link["number"] for link in message["links"]])
-        case "SnapshotPart" | "FetchPart":
+        case "SnapshotPart":
             return f"{message['number']} of the state at link {message['at']}"
         case "Forward":
             return say({"type": "Updates", "updates": message["updates"]})
@@ -134,7 +134,7 @@ def brief_label(message: Mapping[str, Any]) -> str:
             said += f": {message_content(message)}"
         case "CatchUp":
             said += f" {quoted(message['snapshot']['value'], length_max=BRIEF_VALUE_MAX)}"
-        case "SnapshotPart" | "FetchPart":
+        case "SnapshotPart":
             said += f" {message['number']}"
         case "Answered":
             said += f" {quoted(message['result'], length_max=BRIEF_VALUE_MAX)}"
@@ -184,9 +184,8 @@ def _predicate(message: Mapping[str, Any], to: str, link: int) -> str:  # noqa: 
             return f"tells {to} the state after all links below {link}"
         case "Decided":
             return f"tells {to} what was decided: {message_content(message)}"
-        case "SnapshotPart" | "FetchPart":
-            verb = f"asks {to} for" if message["type"] == "FetchPart" else f"sends {to}"
-            return f"{verb} part {message['number']} of the state before link {message['at']}"
+        case "SnapshotPart":
+            return f"sends {to} part {message['number']} of the state before link {message['at']}"
         case "OtherChain":
             return f"tells {to} that it keeps another chain"
         case "Forward" if is_to_be_named(message):

@@ -33,6 +33,7 @@ occur in no server and no message.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from typing_extensions import override
@@ -120,7 +121,7 @@ class RolesModel(Model[int, Event]):
     @override
     def __reduce__(self) -> tuple[object, ...]:
         # A copy in another process does its own numbering.
-        arguments = {
+        arguments: dict[str, Any] = {
             "bounds": self.bounds,
             "roles": self.roles,
             "quorums": self.quorums_of,
@@ -128,7 +129,7 @@ class RolesModel(Model[int, Event]):
             "learners_apart": self.learners_apart,
             "values_in_order": self.values_in_order,
         }
-        return _new_model, (arguments,)
+        return partial(RolesModel, **arguments), ()
 
     @override
     def initial(self) -> Iterable[int]:
@@ -236,7 +237,7 @@ class RolesModel(Model[int, Event]):
         bits = single_bits(used & -self.network.lowest)
         meanings = [
             {
-                number: known.entries[number].packed()
+                number: known.entries[number].packed
                 for number in {state >> known.shift & MASK for state in states}
             }
             for known in self.locals
@@ -288,7 +289,3 @@ class RolesModel(Model[int, Event]):
             yield "a promise reports an acceptance", lambda state: bool(state & network.reports)
         if self.bounds.crashes:
             yield "a server restarts", lambda state: bool(state & CRASH_MASK)
-
-
-def _new_model(arguments: dict[str, Any]) -> RolesModel:
-    return RolesModel(**arguments)

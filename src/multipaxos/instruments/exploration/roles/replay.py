@@ -3,16 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from composable_paxos import (
-    Accept,
-    Accepted,
-    Message,
-    Nack,
-    PeerID,
-    Prepare,
-    Promise,
-    Resolution,
-)
+from composable_paxos import Accept, Accepted, Message, Nack, PeerID, Prepare, Promise, Resolution
 from multipaxos.chain.effects import Timer
 from multipaxos.instruments.exploration.roles.checker import choices
 from multipaxos.instruments.exploration.roles.learners import Belief
@@ -160,13 +151,7 @@ class RoleReplay:
         for choice in choices(self.accepted, self.quorums):
             if (choice.proposal_id, choice.value) not in self.chosen:
                 self.chosen.add((choice.proposal_id, choice.value))
-                fields = {
-                    "instance": LINK,
-                    "proposal_id": choice.proposal_id,
-                    "value": choice.value,
-                    "acceptors": choice.acceptors,
-                }
-                self._tell("", "chosen", fields)
+                self._tell("", "chosen", choice.traced)
 
     def _traffic(self, sent: Sent, receiver: PeerID) -> dict[str, object]:
         return {
@@ -179,14 +164,8 @@ class RoleReplay:
         }
 
     def _tell(self, uid: PeerID, kind: str, fields: Mapping[str, object]) -> None:
-        self.events.append(
-            TraceEvent(
-                seconds=float(self.step),
-                server=uid,
-                kind=kind,
-                fields={name: plain(value) for name, value in fields.items()},
-            )
-        )
+        event = TraceEvent(seconds=float(self.step), server=uid, kind=kind, fields=plain(fields))
+        self.events.append(event)
 
 
 def _believes(local: Local, belief: Belief) -> bool:

@@ -7,8 +7,8 @@ of local state and event, and caches the result.
 
 import zlib
 from collections import deque
-from collections.abc import Hashable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Hashable
+from dataclasses import KW_ONLY, dataclass, field
 from typing import TypeAlias
 
 from composable_paxos import (
@@ -130,6 +130,7 @@ class RoleTransition:
     handled: tuple[tuple[Message, Reply], ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
 class RoleServer:
     """
     Plays events on one server, as the driver and the chain would.
@@ -139,23 +140,13 @@ class RoleServer:
     not delivered.
     """
 
-    def __init__(
-        self,
-        uid: PeerID,
-        *,
-        quorums: Quorums,
-        roles: type[PaxosInstance],
-        rounds: int,
-        learners_apart: bool,
-        checked: frozenset[str],
-    ) -> None:
-        self.uid = uid
-        self.quorums = quorums
-        self.roles = roles
-        self.rounds = rounds
-        self.learners_apart = learners_apart
-        self.checked = checked
-        self.others = tuple(sorted(quorums.acceptors - {uid}))
+    uid: PeerID
+    _: KW_ONLY
+    quorums: Quorums
+    roles: type[PaxosInstance]
+    rounds: int
+    learners_apart: bool
+    checked: frozenset[str]
 
     def initial(self) -> Local:
         """Return the server as it starts for the first time."""
@@ -248,10 +239,7 @@ class _Run:
             case Promise() | Nack():
                 self._send_to((message.proposal_id.uid,), message)
             case _:
-                self._send_to(tuple(self._all()), message)
-
-    def _all(self) -> Iterator[PeerID]:
-        yield from sorted(self.server.quorums.acceptors)
+                self._send_to(tuple(sorted(self.server.quorums.acceptors)), message)
 
     def _send_to(self, receivers: tuple[PeerID, ...], message: Message) -> None:
         uid = self.server.uid

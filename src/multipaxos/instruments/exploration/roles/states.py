@@ -2,6 +2,7 @@
 
 import pickle
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from typing import TypeAlias
 
 from composable_paxos import AcceptorState
@@ -35,20 +36,6 @@ class Entry:
     round, and *restart* that of a crash; both are None until they are computed.
     """
 
-    __slots__ = (
-        "_fingerprint",
-        "effective",
-        "effects",
-        "known",
-        "local",
-        "number",
-        "pickled",
-        "restart",
-        "rounds",
-        "values",
-        "view",
-    )
-
     def __init__(self, number: int, local: Local, values: Sequence[str]) -> None:
         """Note which of *values* occur in *local*."""
         self.number = number
@@ -64,21 +51,16 @@ class Entry:
             None if resolution is None else (resolution.proposal_id, resolution.value),
         )
         self.values = frozenset(values).intersection(_parts(local.content))
-        self._fingerprint: int | None = None
-        self.pickled = b""
 
-    @property
+    @cached_property
     def fingerprint(self) -> int:
         """A hash that is the same in every process. Only parallel searches need it."""
-        if self._fingerprint is None:
-            self._fingerprint = self.local.fingerprint()
-        return self._fingerprint
+        return self.local.fingerprint()
 
+    @cached_property
     def packed(self) -> bytes:
-        """Return the local state for another process."""
-        if not self.pickled:
-            self.pickled = pickle.dumps(self.local, protocol=5)
-        return self.pickled
+        """The local state, for another process."""
+        return pickle.dumps(self.local, protocol=5)
 
 
 class LocalStates:

@@ -1,10 +1,11 @@
 """Combines all traces into one, adds the instant of each choice, and describes events."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from multipaxos.instruments.invariants.cluster import ChosenLink
 from multipaxos.instruments.invariants.conformance.source import Line, Source
-from multipaxos.trace import TraceEvent, plain
+from multipaxos.trace import TraceEvent
 
 
 class Combined:
@@ -37,9 +38,7 @@ class Combined:
         if event.kind == "trace":
             return
         seconds = event.seconds if self._has_one_clock else float(len(self.events))
-        self.events.append(
-            TraceEvent(seconds=seconds, server=event.server, kind=event.kind, fields=event.fields)
-        )
+        self.events.append(replace(event, seconds=seconds))
 
     def choose(self, chosen: ChosenLink) -> None:
         """Add a choice right behind the save that made it, which is the newest one."""
@@ -48,34 +47,22 @@ class Combined:
         place = len(self.events)
         while place > 1 and self.events[place - 1].kind != "saved":
             place -= 1
-        fields = {
-            "instance": chosen.link,
-            "proposal_id": plain(chosen.proposal_id),
-            "value": plain(chosen.value),
-            "acceptors": list(chosen.acceptors),
-        }
-        choice = TraceEvent(
-            seconds=self.events[place - 1].seconds,
-            server=chosen.acceptors[-1],
-            kind="chosen",
-            fields=fields,
-        )
+        seconds, server = self.events[place - 1].seconds, chosen.acceptors[-1]
+        choice = TraceEvent(seconds=seconds, server=server, kind="chosen", fields=chosen.traced)
         self.events.insert(place, choice)
 
 
 def told(event: TraceEvent) -> str:
     """Describe *event* and its time."""
-    said = event.fields.get("text") or event.kind
+    fields = event.fields
+    said = fields.get("text") or event.kind
     if event.kind == "saved":
-        fields = event.fields
         said = (
             f"saved link {fields['instance']}, promised {fields['promised']}, accepted "
             f"{fields['accepted']}"
         )
     elif event.kind in ("called", "returned"):
-        fields = event.fields
-        arguments: list[object] = fields["arguments"]  # type: ignore[assignment]
-        shown = " ".join([str(fields["operation"]), *(f'"{a}"' for a in arguments)])
+        shown = " ".join([fields["operation"], *(f'"{each}"' for each in fields["arguments"])])
         told = "" if event.kind == "called" else f": {fields['status']} {fields['result']!r}"
         said = f"{event.kind} {fields['request']} {shown}{told}"
     elif event.kind == "lease began":

@@ -62,7 +62,7 @@ def _link_or_text(value: object) -> Any:
 
 
 def _needs_a_save(line: Line) -> bool:
-    fields: Any = line.event.fields
+    fields = line.event.fields
     if line.event.kind == "sent":
         return fields["message"]["type"] in {"Promise", "Accept", "Accepted"}
     return line.event.kind in {"promised", "accepted", "resolved", "learned", "caught up"}
@@ -96,7 +96,7 @@ class TracedServer:
 
     def take(self, line: Line, now: Callable[[], float]) -> None:
         """Take the next event; *now* tells the time of the newest one."""
-        fields: Any = line.event.fields
+        fields = line.event.fields
         kind = line.event.kind
         match kind:
             case "started":
@@ -123,7 +123,7 @@ class TracedServer:
 
     def _take_unsaved(self, line: Line) -> None:
         """Take a vote that comes without a save, as it should only if it repeats a saved one."""
-        fields: Any = line.event.fields
+        fields = line.event.fields
         link, number = fields["instance"], parse_proposal(fields["proposal_id"])
         state, is_acceptance = self.disk.state, line.event.kind == "accepted"
         if state is not None and link <= state.instance:
@@ -140,7 +140,7 @@ class TracedServer:
             self.invariants.votes.accepted(link, number, value, self.uid, life=self.disk.life)
 
     def _take_lease(self, line: Line, now: Callable[[], float]) -> None:
-        fields: Any = line.event.fields
+        fields = line.event.fields
         match line.event.kind:
             case "lease began":
                 self.trusts_until = fields["until"]
@@ -158,7 +158,7 @@ class TracedServer:
         line, self.saved = self.saved, None
         if line is None:
             return
-        fields: Any = line.event.fields
+        fields = line.event.fields
         promised, accepted = parse_proposal(fields["promised"]), parse_proposal(fields["accepted"])
         check_within_promise(fields["instance"], accepted, promised, self.uid)
         state = DurableState(
@@ -364,9 +364,9 @@ class Feed:
 
     def use_quorums(self, line: Line) -> None:
         """Apply the quorums in a header to its server, or to all servers."""
-        servers: Any = line.event.fields["servers"]
+        servers = line.event.fields["servers"]
         quorums = quorums_of(line.event.fields)
-        about: Any = line.event.fields["about"]
+        about = line.event.fields["about"]
         self._has_sizes = self._has_sizes or "quorums" in about
         for uid in [line.event.server] if line.event.server else servers:
             if uid in self.servers:
@@ -383,8 +383,6 @@ class Feed:
         event = line.event
         self.happened[event.kind] += 1
         if event.kind in ("promised", "accepted", "resolved", "learned", "saved", "caught up"):
-            link = event.fields["instance"]
-            assert isinstance(link, int), "the schema was checked"
-            self.by_link.setdefault(link, []).append(line)
+            self.by_link.setdefault(event.fields["instance"], []).append(line)
         elif event.kind == "lease began":
             self.leases[event.server] = line

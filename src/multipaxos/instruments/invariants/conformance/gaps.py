@@ -7,6 +7,7 @@ state either, so a gap covers at most what happened between two traced saves.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from multipaxos.instruments.invariants.conformance.source import Line, Source
 
@@ -131,13 +132,6 @@ class _Newest:
         return self.highest if self.is_complete else self.lowest
 
     @classmethod
-    def of(cls, saved: Mapping[str, object]) -> "_Newest":
-        instance = _count(saved["instance"])
-        decided: list[Mapping[str, object]] = saved["decided"]  # type: ignore[assignment]
-        lowest = min([instance, *(_count(link["number"]) for link in decided)])
-        return cls(lowest, max(instance, _count(saved["votes_from"])), is_there=True)
-
-
-def _count(value: object) -> int:
-    assert isinstance(value, int), "the schema was checked"
-    return value
+    def of(cls, saved: Mapping[str, Any]) -> "_Newest":
+        lowest = min([saved["instance"], *(link["number"] for link in saved["decided"])])
+        return cls(lowest, max(saved["instance"], saved["votes_from"]), is_there=True)

@@ -1,7 +1,6 @@
 """Checks the traces' headers: which state machine and which strategies the servers ran."""
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 from multipaxos.instruments.invariants.conformance.source import BadTracesError, Source
 from multipaxos.machines import MACHINES
@@ -34,13 +33,13 @@ def machine_of(sources: Sequence[Source], given: StateMachine | None) -> StateMa
 def _kinds(sources: Sequence[Source]) -> Iterator[str]:
     """Yield the kinds that headers name, then those that a chain's first link does."""
     for source in sources:
-        about: Any = source.lines[0].event.fields["about"]
+        about = source.lines[0].event.fields["about"]
         if isinstance(about.get("state"), str):
             yield about["state"]
     for source in sources:
         for line in source.lines:
             if line.event.kind == "saved":
-                decided: Any = line.event.fields["decided"]
+                decided = line.event.fields["decided"]
                 for one in decided:
                     if one["link"]["type"] == "Founding":
                         yield one["link"]["machine_kind"]
@@ -51,7 +50,7 @@ def check_stack(
 ) -> None:
     """Raise BadTracesError unless all had the *extra* strategies, and none of the others."""
     for source in sources:
-        about: Any = source.lines[0].event.fields["about"]
+        about = source.lines[0].event.fields["about"]
         had = about.get("strategies")
         if not isinstance(had, list) and (extra or without):
             raise BadTracesError(f"{source.path} does not say which strategies its servers had.")

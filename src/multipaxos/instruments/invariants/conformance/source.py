@@ -125,7 +125,7 @@ def checked(sources: Sequence[Source]) -> Sequence[Source]:
 
 def _with_header(source: Source | None, path: Path, event: TraceEvent) -> Source:
     engine, cluster = str(event.fields["engine"]), str(event.fields["cluster"])
-    servers: tuple[str, ...] = tuple(event.fields["servers"])  # type: ignore[arg-type]
+    servers: tuple[str, ...] = tuple(event.fields["servers"])
     if source is None:
         return Source(path, engine, cluster, servers)
     if source.cluster != cluster or source.engine != engine:

@@ -39,6 +39,7 @@ from multipaxos.machines.pipelines import inner
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.words.values import counted
 
 LINES_SHOWN = 12
 CHECKED_BY_SAVES = (
@@ -263,32 +264,27 @@ class _Checker:
             )
         if self.feed.calls.open_count:
             verdict.remarks.append(
-                f"{count(self.feed.calls.open_count, 'call')} had no answer when the traces end."
+                f"{counted(self.feed.calls.open_count, 'call')} had no answer when the traces end."
             )
 
     def _seen(self) -> dict[str, str]:
         happened, invariants = self.feed.happened, self.feed.invariants
-        records = invariants.votes.records.values()
-        saves = count(happened["saved"], "save")
-        resolved = count(happened["resolved"], "link") + " resolved"
-        answers = count(self.feed.calls.returns, "answer")
+        ballots = [b for each in invariants.votes.records.values() for b in each.ballots.values()]
+        saves = counted(happened["saved"], "save")
+        resolved = counted(happened["resolved"], "link") + " resolved"
+        answers = counted(self.feed.calls.returns, "answer")
         return {
-            AGREEMENT: count(self.verdict.links, "link") + " chosen",
-            ONE_VALUE_PER_NUMBER: count(
-                sum(b.value is not None for r in records for b in r.ballots.values()), "number"
-            ),
+            AGREEMENT: counted(self.verdict.links, "link") + " chosen",
+            ONE_VALUE_PER_NUMBER: counted(sum(b.value is not None for b in ballots), "number"),
             PROMISE_KEPT: saves,
-            VALUE_IS_SAFE: count(
-                sum(b.is_asked for r in records for b in r.ballots.values()), "request"
-            )
-            + " to accept",
+            VALUE_IS_SAFE: counted(sum(b.is_asked for b in ballots), "request") + " to accept",
             ACCEPTED_WITHIN_PROMISE: saves,
-            QUORUMS_INTERSECT: f"quorums of {count(len(self.verdict.servers), 'server')}",
+            QUORUMS_INTERSECT: f"quorums of {counted(len(self.verdict.servers), 'server')}",
             RESOLVED_MEANS_CHOSEN: resolved,
-            SAVED_BEFORE_SENT: count(happened["sent"], "message") + f" and {answers}",
-            APPLIED_ONCE: f"{resolved}, {count(happened['caught up'], 'catch-up')}, {answers}",
-            ONE_READER: count(happened["lease began"], "lease"),
-            LINEARIZABLE: count(self.verdict.calls, "call"),
+            SAVED_BEFORE_SENT: counted(happened["sent"], "message") + f" and {answers}",
+            APPLIED_ONCE: f"{resolved}, {counted(happened['caught up'], 'catch-up')}, {answers}",
+            ONE_READER: counted(happened["lease began"], "lease"),
+            LINEARIZABLE: counted(self.verdict.calls, "call"),
         }
 
     # -- evidence ----------------------------------------------------------------------------------
@@ -314,11 +310,6 @@ class _Checker:
         if violation.link is None:
             return []
         return self.feed.by_link.get(violation.link, [])
-
-
-def count(number: int, what: str) -> str:
-    """Write *number* and *what* as people do: ``1 link``, ``2 links``."""
-    return f"{number} {what}" if number == 1 else f"{number} {what}s"
 
 
 def _sessions_max(sources: Sequence[Source]) -> int:

@@ -127,22 +127,8 @@ each optional one that is; the state.
 Successor: TypeAlias = tuple[Configuration, tuple[Operation, ...]]
 """A definite operation, any optional ones before it, and the resulting configuration."""
 
-
-@dataclass(frozen=True, slots=True)
-class Way:
-    """A search path: its *last* operations, and the path *before* them."""
-
-    before: "Way | None"
-    last: tuple[Operation, ...]
-
-    def operations(self) -> list[Operation]:
-        """Return all operations of the path, in order."""
-        found: list[Operation] = []
-        way: Way | None = self
-        while way is not None:
-            found.extend(reversed(way.last))
-            way = way.before
-        return found[::-1]
+Way: TypeAlias = "tuple[Way, tuple[Operation, ...]] | None"
+"""A search path: the path before it, and its last operations. None is the empty one."""
 
 
 class _Search:
@@ -176,7 +162,8 @@ class _Search:
         start: Configuration = (0, 0, 0, self.machine.initial())
         seen = _Seen()
         seen.add(start)
-        path = [(start, Way(None, ()), self._steps(start, length_max))]
+        path: list[tuple[Configuration, Way, Iterator[Successor]]]
+        path = [(start, None, self._steps(start, length_max))]
         furthest, most = path[0], 0
         while path and self.effort.left > 0:
             here, way, steps = path[-1]
@@ -188,14 +175,18 @@ class _Search:
             for following, operations in steps:
                 if seen.add(following):
                     steps_on = self._steps(following, length_max)
-                    path.append((following, Way(way, operations), steps_on))
+                    path.append((following, (way, operations), steps_on))
                     break
             else:
                 path.pop()
         return self._impasse(furthest[0], furthest[1])
 
-    def _impasse(self, there: Configuration, way: "Way") -> Impasse:
-        steps = [self._original[id(operation)] for operation in way.operations()]
+    def _impasse(self, there: Configuration, way: Way) -> Impasse:
+        steps: list[Operation] = []
+        while way is not None:
+            way, last = way
+            steps += [self._original[id(operation)] for operation in reversed(last)]
+        steps.reverse()
         state = self.machine.initial()
         for operation in steps:
             state, _ = step(self.machine, state, operation)

@@ -79,7 +79,7 @@ class Causes:
 
     def result(self, place: int) -> int | None:
         """Return the place of the visible result of the message that arrived at *place*."""
-        message: Any = self.events[place].fields["message"]
+        message = self.events[place].fields["message"]
         wanted = RESULTS.get(message["type"], ())
         for effect in self.effects(place):
             event = self.events[effect]
@@ -146,12 +146,22 @@ class EventContext:
         return self.causes.cause(self.place)
 
     @property
+    def effects(self) -> list[TraceEvent]:
+        """The events that this one triggers."""
+        return [self.causes.events[place] for place in self.causes.effects(self.place)]
+
+    @property
+    def sent(self) -> set[str]:
+        """The types of the messages that this event triggers."""
+        return {each.fields["message"]["type"] for each in self.effects if each.kind == "sent"}
+
+    @property
     def cause_message(self) -> Mapping[str, Any] | None:
         """The message that triggered this event, if any."""
         cause = self.cause
         if cause is None or cause.kind != "delivered":
             return None
-        return cause.fields["message"]  # type: ignore[return-value]
+        return dict(cause.fields["message"])
 
     @property
     def quorums(self) -> Quorums:

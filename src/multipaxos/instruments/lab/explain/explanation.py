@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, TypedDict
+from typing import TypedDict
 
 from multipaxos.instruments.diagram.matching import Fate, Transmission, match_messages
 from multipaxos.instruments.invariants.names import HARMS
@@ -64,17 +64,13 @@ def _began(copy: Transmission) -> int:
 
 
 def _message(events: Sequence[TraceEvent], causes: Causes, copy: Transmission) -> Message:
-    identity: Any = events[_began(copy)].fields.get("id")
-    if copy.ended is None:
-        return Message(copy, identity, refused=False, reason="")
-    if copy.fate is Fate.DROPPED:
-        reason = text(events[copy.ended].fields["reason"], 200)
-        return Message(copy, identity, refused=False, reason=reason)
-    refusal = causes.refusal(copy.ended)
-    if refusal is None:
-        return Message(copy, identity, refused=False, reason="")
-    reason = text(why_refused(events[refusal].fields), 200)
-    return Message(copy, identity, refused=True, reason=reason)
+    refusal, reason = None, ""
+    if copy.ended is not None and copy.fate is Fate.DROPPED:
+        reason = events[copy.ended].fields["reason"]
+    elif copy.ended is not None and (refusal := causes.refusal(copy.ended)) is not None:
+        reason = why_refused(events[refusal].fields)
+    identity = events[_began(copy)].fields.get("id")
+    return Message(copy, identity, refused=refusal is not None, reason=text(reason, 200))
 
 
 TEXT_LENGTH_MAX = 2000
@@ -109,7 +105,7 @@ def violation_at(
     place: int, event: TraceEvent, *, servers: Collection[str], proposals: Collection[str]
 ) -> Violation:
     """Parse the ``violated`` *event* at *place*."""
-    fields: Any = event.fields
+    fields = event.fields
     explanation = str(fields["explanation"])[:TEXT_LENGTH_MAX]
     said = fields.get("text") or explanation
     words = set(_WORD.findall(explanation))
@@ -226,11 +222,11 @@ def _ballot_of(past: ClusterState, event: TraceEvent) -> Ballot | None:
     """Return the proposal that *event* may be the first Accept of."""
     fields = event.fields
     if event.kind == "accepted":
-        return past.ballots.of(fields["instance"], fields["proposal_id"])  # type: ignore[arg-type]
+        return past.ballots.of(fields["instance"], fields["proposal_id"])
     if event.kind in ("sent", "delivered", "dropped"):
         message = fields["message"]
         if isinstance(message, dict) and message["type"] == "Accept":
-            return past.ballots.of(fields["instance"], message["proposal_id"])  # type: ignore[arg-type]
+            return past.ballots.of(fields["instance"], message["proposal_id"])
     return None
 
 

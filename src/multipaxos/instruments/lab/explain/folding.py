@@ -1,30 +1,115 @@
-"""Update the known state of the cluster, with one function per kind of event."""
+"""Update the known state of the cluster, event by event."""
 
-from collections.abc import Callable, Mapping
 from typing import Any
 
 from multipaxos.instruments.diagram.reading import CHOICES_MAX
 from multipaxos.instruments.lab.explain.ballots import Report, proposer_of
-from multipaxos.instruments.lab.explain.state import (
-    Choice,
-    ClusterState,
-    ServerState,
-    Vote,
-    key_of,
-)
+from multipaxos.instruments.lab.explain.state import Choice, ClusterState, ServerState, Vote, key_of
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.plain import master_in, voters_in
+from multipaxos.trace.words.events import Fields
 from multipaxos.trace.words.values import NOTHING
 
 
 def take(past: ClusterState, event: TraceEvent, place: int) -> None:
     """Apply *event*, at index *place*, to *past*."""
-    step = _STEPS.get(event.kind)
-    if step is not None:
-        step(past, past.server(event.server), event, place)
+    if event.kind in ("trace", "wires", "violated"):
+        return
+    server = past.server(event.server)
+    _take_round(past, server, event, place)
+    _take_progress(past, server, event)
+    _take_lease(server, event)
+    _take_request(past, server, event)
+    _take_process(server, event)
 
 
-def _sent(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
-    fields: Any = event.fields
+def _take_round(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
+    fields = event.fields
+    match event.kind:
+        case "sent":
+            _sent(past, server, fields, place)
+        case "delivered":
+            _delivered(past, server, fields, place)
+        case "dropped" if fields["message"]["type"] == "Accept":
+            _asked(past, fields["instance"], fields["message"], place)
+        case "promised":
+            _promised(past, server, fields)
+        case "accepted":
+            _accepted(past, server, fields, place)
+        # A refusal by the proposer's own acceptor never crosses the network.
+        case "refused" if fields["reason"] == "promised" and fields["sender"] == server.uid:
+            ballot = past.ballots.of(fields["instance"], fields["message"]["proposal_id"])
+            ballot.refuse(server.uid, fields["promised_id"])
+        case "round lost":
+            server.lost += 1
+        case "chosen":
+            _chosen(past, fields, place)
+
+
+def _take_progress(past: ClusterState, server: ServerState, event: TraceEvent) -> None:
+    fields = event.fields
+    match event.kind:
+        case "resolved" | "learned":
+            server.enter(fields["instance"] + 1)
+            past.name_master(fields["instance"], fields["link"])
+            server.master = master_in(fields["link"]) or server.master
+        case "caught up":
+            server.enter(fields["instance"])
+        case "saved":
+            server.disk, server.votes_from = fields, fields["votes_from"]
+            if server.link is None:
+                server.enter(fields["instance"])
+        case "rejoined":
+            server.votes_from = fields["votes_from"]
+        case "members":
+            server.members = voters_in(fields["charter"])
+
+
+def _take_lease(server: ServerState, event: TraceEvent) -> None:
+    fields = event.fields
+    match event.kind:
+        case "lease began":
+            server.lease, server.master = fields, server.uid
+        # A correct master never restarts the timer of the lease that it trusts.
+        case "timer set" if server.lease is not None and server.lease["lease"] == fields["timer"]:
+            server.lease = {**server.lease, "until": event.seconds + fields["after"]}
+        case "lease ended":
+            server.lease = None
+        case "foreign lease":
+            server.foreign, server.master = fields, fields["master"]
+        case "timer fired" if fields["timer"] == "foreign lease":
+            server.foreign = None
+
+
+def _take_request(past: ClusterState, server: ServerState, event: TraceEvent) -> None:
+    fields = event.fields
+    match event.kind:
+        case "called":
+            server.requests[fields["request"]] = fields
+            past.called.setdefault(fields["request"], past.told)
+        case "answered":
+            server.requests.pop(fields["request"], None)
+        case "returned":
+            server.requests.pop(fields["request"], None)
+            past.called.pop(fields["request"], None)
+            if fields["status"] == "ok":
+                past.told = max(past.told, fields["link"])
+
+
+def _take_process(server: ServerState, event: TraceEvent) -> None:
+    match event.kind:
+        case "crashed" | "stopped" | "halted":
+            server.stop()
+        case "started":
+            server.start(memory=event.fields["memory"])
+        case "wiped":
+            server.disk = None
+        case "disk" if event.fields["fault"] in ("lost writes", "torn write"):
+            # After a restart it will not find what it saved.
+            server.disk, server.is_seen_whole = None, False
+
+
+def _sent(past: ClusterState, server: ServerState, fields: Fields, place: int) -> None:
     message, link = fields["message"], fields["instance"]
     server.enter(link)
     if "proposal_id" in message:
@@ -42,8 +127,7 @@ def _asked(past: ClusterState, link: int, message: Any, place: int) -> None:
         ballot.asked, ballot.value = place, message["value"]
 
 
-def _delivered(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
-    fields: Any = event.fields
+def _delivered(past: ClusterState, server: ServerState, fields: Fields, place: int) -> None:
     message, link = fields["message"], fields["instance"]
     for field in ("proposal_id", "accepted_id", "promised_id"):
         if field in message:
@@ -76,14 +160,7 @@ def _promise_arrived(
         ballot.promise(acceptor, Report(accepted_id, message["accepted_value"]))
 
 
-def _dropped(past: ClusterState, _server: ServerState, event: TraceEvent, place: int) -> None:
-    fields: Any = event.fields
-    if fields["message"]["type"] == "Accept":
-        _asked(past, fields["instance"], fields["message"], place)
-
-
-def _promised(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    fields: Any = event.fields
+def _promised(past: ClusterState, server: ServerState, fields: Fields) -> None:
     link, proposal_id = fields["instance"], fields["proposal_id"]
     server.enter(link)
     vote = server.vote(link)
@@ -96,16 +173,7 @@ def _promised(past: ClusterState, server: ServerState, event: TraceEvent, _place
             ballot.promise(server.uid, Report(fields["accepted_id"], vote.value))
 
 
-def _refused(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    # A refusal by the proposer's own acceptor never crosses the network.
-    fields: Any = event.fields
-    if fields["reason"] == "promised" and fields["sender"] == server.uid:
-        ballot = past.ballots.of(fields["instance"], fields["message"]["proposal_id"])
-        ballot.refuse(server.uid, fields["promised_id"])
-
-
-def _accepted(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
-    fields: Any = event.fields
+def _accepted(past: ClusterState, server: ServerState, fields: Fields, place: int) -> None:
     link, proposal_id = fields["instance"], fields["proposal_id"]
     server.enter(link)
     server.votes[link] = Vote(proposal_id, proposal_id, fields["value"])
@@ -115,8 +183,7 @@ def _accepted(past: ClusterState, server: ServerState, event: TraceEvent, place:
     past.ballots.of(link, proposal_id).accept(server.uid, place)
 
 
-def _chosen(past: ClusterState, _server: ServerState, event: TraceEvent, place: int) -> None:
-    fields: Any = event.fields
+def _chosen(past: ClusterState, fields: Fields, place: int) -> None:
     link, proposal_id = fields["instance"], fields["proposal_id"]
     acceptors = tuple(fields["acceptors"])
     choice = Choice(place, link, proposal_id, fields["value"], acceptors)
@@ -128,131 +195,3 @@ def _chosen(past: ClusterState, _server: ServerState, event: TraceEvent, place: 
     ballot = past.ballots.of(link, proposal_id)
     for uid in acceptors:
         ballot.accept(uid, place)
-
-
-def _closed(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    fields: Any = event.fields
-    server.enter(fields["instance"] + 1)
-    link = fields["link"]
-    past.name_master(fields["instance"], link)
-    if isinstance(link, dict) and link.get("type") == "NewMaster":
-        server.master = link["uid"]
-
-
-def _caught_up(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    server.enter(event.fields["instance"])  # type: ignore[arg-type]
-
-
-def _saved(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    fields: Any = event.fields
-    server.disk = fields
-    server.votes_from = fields["votes_from"]
-    if server.link is None:
-        server.enter(fields["instance"])
-
-
-def _round_lost(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
-    server.lost += 1
-
-
-def _lease_began(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    server.lease, server.master = event.fields, server.uid
-
-
-def _timer_set(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    fields: Any = event.fields
-    if server.lease is not None and server.lease["lease"] == fields["timer"]:
-        # A correct master never restarts the timer of the lease that it trusts.
-        server.lease = {**server.lease, "until": event.seconds + fields["after"]}
-
-
-def _lease_ended(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
-    server.lease = None
-
-
-def _foreign_lease(
-    _past: ClusterState, server: ServerState, event: TraceEvent, _place: int
-) -> None:
-    server.foreign, server.master = event.fields, str(event.fields["master"])
-
-
-def _timer_fired(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    if event.fields["timer"] == "foreign lease":
-        server.foreign = None
-
-
-def _called(past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    request = str(event.fields["request"])
-    server.requests[request] = event.fields
-    past.called.setdefault(request, past.told)
-
-
-def _answered(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    server.requests.pop(str(event.fields["request"]), None)
-
-
-def _returned(past: ClusterState, server: ServerState, event: TraceEvent, place: int) -> None:
-    _answered(past, server, event, place)
-    fields: Any = event.fields
-    past.called.pop(str(fields["request"]), None)
-    if fields["status"] == "ok":
-        past.told = max(past.told, fields["link"])
-
-
-def _stopped(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
-    server.stop()
-
-
-def _started(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    server.start(memory=bool(event.fields["memory"]))
-
-
-def _wiped(_past: ClusterState, server: ServerState, _event: TraceEvent, _place: int) -> None:
-    server.disk = None
-
-
-def _rejoined(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    server.votes_from = int(event.fields["votes_from"])  # type: ignore[call-overload]
-
-
-def _members(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    charter: Any = event.fields["charter"]
-    server.members = tuple(one["uid"] for one in charter["members"] if one["birth"])
-
-
-def _disk(_past: ClusterState, server: ServerState, event: TraceEvent, _place: int) -> None:
-    if event.fields["fault"] in ("lost writes", "torn write"):
-        # After a restart it will not find what it saved.
-        server.disk, server.is_seen_whole = None, False
-
-
-_STEPS: Mapping[str, Callable[[ClusterState, ServerState, TraceEvent, int], None]] = {
-    "sent": _sent,
-    "delivered": _delivered,
-    "dropped": _dropped,
-    "promised": _promised,
-    "accepted": _accepted,
-    "refused": _refused,
-    "chosen": _chosen,
-    "resolved": _closed,
-    "learned": _closed,
-    "caught up": _caught_up,
-    "saved": _saved,
-    "round lost": _round_lost,
-    "timer set": _timer_set,
-    "timer fired": _timer_fired,
-    "lease began": _lease_began,
-    "lease ended": _lease_ended,
-    "foreign lease": _foreign_lease,
-    "called": _called,
-    "answered": _answered,
-    "returned": _returned,
-    "crashed": _stopped,
-    "stopped": _stopped,
-    "halted": _stopped,
-    "started": _started,
-    "wiped": _wiped,
-    "rejoined": _rejoined,
-    "members": _members,
-    "disk": _disk,
-}

@@ -1,7 +1,7 @@
 """A rule of the protocol: its text, its paper, and the code that implements it."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from functools import cache
 from inspect import getsourcelines, unwrap
 from pkgutil import resolve_name
@@ -45,16 +45,8 @@ class Rule:
 
     def plain(self) -> dict[str, object]:
         """Return the rule as JSON data."""
-        code = self.code
-        return {
-            "title": self.title,
-            "text": self.text,
-            "invariant": self.invariant,
-            "paper": self.paper,
-            "file": code.file,
-            "line": code.line,
-            "source": code.source,
-        }
+        said = {"title": self.title, "text": self.text, "invariant": self.invariant}
+        return {**said, "paper": self.paper, **asdict(self.code)}
 
 
 @cache

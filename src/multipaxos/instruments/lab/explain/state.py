@@ -8,6 +8,7 @@ from composable_paxos import Quorums
 from multipaxos.instruments.lab.explain.ballots import Ballots, rank
 from multipaxos.instruments.lab.explain.bug_rules import bug_of
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.plain import master_in
 from multipaxos.trace.quorums import QuorumsByLink, largest_quorums
 from multipaxos.trace.words.values import NOTHING
 
@@ -205,8 +206,8 @@ class ClusterState:
 
     def name_master(self, link: int, value: Any) -> None:
         """Note that *link* holds *value*, which may name a master."""
-        if isinstance(value, dict) and value.get("type") == "NewMaster":
-            self.masters[link] = value["uid"]
+        if master := master_in(value):
+            self.masters[link] = master
             if len(self.masters) > MASTERS_KEPT:
                 del self.masters[min(self.masters)]
 

@@ -1,6 +1,7 @@
 """Explain each event: the rule that decided it, and how it applies."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from inspect import getdoc
 from typing import TypeAlias
 
@@ -61,39 +62,21 @@ def why(now: EventContext) -> Why | None:
     return rule, clipped(paragraph, PARAGRAPH_LENGTH_MAX)
 
 
-def _why_sent(now: EventContext) -> Why | None:
-    return _SENT.get(str(now.fields["message"]["type"]), _why_of_a_strategy)(now)
-
-
-def _why_delivered(now: EventContext) -> Why | None:
-    return _DELIVERED.get(str(now.fields["message"]["type"]), _why_of_a_strategy)(now)
-
-
-def _why_of_a_strategy(now: EventContext) -> Why:
-    """Explain a message that has no explanation of its own, by its docstring if that is known."""
-    kind = str(now.fields["message"]["type"])
+def _why_message(explainers: Mapping[str, Explainer], now: EventContext) -> Why | None:
+    """Explain a message; if it is not among the *explainers*, by its docstring."""
+    kind = now.fields["message"]["type"]
+    if kind in explainers:
+        return explainers[kind](now)
     purpose = getdoc(MESSAGES[kind]) if kind in MESSAGES else "It comes from a user's strategy."
-    return "refuse-no-strategy", (
-        f"{text(kind, 60)} is not a message of Paxos itself. {text(_first_line(purpose), 400)}"
-    )
-
-
-def _first_line(docstring: str | None) -> str:
-    """Return the first line of *docstring*, without its markup."""
-    return (docstring or "").partition("\n")[0].replace("*", "")
+    first_line = (purpose or "").partition("\n")[0].replace("*", "")
+    said = f"{text(kind, 60)} is not a message of Paxos itself. {text(first_line, 400)}"
+    return "refuse-no-strategy", said
 
 
 def _why_other_chain(now: EventContext) -> Why:
     return "refuse-other-chain", (
         f"{now.who} got a message about another chain and says which one it keeps. If a majority "
         f"says so, {name(now.fields['receiver'])} stops: it has the wrong chain."
-    )
-
-
-def _why_fetch(now: EventContext) -> Why:
-    return "help", (
-        f"{now.who} is far behind and fetches the state of {name(now.fields['receiver'])} in "
-        "parts, asking again for any that is lost."
     )
 
 
@@ -143,7 +126,6 @@ _SENT: Mapping[str, Explainer] = {
     "CatchUp": network.why_help,
     "Decided": network.why_help,
     "SnapshotPart": network.why_help,
-    "FetchPart": _why_fetch,
     "OtherChain": _why_other_chain,
     "Forward": network.why_forward,
     "Answered": network.why_read_answered,
@@ -157,7 +139,6 @@ _DELIVERED: Mapping[str, Explainer] = {
     "Decided": network.why_known_already,
     "CatchUp": network.why_known_already,
     "SnapshotPart": network.why_part_arrived,
-    "FetchPart": network.why_part_arrived,
     "Forward": network.why_forward_arrived,
     "Answered": network.why_read_result_arrived,
     "WhereAreYou": members.why_question_arrived,
@@ -175,8 +156,8 @@ _DELIVERED: Mapping[str, Explainer] = {
 """Default explanations of arrivals that have no visible effect; see Causes."""
 
 _BY_KIND: Mapping[str, Explainer] = {
-    "sent": _why_sent,
-    "delivered": _why_delivered,
+    "sent": partial(_why_message, _SENT),
+    "delivered": partial(_why_message, _DELIVERED),
     "dropped": network.why_dropped,
     "duplicated": network.why_duplicated,
     "wires": network.why_wires,

@@ -28,8 +28,8 @@ SERVICE = Service(check=_check_watched)
 
 def answer(name: str, body: str) -> tuple[str, int]:
     """Return the answer to the request *name*, and its HTTP status."""
-    told, status = answer_to(SERVICE, name, body.encode())
-    return told.decode("ascii"), int(status)
+    reply = answer_to(SERVICE, name, body.encode())
+    return reply.body.decode("ascii"), int(reply.status)
 
 
 def remember() -> None:

@@ -4,25 +4,44 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from threading import Lock
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.diagram.reading import with_choices
-from multipaxos.instruments.lab.live.requests import (
-    ACTIONS,
-    ControlProcess,
-    Propose,
-    RequestError,
-    SetNetworkFaults,
-    parse_request,
-)
 from multipaxos.instruments.lab.live.stream import Stream
 from multipaxos.instruments.lab.run import Run, run_of_trace
-from multipaxos.runtime.peers.faults import NetworkFaults
+from multipaxos.runtime.peers.faults import NetworkFaults, faults_of
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
 
 TOLD_MAX = 2_000
 """Maximum events per response; the page asks again for the rest."""
+
+VALUE_LENGTH_MAX = 1_000
+
+
+class ProcessAction(NamedTuple):
+    """
+    An action on a process. *states* are those that allow it, and *done* is its confirmation.
+
+    *traced* is the kind of event to record if the server cannot report it itself.
+    """
+
+    states: tuple[str, ...]
+    done: str
+    traced: str | None
+
+
+ACTIONS: Mapping[str, ProcessAction] = {
+    "kill": ProcessAction(("up", "paused"), "killed", "crashed"),
+    "restart": ProcessAction(("down",), "started", None),
+    "pause": ProcessAction(("up",), "paused", "paused"),
+    "resume": ProcessAction(("paused",), "resumed", "resumed"),
+}
+
+
+class RequestError(MultipaxosError, ValueError):
+    """That cannot be done; the message says why."""
 
 
 class Processes(Protocol):
@@ -80,15 +99,21 @@ class LiveCluster:
 
     def fault(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
         """Carry out *request* and describe the outcome. Raises ValueError if that is impossible."""
-        match parse_request(request, self.uids):
-            case ControlProcess(action=action, server=server):
-                return {"text": self._control(action, server)}
-            case SetNetworkFaults(faults=faults):
-                return {"text": self._set_network_faults(faults)}
-            case Propose(server=server, value=value):
-                if self._processes.state(server) == "down":
+        match dict(request):
+            case {"action": str(action), "server": str(server)} if action in ACTIONS:
+                return {"text": self._control(action, self._known(server))}
+            case {"action": "network", **faults}:
+                return {"text": self._set_network_faults(faults_of(faults, self.uids))}
+            case {"action": "propose", "server": str(server), "value": str(value)}:
+                if not 0 < len(value) <= VALUE_LENGTH_MAX:
+                    raise RequestError(f"a value has 1 to {VALUE_LENGTH_MAX:,} characters here")
+                if self._processes.state(self._known(server)) == "down":
                     raise RequestError(f"{server} is down: nobody can ask it")
                 return {"text": self._processes.ask(server, value)}
+        raise RequestError(
+            f"an action is one of {', '.join(ACTIONS)}, each of a server; network; or propose, "
+            "of a server and a value"
+        )
 
     def freeze(self, since: int, until: int) -> Run:
         """Return the events from *since* to *until* as a read-only run. Raises ValueError."""
@@ -108,6 +133,12 @@ class LiveCluster:
         ]
         merged = list(with_choices([*beginning, *stretch]))
         return run_of_trace(merged, title=title, source="live")
+
+    def _known(self, server: str) -> str:
+        if server not in self.uids:
+            known = ", ".join(self.uids)
+            raise RequestError(f"there is no server {server[:60]!r}; there are {known}")
+        return server
 
     def _control(self, action: str, server: str) -> str:
         state = self._processes.state(server)

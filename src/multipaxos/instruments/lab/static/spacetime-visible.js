@@ -3,7 +3,7 @@
 import { runMemberChanges } from "./run-members.js";
 
 const SPACETIME_QUIET_KINDS = new Set(["trace", "timer set", "timer cancelled", "answered"]);
-const SPACETIME_QUIET_MESSAGES = new Set(["Sync", "WhereAreYou", "IAmAt", "FetchPart", "Probe", "Probed"]);
+const SPACETIME_QUIET_MESSAGES = new Set(["Sync", "WhereAreYou", "IAmAt", "Probe", "Probed"]);
 const SPACETIME_TRIGGERS = new Set([
   "delivered",
   "dropped",

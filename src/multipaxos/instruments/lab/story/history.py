@@ -1,12 +1,8 @@
 """The history that a picture needs and no disk records."""
 
-from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias
-
 from multipaxos.instruments.lab.story.words import word_of
 from multipaxos.trace import TraceEvent
-
-Fields: TypeAlias = Mapping[str, Any]
+from multipaxos.trace.words.events import Fields
 
 
 class History:
@@ -36,47 +32,48 @@ class History:
 
     def see(self, event: TraceEvent) -> None:
         """Apply *event* if it is relevant."""
-        see = _SEES.get(event.kind)
-        if see is not None:
-            see(self, event, event.fields)
+        self._see_decisions(event.kind, event.server, event.fields)
+        uid, fields = event.server, event.fields
+        match event.kind:
+            case "wiped":
+                self.lists.pop(uid, None)
+                self.wiped.add(uid)
+                self.voteless.add(uid)
+            case "rejoined" | "promised":
+                self.voteless.discard(uid)
+            case "lease began" | "foreign lease":
+                self.leases[uid] = (fields.get("master", uid), fields["from"], fields["until"])
+            case "clock rate":
+                self._clock_rate(event, fields)
+            case "crashed":
+                self.leases.pop(uid, None)
+                self.waits = {request: at for request, at in self.waits.items() if at != uid}
+            case "called":
+                self.waits[fields["request"]] = uid
+                slots = (choice["slot"] for choice in self.choices)
+                self.chosen_before.setdefault(fields["request"], max(slots, default=0))
+            case "returned":
+                self.answered.add(fields["request"])
 
-    def _saved(self, event: TraceEvent, fields: Fields) -> None:
-        for decided in fields["decided"]:
-            self._learn(event.server, decided["number"], decided["link"])
-
-    def _learned(self, event: TraceEvent, fields: Fields) -> None:
-        self._learn(event.server, fields["instance"], fields["link"])
+    def _see_decisions(self, kind: str, uid: str, fields: Fields) -> None:
+        match kind:
+            case "saved":
+                for decided in fields["decided"]:
+                    self._learn(uid, decided["number"], decided["link"])
+            case "resolved" | "learned":
+                self._learn(uid, fields["instance"], fields["link"])
+            case "chosen":
+                choice = {"slot": fields["instance"], "value": word_of(fields["value"])}
+                by = {"number": fields["proposal_id"], "by": list(fields["acceptors"])}
+                self.choices.append(choice | by)
+            case "sent" if fields["message"]["type"] == "Prepare":
+                numbers = self.asked.setdefault(fields["instance"], [])
+                if fields["message"]["proposal_id"] not in numbers:
+                    numbers.append(fields["message"]["proposal_id"])
 
     def _learn(self, uid: str, slot: int, link: object) -> None:
         if slot > 0:
             self.lists.setdefault(uid, {})[slot] = word_of(link)
-
-    def _wiped(self, event: TraceEvent, _fields: Fields) -> None:
-        self.lists.pop(event.server, None)
-        self.wiped.add(event.server)
-        self.voteless.add(event.server)
-
-    def _votes(self, event: TraceEvent, _fields: Fields) -> None:
-        self.voteless.discard(event.server)
-
-    def _chosen(self, _event: TraceEvent, fields: Fields) -> None:
-        choice = {
-            "slot": fields["instance"],
-            "value": word_of(fields["value"]),
-            "number": str(fields["proposal_id"]),
-            "by": list(fields["acceptors"]),
-        }
-        self.choices.append(choice)
-
-    def _sent(self, _event: TraceEvent, fields: Fields) -> None:
-        message = fields["message"]
-        numbers = self.asked.setdefault(fields["instance"], [])
-        if message["type"] == "Prepare" and message["proposal_id"] not in numbers:
-            numbers.append(message["proposal_id"])
-
-    def _lease(self, event: TraceEvent, fields: Fields) -> None:
-        master = fields.get("master", event.server)
-        self.leases[event.server] = (master, fields["from"], fields["until"])
 
     def _clock_rate(self, event: TraceEvent, fields: Fields) -> None:
         slower = self._rates.get(event.server, 1.0) / fields["rate"]
@@ -86,35 +83,3 @@ class History:
             master, *span = self.leases[event.server]
             begun, ends = (event.seconds + (at - event.seconds) * slower for at in span)
             self.leases[event.server] = (master, begun, ends)
-
-    def _crashed(self, event: TraceEvent, _fields: Fields) -> None:
-        self.leases.pop(event.server, None)
-        self.waits = {request: uid for request, uid in self.waits.items() if uid != event.server}
-
-    def _called(self, event: TraceEvent, fields: Fields) -> None:
-        self.waits[fields["request"]] = event.server
-        slots = (choice["slot"] for choice in self.choices)
-        self.chosen_before.setdefault(fields["request"], max(slots, default=0))
-
-    def _returned(self, _event: TraceEvent, fields: Fields) -> None:
-        self.answered.add(fields["request"])
-
-
-# ruff: disable[SLF001]
-_SEES: Mapping[str, Callable[[History, TraceEvent, Fields], None]] = {
-    "saved": History._saved,
-    "resolved": History._learned,
-    "learned": History._learned,
-    "wiped": History._wiped,
-    "chosen": History._chosen,
-    "sent": History._sent,
-    "lease began": History._lease,
-    "foreign lease": History._lease,
-    "clock rate": History._clock_rate,
-    "crashed": History._crashed,
-    "rejoined": History._votes,
-    "promised": History._votes,
-    "called": History._called,
-    "returned": History._returned,
-}
-# ruff: enable[SLF001]

@@ -8,6 +8,7 @@ from typing import Any
 from multipaxos.instruments.lab.story.scene import Scene
 from multipaxos.instruments.lab.story.words import VALUES, word_of
 from multipaxos.trace import TraceEvent
+from multipaxos.trace.words.values import capitalized
 
 DUEL_NUMBER = 5
 """A duel is won when a server tries this number, and nothing is chosen."""
@@ -47,10 +48,10 @@ class Change:
 
     def of(self, kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Yield the server and the fields of each event of this *kind* that the picture shows."""
+        has_slots = "has_slots" in self.after
         for event in self.events:
-            fields: Mapping[str, Any] = event.fields
-            if event.kind == kind and ("has_slots" in self.after or fields.get("instance", 1) <= 1):
-                yield event.server, fields
+            if event.kind == kind and (has_slots or event.fields.get("instance", 1) <= 1):
+                yield event.server, event.fields
 
     def sent(self, kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Yield the sender and the content of each message of this *kind*."""
@@ -239,4 +240,4 @@ def _name(word: str) -> str:
 def _sentence(words: str) -> str:
     # A value stays in lower case, or it would read as the name of a server.
     is_value = words.partition(" ")[0] in VALUES
-    return f"{words if is_value else words[0].upper() + words[1:]}."
+    return f"{words if is_value else capitalized(words)}."

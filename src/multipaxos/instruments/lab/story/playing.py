@@ -104,11 +104,11 @@ class Playing:
 
     def perform(self, command: str) -> None:
         """Carry out a *command* that no chapter has. Raises StoryError."""
-        self._perform(_line(command))
+        self._perform(Line(command=command))
 
     def beat(self, command: str) -> Beat | None:
         """Do the same, and return what changes in the picture, if anything."""
-        return self._beat(_line(command))
+        return self._beat(Line(command=command))
 
     def _beat(self, line: Line) -> Beat | None:
         before, events = self.onlooker.look(), self.events
@@ -128,7 +128,7 @@ class Playing:
         ended: dict[str, list[dict[str, Any]]] = {"delivered": [], "dropped": []}
         known = {message["id"]: message for message in before["under_way"]}
         for event in self.stage.events[events:]:
-            fields: Any = event.fields
+            fields = event.fields
             # A message sent and delivered within one command is not shown.
             if event.kind in ended and fields["id"] in known:
                 self.ended[fields["id"]] = self.turn
@@ -160,10 +160,6 @@ def deeds_of(frame: Frame) -> tuple[Line, ...]:
     """Return the commands of *frame* that do something: no settings, and no expectations."""
     others = SETTINGS | Stage.silent
     return tuple(line for line in frame.commands if line.command.split()[0] not in others)
-
-
-def _line(command: str) -> Line:
-    return Line(number=0, command=command, caption="")
 
 
 def _is_sweep(command: str) -> bool:

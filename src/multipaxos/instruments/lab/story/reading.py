@@ -106,7 +106,7 @@ class _Reader:
         text = line.strip()
         mark = next((mark for mark in self._marks if text.startswith(mark)), None)
         if line.startswith(INDENT) and text and not self._paragraph:
-            self._newest.commands.append(Line(number=self._place, command=text, caption=""))
+            self._newest.commands.append(Line(number=self._place, command=text))
         elif mark is not None:
             self._end_paragraph()
             self._marks[mark](text.removeprefix(mark).strip())
@@ -126,12 +126,7 @@ class _Reader:
         runs = tuple(tuple(run) for run in self._runs if run)
         if not self._title or not runs:
             raise self._fault("a chapter has a title (# TITLE) and a frame at least")
-        return Chapter(
-            name=self._name,
-            number=number,
-            title=self._title,
-            runs=runs,
-        )
+        return Chapter(name=self._name, number=number, title=self._title, runs=runs)
 
     def _fault(self, why: str) -> StoryError:
         return StoryError(f"{self._name}, line {self._place}: {why}")

@@ -141,7 +141,7 @@ class Onlooker:
                 "id": delivery.number(envelope),
                 "from": envelope.sender,
                 "to": envelope.receiver,
-                **words_of_message(_fields(plain(envelope.message))),
+                **words_of_message(plain(envelope.message)),
             }
             for envelope in delivery.on_their_way()
             if self._shows(envelope.instance) or type(envelope.message).__name__ not in ROUND
@@ -168,7 +168,3 @@ def _votes(acceptor: AcceptorState) -> dict[str, Any]:
     if acceptor.accepted_id > LOWEST:
         votes["accepted"] = [str(acceptor.accepted_id), word_of(plain(acceptor.accepted_value))]
     return votes
-
-
-def _fields(message: Any) -> Mapping[str, Any]:
-    return dict(message)

@@ -44,10 +44,8 @@ def _describe_clock(run: Playing) -> str:
 
 
 def _play_backoff(run: Playing, frame: Frame, milliseconds: int) -> Playing:
-    settings = [
-        Line(number=0, command=f"set backoff_seconds_{end} {milliseconds / 1000}", caption="")
-        for end in ("min", "max")
-    ]
+    seconds = milliseconds / 1000
+    settings = [Line(command=f"set backoff_seconds_{end} {seconds}") for end in ("min", "max")]
     run = run.replayed([frame], settings)
     while not (scene := run.onlooker.look())["chosen"] and len(scene["asked"]) < TRIES_MAX:
         for envelope in list(run.stage.cluster.manual.held):

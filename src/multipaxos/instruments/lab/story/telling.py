@@ -6,14 +6,14 @@ The page gets plain data. Frames are named by position: ``3.4`` is the fourth of
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
 from multipaxos.instruments.lab.play import OFFSTAGE
 from multipaxos.instruments.lab.story.chapter import Chapter, Frame, Question, StoryError
 from multipaxos.instruments.lab.story.excerpts import excerpt
-from multipaxos.instruments.lab.story.moves import Offers, offers
+from multipaxos.instruments.lab.story.moves import offers
 from multipaxos.instruments.lab.story.playground import Playground, is_drawn
 from multipaxos.instruments.lab.story.playing import Beat, Playing, settings_of
 from multipaxos.instruments.lab.story.reading import chapters
@@ -26,7 +26,6 @@ WITH_SLOTS = {"show list", "show members"}
 """A run with one of these points has more than one ticket."""
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
 class Shot:
     """
     A frame that was played, with its run.
@@ -37,15 +36,17 @@ class Shot:
     messages in flight are shown.
     """
 
-    frame: Frame
-    since: "Shot | None"
-    side: str
-    beats: Sequence[Beat]
-    run: Playing
-    past: Sequence[Frame]
-    events: int
-    offers: Offers
-    futures: Sequence[Playing]
+    def __init__(self, frame: Frame, run: Playing, since: "Shot | None", *, side: str = "") -> None:
+        """Play *frame* in *run*."""
+        self.frame = frame
+        self.run = run
+        self.since = since
+        self.side = side
+        self.beats = run.play(frame)
+        self.past = tuple(run.frames)
+        self.events = run.events
+        self.offers = offers(run, self.beats[-1].scene)
+        self.futures = [run]
 
 
 @cache
@@ -130,11 +131,13 @@ def _played(chapter: Chapter, frames: Sequence[Frame]) -> Iterator[Shot]:
     newest: Shot | None = None
     for frame in frames:
         if ASIDE in frame.points:
-            yield _shot(frame, run.supposing(frame), newest, futures=[run])
+            aside = Shot(frame, run.supposing(frame), newest)
+            aside.futures.append(run)
+            yield aside
             continue
-        newest = _shot(frame, run, newest)
+        newest = Shot(frame, run, newest)
         sides = list(_answers(run, newest))
-        newest.futures = [run, *(side.run for side in sides)]
+        newest.futures += [side.run for side in sides]
         yield newest
         yield from sides
 
@@ -148,30 +151,8 @@ def _answers(run: Playing, asked: Shot) -> Iterator[Shot]:
         other = run.supposing(answer.frames[0]) if has_commands else run
         newest = asked
         for number, frame in enumerate(answer.frames, start=1):
-            newest = _shot(frame, other, newest, side=f"{letter}{number}")
+            newest = Shot(frame, other, newest, side=f"{letter}{number}")
             yield newest
-
-
-def _shot(
-    frame: Frame,
-    run: Playing,
-    since: Shot | None,
-    *,
-    side: str = "",
-    futures: Sequence[Playing] = (),
-) -> Shot:
-    beats = run.play(frame)
-    return Shot(
-        frame=frame,
-        side=side,
-        since=since,
-        beats=beats,
-        run=run,
-        past=tuple(run.frames),
-        events=run.events,
-        offers=offers(run, beats[-1].scene),
-        futures=[run, *futures],
-    )
 
 
 # -- plain data ------------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 
@@ -10,7 +10,7 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 from typing_extensions import override
 
-from multipaxos.instruments.lab.json_api import Answer, answer_to, refusal
+from multipaxos.instruments.lab.json_api import Reply, answer_to, refusal
 from multipaxos.instruments.lab.service import Service
 from multipaxos.instruments.lab.web import files
 from multipaxos.instruments.lab.web.guard import Guard
@@ -29,22 +29,11 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 KEPT = {"Cache-Control": "max-age=31536000, immutable"}
-JSON = "application/json"
 FILE = re.compile(r"/static/(?P<version>[0-9a-f]{64}/)?(?P<name>[^/]+)")
 NOT_BY_THE_LINK = (
     "The link to the lab has a token, and this request has not. Open the link that "
     "`multipaxos lab` printed, and then this page again."
 )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Reply:
-    """A *body* of *content_type*, and its *status*; the browser may keep what never changes."""
-
-    body: bytes
-    content_type: str = JSON
-    status: HTTPStatus = HTTPStatus.OK
-    never_changes: bool = False
 
 
 class Pages(Resource):
@@ -71,7 +60,7 @@ class Pages(Resource):
             host=_header(request, b"Host"), origin=_header(request, b"Origin")
         )
         if why_not is not None:
-            return _send(request, _error(HTTPStatus.FORBIDDEN, why_not))
+            return _send(request, refusal(HTTPStatus.FORBIDDEN, why_not))
         path = request.path.decode("utf-8", "replace")
         if not path.startswith("/api/"):
             return _send(request, self._file(request, path))
@@ -82,14 +71,14 @@ class Pages(Resource):
 
     def _file(self, request: Request, path: str) -> Reply:
         if request.method not in (b"GET", b"HEAD"):
-            return _error(HTTPStatus.METHOD_NOT_ALLOWED, "The page's files can be read only.")
+            return refusal(HTTPStatus.METHOD_NOT_ALLOWED, "The page's files can be read only.")
         page = self._page(path)
         if page is not None:
             return Reply(body=files.page(page), content_type=files.TYPES["html"])
         asked = FILE.fullmatch(path)
         found = files.read(asked["name"]) if asked else None
         if asked is None or found is None:
-            return _error(HTTPStatus.NOT_FOUND, "The lab's page has no such file.")
+            return refusal(HTTPStatus.NOT_FOUND, "The lab's page has no such file.")
         body, content_type = found
         return Reply(
             body=body, content_type=content_type, never_changes=asked["version"] is not None
@@ -100,17 +89,14 @@ class Pages(Resource):
 
     def _why_not_asked(self, request: Request) -> Reply | None:
         if not self._guard.is_known(_header(request, b"X-Lab-Token")):
-            return _error(HTTPStatus.FORBIDDEN, NOT_BY_THE_LINK)
+            return refusal(HTTPStatus.FORBIDDEN, NOT_BY_THE_LINK)
         if request.method != b"POST":
-            return _error(HTTPStatus.METHOD_NOT_ALLOWED, "The lab is asked with POST.")
+            return refusal(HTTPStatus.METHOD_NOT_ALLOWED, "The lab is asked with POST.")
         return None
 
     def _ask(self, request: Request, name: str) -> Any:
         content: Any = request.content
         body = content.read()
-
-        def answer() -> Reply:
-            return _reply(answer_to(self._service, name, body))
 
         gone: list[object] = []
         request.notifyFinish().addErrback(gone.append)
@@ -121,21 +107,13 @@ class Pages(Resource):
                 request.write(reply.body)  # type: ignore[no-untyped-call]
                 request.finish()  # type: ignore[no-untyped-call]
 
-        self._defer(answer, finish)
+        self._defer(partial(answer_to, self._service, name, body), finish)
         return NOT_DONE_YET
 
 
 def _header(request: Request, name: bytes) -> str | None:
     values = request.requestHeaders.getRawHeaders(name, [])
     return values[0].decode("latin-1") if len(values) == 1 else None
-
-
-def _error(status: HTTPStatus, sentence: str) -> Reply:
-    return _reply(refusal(status, sentence))
-
-
-def _reply(answer: Answer) -> Reply:
-    return Reply(body=answer.body, status=answer.status)
 
 
 def _send(request: Request, reply: Reply, *, head: bool = True) -> bytes:

@@ -6,12 +6,12 @@ from typing import Any
 
 from twisted.internet.error import CannotListenError
 from twisted.internet.threads import deferToThreadPool
-from twisted.python.failure import Failure
 from twisted.python.threadpool import ThreadPool
 
+from multipaxos.instruments.lab.json_api import Reply
 from multipaxos.instruments.lab.service import Service
 from multipaxos.instruments.lab.web.guard import Guard
-from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages, Reply
+from multipaxos.instruments.lab.web.pages import BODY_BYTES_MAX, Pages
 from multipaxos.runtime.monitoring.bounded_http import BoundedConnections, Bounds
 
 HOST = "127.0.0.1"
@@ -66,7 +66,7 @@ class LabPort:
         deferred = deferToThreadPool(self._reactor, self._threads, answer_unless_closed)
         deferred.addCallback(finish)
         # The client disconnected while the answer was being written.
-        deferred.addErrback(_forget)
+        deferred.addErrback(lambda _failure: None)
 
 
 def why_not_listening(error: CannotListenError, port: int) -> str:
@@ -75,7 +75,3 @@ def why_not_listening(error: CannotListenError, port: int) -> str:
         f"The lab cannot listen on port {port} of {HOST}: {error.socketError.strerror}. Choose "
         "another one with --port, or let it find a free one with --port 0."
     )
-
-
-def _forget(_failure: Failure) -> None:
-    pass

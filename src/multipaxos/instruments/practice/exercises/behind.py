@@ -1,6 +1,7 @@
 """Catching up."""
 
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from itertools import product
 from typing import Any
 
@@ -64,34 +65,14 @@ def take(server: Server, link: int, state: Any) -> None:
 '''
 
 
+@dataclass
 class Server:
-    """What a solution can use: a server that is working on *link*."""
+    """What a solution can use, as the skeleton describes it: a server that is working on *link*."""
 
-    def __init__(
-        self,
-        link: int,
-        *,
-        on_tell: Callable[[PeerID], None],
-        on_help: Callable[[PeerID], None],
-        on_install: Callable[[int, Any], None],
-    ) -> None:
-        """Start at *link*; the other arguments implement the methods."""
-        self.link = link
-        self._on_tell = on_tell
-        self._on_help = on_help
-        self._on_install = on_install
-
-    def tell(self, name: PeerID) -> None:
-        """Tell the server *name* which link this one is working on."""
-        self._on_tell(name)
-
-    def help(self, name: PeerID) -> None:
-        """Send the server *name* the state after all links below this one."""
-        self._on_help(name)
-
-    def install(self, link: int, state: Any) -> None:
-        """Continue at *link* with *state*."""
-        self._on_install(link, state)
+    link: int
+    tell: Callable[[PeerID], None]
+    help: Callable[[PeerID], None]
+    install: Callable[[int, Any], None]
 
 
 class CatchingUp(Synchronization):
@@ -112,13 +93,13 @@ class CatchingUp(Synchronization):
 
         return Server(
             self.instance,
-            on_tell=lambda uid: self.send(uid, Sync(votes_from=self.votes_from)),
-            on_help=lambda uid: self.help_peer(uid, self.instance),
-            on_install=install,
+            tell=lambda name: self.send(name, Sync(votes_from=self.votes_from)),
+            help=lambda name: self.help_peer(name, self.instance),
+            install=install,
         )
 
     def _hear(self, envelope: Envelope) -> None:
-        self.solution.ask("hear", self._server(), envelope.sender, envelope.instance, gives=object)
+        self.solution.ask("hear", self._server(), envelope.sender, envelope.instance)
 
     @override
     def receive_sync(self, envelope: Envelope, message: Sync) -> None:
@@ -139,7 +120,7 @@ class CatchingUp(Synchronization):
     def receive_catch_up(self, envelope: Envelope, message: CatchUp) -> None:
         """Call the solution instead of super()."""
         server = self._server(message.founding)
-        self.solution.ask("take", server, envelope.instance, message.snapshot, gives=object)
+        self.solution.ask("take", server, envelope.instance, message.snapshot)
 
 
 # -- cases -----------------------------------------------------------------------------------------
@@ -150,11 +131,11 @@ def _did(solution: Solution, link: int, function: str, *arguments: object) -> st
     did: list[str] = []
     server = Server(
         link,
-        on_tell=lambda uid: did.append(f"tell {uid}"),
-        on_help=lambda uid: did.append(f"help {uid}"),
-        on_install=lambda link, state: did.append(_installs(link, state)),
+        tell=lambda name: did.append(f"tell {name}"),
+        help=lambda name: did.append(f"help {name}"),
+        install=lambda link, state: did.append(_installs(link, state)),
     )
-    solution.ask(function, server, *arguments, gives=object)
+    solution.ask(function, server, *arguments)
     return " and ".join(sorted(did)) or "nothing"
 
 

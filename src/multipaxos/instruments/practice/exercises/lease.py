@@ -111,7 +111,7 @@ def _tell(
 ) -> Server:
     """Tell *solution* of *event*, and return what it used."""
     server = Server(lease, error)
-    solution.ask(event, server, gives=object)
+    solution.ask(event, server)
     return server
 
 

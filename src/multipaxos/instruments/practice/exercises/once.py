@@ -92,7 +92,7 @@ def _case(
             client: Session(sequence=number, link=number + 20, result=old)
             for client, number in newest.items()
         }
-        result = solution.ask("apply", RequestID("ann", sequence), sessions, do, gives=object)
+        result = solution.ask("apply", RequestID("ann", sequence), sessions, do)
         return _outcome(times, result)
 
     last = newest.get("ann", 0)
@@ -151,7 +151,7 @@ class Applying(BaseReplicatedValue):
             return self.machine.apply(self.snapshot.value, update.command)[1]
 
         newest = _without_gap(sessions, update.request_id, self.instance)
-        result = self.solution.ask("apply", update.request_id, newest, do, gives=object)
+        result = self.solution.ask("apply", update.request_id, newest, do)
         if len(applied) > 1:
             raise SolutionError("apply calls do() more than once")
         if applied and not is_new:

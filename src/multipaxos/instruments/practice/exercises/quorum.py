@@ -37,7 +37,7 @@ def is_quorum(votes: Sequence[str], servers: Collection[str]) -> bool:
 
 
 def _is_quorum(solution: Solution, votes: Sequence[str], servers: Collection[str]) -> bool:
-    found = solution.ask("is_quorum", list(votes), set(servers), gives=object)
+    found = solution.ask("is_quorum", list(votes), set(servers))
     if found is None:
         raise SolutionError("is_quorum returned None; it returns bool")
     return bool(found)

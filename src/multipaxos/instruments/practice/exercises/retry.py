@@ -155,7 +155,7 @@ class Retrying(Resolving):
         super().start_round()
         self.cancel_timer(Timer.RETRANSMIT)
         self.proposer.is_lost = False
-        self.solution.ask("round_began", self.proposer, gives=object)
+        self.solution.ask("round_began", self.proposer)
 
     @override
     def round_lost(self, prepare: Prepare) -> None:
@@ -163,12 +163,12 @@ class Retrying(Resolving):
         self.proposer.is_lost = True
         self.proposer.lost_rounds += 1
         self.cancel_timer(Timer.RETRANSMIT)
-        self.solution.ask("round_lost", self.proposer, gives=object)
+        self.solution.ask("round_lost", self.proposer)
 
     @override
     def timeout(self, timer: Timer) -> None:
         if timer in (Timer.RETRANSMIT, Timer.BACKOFF):
-            self.solution.ask("time_is_up", self.proposer, gives=object)
+            self.solution.ask("time_is_up", self.proposer)
         else:
             super().timeout(timer)
 
@@ -209,7 +209,7 @@ class _Rehearsal:
 
     def call(self, function: str) -> Self:
         self.did, self.seconds = set(), 0.0
-        self._solution.ask(function, self._proposer, gives=object)
+        self._solution.ask(function, self._proposer)
         return self
 
     def lose(self) -> Self:

@@ -113,7 +113,7 @@ def _case(
     def ask(solution: Solution) -> object:
         # What was read from a disk is never the same object as what is in memory.
         server = Server(memory=memory, disk=replace(disk))
-        solution.ask("answer", server, reply, gives=object)
+        solution.ask("answer", server, reply)
         if any(each != reply for each in server.sent):
             return "send another reply"
         return ", then ".join(server.did) or "nothing"
@@ -173,7 +173,7 @@ class Saving(PaxosInstance):
     def _answer(self, reply: Promise | Accepted | Nack) -> None:
         self.memory = self.state
         server = Server(memory=self.memory, disk=self.late)
-        self.solution.ask("answer", server, reply, gives=object)
+        self.solution.ask("answer", server, reply)
         if server.disk_when_sent is None:
             raise SolutionError("answer sends nothing")
         self.state, self.late = server.disk_when_sent, server.disk

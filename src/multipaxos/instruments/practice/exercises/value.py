@@ -64,7 +64,7 @@ def _case(
     )
     return Case(
         situation=f"The proposer wants {in_words(own)}. {told}.",
-        ask=lambda solution: solution.ask("choose_value", list(promises), own, gives=object),
+        ask=lambda solution: solution.ask("choose_value", list(promises), own),
         answer=answer,
         hint=hint,
     )
@@ -106,7 +106,7 @@ class Choosing(PaxosInstance):
     def value(self) -> Value:
         if self.wish is None or not self.quorums.have_promised(self.promised_by):
             return self.wish
-        return self.solution.ask("choose_value", list(self.promises), self.wish, gives=object)
+        return self.solution.ask("choose_value", list(self.promises), self.wish)
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:

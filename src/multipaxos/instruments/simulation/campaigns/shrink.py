@@ -6,7 +6,7 @@ attempt is a whole run, and the number of attempts is limited.
 """
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -47,28 +47,21 @@ def shrink(
     return _Shrinking(plan, violation.name, play, attempts_max, on_attempt).run()
 
 
+@dataclass
 class _Shrinking:
     """State: the smallest *plan* so far that violates the invariant *name*; *attempts* made."""
 
-    def __init__(
-        self,
-        plan: RunPlan,
-        name: str,
-        play: Play,
-        attempts_max: int,
-        on_attempt: Callable[[int, RunPlan], None],
-    ) -> None:
-        self.plan = plan
-        self.name = name
-        self.attempts = 0
-        self._play = play
-        self._attempts_max = attempts_max
-        self._on_attempt = on_attempt
+    plan: RunPlan
+    name: str
+    play: Play
+    attempts_max: int
+    on_attempt: Callable[[int, RunPlan], None]
+    attempts: int = 0
 
     def run(self) -> RunPlan:
         """Try all ways to make the plan smaller, again and again, until none helps."""
         before = None
-        while self.plan != before and self.attempts < self._attempts_max:
+        while self.plan != before and self.attempts < self.attempts_max:
             before = self.plan
             self._take_shorter_runs()
             self._take_fewer_servers()
@@ -79,12 +72,12 @@ class _Shrinking:
 
     def _accepts(self, candidate: RunPlan) -> bool:
         """Take *candidate* if it violates the same invariant."""
-        if self.attempts >= self._attempts_max or candidate == self.plan:
+        if self.attempts >= self.attempts_max or candidate == self.plan:
             return False
-        self._on_attempt(self.attempts, self.plan)
+        self.on_attempt(self.attempts, self.plan)
         self.attempts += 1
         try:
-            violation = self._play(candidate)
+            violation = self.play(candidate)
         except Exception:  # noqa: BLE001 - a strategy of somebody's own may not bear that run
             return False
         if violation is None or violation.name != self.name:

@@ -1,4 +1,4 @@
-"""Worker processes that play runs one at a time and can be killed at any point."""
+"""Worker processes that do one task at a time and can be killed at any point."""
 
 import multiprocessing
 import signal
@@ -54,6 +54,13 @@ class Workers(Generic[Task, Report]):
                 report = self._take(connection)
                 self._give_next(connection, waiting)
                 yield report
+
+    def each(self, tasks: Iterable[Task]) -> list[Report]:
+        """Give one of *tasks* to each worker; return the results in that order. Raises as above."""
+        waiting = iter(tasks)
+        for connection in self._processes:
+            self._give_next(connection, waiting)
+        return [self._take(connection) for connection in self._processes]
 
     def close(self) -> None:
         """Stop all workers, even busy ones."""

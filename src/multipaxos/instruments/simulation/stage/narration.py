@@ -26,7 +26,7 @@ SHOWN_TIMERS = frozenset({"backoff"})
 
 def narrate(event: TraceEvent) -> str | None:
     """Return *event* as one line; None for what tells a reader nothing new."""
-    fields: Any = event.fields
+    fields = event.fields
     if event.kind in HIDDEN or (event.kind == "timer set" and fields["timer"] not in SHOWN_TIMERS):
         return None
     match event.kind:

@@ -1,7 +1,5 @@
 """The rules of learning: how a link is chosen, how servers learn it, and what clients are told."""
 
-from typing import Any
-
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     APPLIED_ONCE,
@@ -14,7 +12,6 @@ from multipaxos.instruments.lab.explain.choice import requests_in
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.instruments.lab.explain.state import ClusterState
-from multipaxos.trace import TraceEvent
 from multipaxos.trace.words.values import (
     call,
     counted,
@@ -270,9 +267,7 @@ def why_caught_up(now: EventContext) -> Why:
 def why_called(now: EventContext) -> Why:
     """Explain what becomes of a client's request."""
     request, asked = str(now.fields["request"]), call(now.fields)
-    effects = [now.causes.events[place] for place in now.causes.effects(now.place)]
-    kinds = {event.kind for event in effects}
-    sent = {_type_of(event) for event in effects if event.kind == "sent"}
+    kinds, sent = {event.kind for event in now.effects}, now.sent
     queued = f"{now.who} queues it until it is in a link of the chain. "
     if "forwarded" in kinds:
         goes = "It must not propose now, so it forwards the request to the leader"
@@ -289,11 +284,6 @@ def why_called(now: EventContext) -> Why:
         f"{name(now.fields['client'])} asks {now.who} for {asked}, under the id "
         f"{request_name(request)}.{again} {queued}{goes}."
     )
-
-
-def _type_of(sent: TraceEvent) -> str:
-    message: Any = sent.fields["message"]
-    return str(message["type"])
 
 
 def why_answered(now: EventContext) -> Why:

@@ -1,8 +1,5 @@
 """The rules of mastership, and why a server is master, trusts a lease or respects another's."""
 
-from collections.abc import Mapping
-from typing import Any
-
 from multipaxos.chain.settings import Settings
 from multipaxos.instruments.invariants.names import (
     LINEARIZABLE,
@@ -13,6 +10,7 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.instruments.lab.explain.bug_rules import BROKEN
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
+from multipaxos.trace.plain import master_in
 from multipaxos.trace.words.values import duration, name, request_name
 
 _MASTER = "multipaxos.strategies.master:MasterLease"
@@ -140,9 +138,7 @@ def _shortened(now: EventContext, seconds: float) -> str:
     bids = [
         choice.value["lease_seconds"]
         for choice in now.past.choices[-RECENT_CHOICES:]
-        if isinstance(choice.value, dict)
-        and choice.value.get("type") == "NewMaster"
-        and choice.value["uid"] == now.event.server
+        if master_in(choice.value) == now.event.server
     ]
     if not bids or not seconds < bids[-1]:
         return ""
@@ -176,17 +172,13 @@ def why_foreign_lease(now: EventContext) -> Why:
             f"restarts and does not know how long ago it learned that the chain names {master} "
             "as master"
         )
-    elif message is not None and _asks_for_mastership(message):
+    elif message is not None and message["type"] == "Accept" and master_in(message["value"]):
         since = f"accepts that {master} stays master, which may be chosen now"
     return "foreign-lease", (
         f"{now.who} {since}. From this moment it votes for "
         f"nobody else, and proposes nothing itself, for {length} of its own clock. {master} counts "
         "from when it sent its bid, which was earlier, so its own lease ends first."
     )
-
-
-def _asks_for_mastership(message: Mapping[str, Any]) -> bool:
-    return bool(message["type"] == "Accept" and message["value"]["type"] == "NewMaster")
 
 
 def why_forwarded(now: EventContext) -> Why:

@@ -11,14 +11,8 @@ from multipaxos.instruments.invariants.names import (
 )
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
-from multipaxos.trace.words.values import (
-    counted,
-    founders_in_words,
-    joined,
-    name,
-    number,
-    text,
-)
+from multipaxos.trace.plain import voters_in
+from multipaxos.trace.words.values import counted, founders_in_words, joined, name, number, text
 
 _REJOIN = "multipaxos.strategies.rejoin:Rejoining"
 _VOUCHING = "multipaxos.strategies.vouching:Vouching"
@@ -112,8 +106,8 @@ ONCE = "Older versions did this before the chain named its members."
 
 def why_members(now: EventContext) -> Why:
     """Explain who votes from now on, and why."""
-    charter: Any = now.fields["charter"]
-    voters = sorted(member["uid"] for member in charter["members"] if member["birth"])
+    charter = now.fields["charter"]
+    voters = sorted(voters_in(charter))
     expected = [member["uid"] for member in charter["members"] if not member["birth"]]
     first, size = charter["since"] + 1, now.quorums.size
     if now.server.members is None and now.fields["instance"] > first:

@@ -192,7 +192,7 @@ def why_known_already(now: EventContext) -> Why:
 
 
 def why_part_arrived(_now: EventContext) -> Why:
-    """Explain a part of a snapshot, or a request for one."""
+    """Explain a part of a snapshot."""
     return "help", (
         "A state too large for one message is sent in parts, which the lagging server requests one "
         "by one. It installs the state only when it has them all."

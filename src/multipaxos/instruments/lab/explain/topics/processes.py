@@ -121,18 +121,13 @@ def why_started(now: EventContext) -> Why:
             f"{now.who} starts with what is on its disk: that includes every vote it ever sent, so "
             "it may vote at once."
         )
+    asks = "WhereAreYou" in now.sent
+    doubt = " But the disk may be an older copy, so it asks the others before it votes." * asks
     return "start", (
         f"{now.who} starts with what is on its disk: it is at link {disk['instance']}, "
         f"{_votes(disk)}. It honours that, so nobody can tell the crash from a slow "
-        f"network.{_asks_first(now)}"
+        f"network.{doubt}"
     )
-
-
-def _asks_first(now: EventContext) -> str:
-    """Return why a server with a disk asks where the others are, if it does."""
-    effects = (now.causes.events[place] for place in now.causes.effects(now.place))
-    asks = any(e.kind == "sent" and e.fields["message"]["type"] == "WhereAreYou" for e in effects)  # type: ignore[index]
-    return " But the disk may be an older copy, so it asks the others before it votes." * asks
 
 
 def _votes(disk: Mapping[str, Any]) -> str:

@@ -70,7 +70,7 @@ def _around(now: EventContext) -> tuple[bool, list[str]]:
     for place in now.causes.siblings(now.place):
         event = now.causes.events[place]
         if event.kind == "sent":
-            message: Any = event.fields["message"]
+            message = event.fields["message"]
             kind = message["type"]
             if place < now.place:
                 early = early or kind == "Accept"
