@@ -169,6 +169,22 @@ def test_who_the_members_are_is_drawn(page: Page) -> None:
         assert line in " | ".join(words.text for words in page.all("#spacetime .st-members text"))
 
 
+def test_a_card_shows_early_votes_until_its_server_reaches_their_links(page: Page) -> None:
+    """They are on the disk, so the dead master's card shows them too."""
+    script = find("25_pipelining").script
+    page.open()
+
+    for played, early in (
+        (script.partition("propose C w")[0], ["early 3: y, 4: z"] * 2),
+        (script, ["early 3: y, 4: z"]),
+    ):
+        page.show_script(played)
+        page.press_on_page(page.keys.END)
+        page.settle()
+
+        assert [tab.text for tab in page.all("#ring .ring-early")] == early
+
+
 def test_the_page_s_own_marks_are_no_links_to_a_run(page: Page) -> None:
     """Such as the one that leads to the picture."""
     page.open()

@@ -10,6 +10,7 @@ const RING_NOTHING = "0.";
 const RING_TIMERS_MAX = 3;
 const RING_COLUMNS = [90, 166]; // where a card says what is promised, and what is accepted
 const RING_VOTE_MAX = 9; // characters of a value with its number
+const RING_EARLY_LETTER = 8.6; // width of a letter in the tab of early votes
 const RING_STANDING_WORDS = { member: [], expected: ["expected"], outside: ["no member"] };
 
 /** Draw the card of *uid* at its *place*. */
@@ -27,6 +28,7 @@ export function ringCard(run, picture, uid, place, isLit) {
     ...ringBadge(picture.time, uid, server),
     domSvg("text", { class: "ring-link", x: 78, y: 32, text: server.link === null ? "" : `link ${server.link}` }),
     ...(isSmall ? ringSmall(colourOf, server) : ringWhole(colourOf, server, w)),
+    ...ringEarly(server, w),
     domSvg("title", { text: ringSaid(uid, server) }),
   );
   return group;
@@ -55,6 +57,31 @@ function ringSmall(colourOf, server) {
     ringVote(colourOf, 14, 98, votes.promised, "", differs && votes.promised !== disk.promised),
     ringVote(colourOf, 90, 98, votes.accepted, votes.value, differs && votes.accepted !== disk.accepted),
   ];
+}
+
+/** The votes on links that the server has not reached yet. */
+function ringEarlyVotes({ early, link, disk }) {
+  return early.filter((vote) => vote.link > (link ?? disk.link));
+}
+
+/** A tab on the card's upper edge: each early vote with its link, or their links alone if there are many. */
+function ringEarly(server, width) {
+  const votes = ringEarlyVotes(server);
+  if (!votes.length) return [];
+  const [first, last] = [votes[0], votes.at(-1)];
+  const each = votes.map(({ link, value }) => `${link}: ${ringBare(value)}`).join(", ");
+  const links = first === last ? `link ${first.link}` : `links ${first.link}–${last.link}`;
+  const words = domFit([`early ${each}`, `early ${links}`, `${votes.length} early`], Math.floor((width - 90) / RING_EARLY_LETTER));
+  const wide = words.length * RING_EARLY_LETTER + 16;
+  const x = width - wide - 10;
+  return [
+    domSvg("rect", { class: "ring-early-tab", x, y: -8, width: wide, height: 22, rx: 8 }),
+    domSvg("text", { class: "ring-early", x: x + wide / 2, y: 8, "text-anchor": "middle", text: words }),
+  ];
+}
+
+function ringBare(value) {
+  return String(value ?? "").replace(/^"([^"]*)"$/, "$1");
 }
 
 /** The newest link that this server knows, as far as the trace tells. */
@@ -104,7 +131,7 @@ function ringRows(rows) {
 function ringVote(colourOf, x, y, number, value, isAhead) {
   const isNothing = number === RING_NOTHING;
   const name = ["ring-vote", isAhead ? "is-ahead" : "", isNothing ? "is-nothing" : ""].filter(Boolean).join(" ");
-  const bare = String(value ?? "").replace(/^"([^"]*)"$/, "$1");
+  const bare = ringBare(value);
   const words = isNothing ? "–" : bare ? domFit([`${bare} (${number})`, bare], RING_VOTE_MAX) : domCut(number ?? "?", 9);
   const text = domSvg("text", { class: name, x, y }, domSvg("tspan", { text: words }));
   if (!isNothing && number) text.lastChild.style.fill = colourOf(number);
@@ -142,6 +169,7 @@ function ringSaid(uid, server) {
   words.push(...RING_STANDING_WORDS[server.standing], server.link === null ? "" : `at link ${server.link}`);
   if (server.status !== "down") words.push(`in memory ${votes(memory)}`);
   words.push(disk.file === false ? "no state file" : `on its disk ${votes(disk)}`);
+  words.push(...ringEarlyVotes(server).map(({ link, number, value }) => `accepted ${number} ${value} early, for link ${link}`));
   if (server.own) words.push("trusts its own lease");
   if (server.foreign) words.push(`respects the lease of ${server.foreign.master}`);
   return domCut(words.filter(Boolean).join("; "), 400);

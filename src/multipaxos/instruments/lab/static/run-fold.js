@@ -9,7 +9,7 @@ const RUN_NONE = "0.";
 /** Kinds that only a running process tells: a trace may begin in the middle of its life. */
 const RUN_SIGNS_OF_LIFE = new Set([
   "delivered", "sent", "saved", "timer set", "timer fired", "timer cancelled", "answered", "called",
-  "promised", "accepted", "refused", "resolved", "learned", "caught up", "lease began", "foreign lease",
+  "promised", "accepted", "accepted early", "refused", "resolved", "learned", "caught up", "lease began", "foreign lease",
 ]);
 
 const RUN_UNKNOWN = Object.freeze({ promised: null, accepted: null, value: null });
@@ -29,7 +29,7 @@ function runCompareNumbers(one, other) {
 function runNewServer(status) {
   return {
     ...RUN_PROCESS_GONE, status, disk: { ...RUN_UNKNOWN, link: null, file: true },
-    clock: 1, diskFault: "", value: null, resolved: null, isUnnamed: false,
+    clock: 1, diskFault: "", value: null, resolved: null, isUnnamed: false, early: [],
   };
 }
 
@@ -40,7 +40,7 @@ export function runBlankPicture(servers, unseen) {
 }
 
 function runStarted(server, event, isSimulated) {
-  if (event.memory === false) return { ...RUN_PROCESS_GONE, status: "up", memory: RUN_BLANK, disk: RUN_NO_FILE };
+  if (event.memory === false) return { ...RUN_PROCESS_GONE, status: "up", memory: RUN_BLANK, disk: RUN_NO_FILE, early: [] };
   const begins = server.disk.file && server.disk.promised === null && isSimulated;
   const disk = begins ? { ...server.disk, ...RUN_BLANK } : server.disk;
   const { promised, accepted, value, link } = disk;
@@ -70,6 +70,13 @@ function runAccepted(server, event) {
   const known = event.instance === server.link ? server.memory.promised : RUN_NONE;
   const promised = runCompareNumbers(event.proposal_id, known) > 0 ? event.proposal_id : known;
   return runVoted(server, event, { promised, accepted: event.proposal_id, value: runLinkWords(event.value) });
+}
+
+/** An early vote is saved before its event is told, and stays on the disk until a save reaches its link. */
+function runAcceptedEarly(server, event) {
+  const kept = server.early.filter(({ link }) => link > server.disk.link);
+  const vote = { link: event.instance, number: event.proposal_id, value: runLinkWords(event.value) };
+  return { early: [...kept, vote].sort((one, other) => one.link - other.link) };
 }
 
 function runClosed(server, event) {
@@ -116,7 +123,9 @@ function runServerPatch(server, event, isSimulated) {
     case "halted":
       return { ...RUN_PROCESS_GONE, status: "halted" };
     case "wiped":
-      return { disk: RUN_NO_FILE, value: null, resolved: null };
+      return { disk: RUN_NO_FILE, value: null, resolved: null, early: [] };
+    case "forgot":
+      return { early: [] };
     case "paused":
       return { status: "paused" };
     case "resumed":
@@ -133,6 +142,8 @@ function runServerPatch(server, event, isSimulated) {
       return runVoted(server, event, { promised: event.proposal_id });
     case "accepted":
       return runAccepted(server, event);
+    case "accepted early":
+      return runAcceptedEarly(server, event);
     case "resolved":
     case "learned":
       return runClosed(server, event);

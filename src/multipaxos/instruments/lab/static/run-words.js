@@ -73,6 +73,10 @@ export function runMessageForms({ events }, message) {
     const value = runBareWords(said.value);
     return [message.text, `Accept ${value}`, value];
   }
+  if (message.kind === "AcceptEarly") {
+    const value = runBareWords(said.value);
+    return [`Accept ${value} early, for link ${said.link}`, `Accept ${value} early`, value];
+  }
   if (message.kind !== "Promise") return [message.text, message.kind];
   if (said.accepted_id === RUN_NO_NUMBER) return ["Promise: had nothing", "had nothing", "Promise"];
   const [whole, value] = runAcceptanceForms(said.accepted_id, said.accepted_value);
