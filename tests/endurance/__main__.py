@@ -88,12 +88,13 @@ def has_grown(before: Need, after: Need) -> bool:
 @click.option(
     "--gap", type=float, default=5.0, show_default=True, help="Seconds without an answer, at most."
 )
-def main(*, minutes: int, rate: float, gap: float) -> None:
+@click.option("--round-trip", type=float, default=0.0, help="Milliseconds between the servers.")
+def main(*, minutes: int, rate: float, gap: float, round_trip: float) -> None:
     """Try a cluster for so long, and print a line for each minute."""
     needs: list[Need] = []
     failures: list[str] = []
     with tempfile.TemporaryDirectory() as directory:
-        patient = Patient(Path(directory), settings={})
+        patient = Patient(Path(directory), settings={}, round_trip_seconds=round_trip / 1000)
         try:
             patient.launch(*UIDS)
             patient.recover()

@@ -5,7 +5,6 @@ Each injects its fault, calls *endure*, which returns when that has lasted long 
 what it did. Then all servers must serve again, whatever it was.
 """
 
-import json
 import resource
 import sys
 from collections.abc import Callable
@@ -55,12 +54,13 @@ def master_is_cut_off(patient: Patient, endure: Endure) -> None:
     uid = patient.master
     others = [other for other in UIDS if other != uid]
     pairs = [[uid, other] for other in others] + [[other, uid] for other in others]
-    _endure_network(patient, endure, {"blocked": pairs})
+    _endure_network(patient, endure, blocked=pairs)
 
 
 def network_is_poor(patient: Patient, endure: Endure) -> None:
     """Lose a tenth of all messages between servers, and delay the others."""
-    _endure_network(patient, endure, {"loss": 0.1, "delay_seconds": 0.005})
+    delay_seconds = patient.round_trip_seconds / 2 + 0.005
+    _endure_network(patient, endure, loss=0.1, delay_seconds=delay_seconds)
 
 
 def disk_is_full(patient: Patient, endure: Endure) -> None:
@@ -147,12 +147,10 @@ def is_backed_up(patient: Patient, endure: Endure) -> None:
     endure()
 
 
-def _endure_network(patient: Patient, endure: Endure, faults: object) -> None:
-    for process in patient.processes.values():
-        process.tell(json.dumps(faults))
+def _endure_network(patient: Patient, endure: Endure, **faults: object) -> None:
+    patient.set_network(*UIDS, **faults)
     endure()
-    for process in patient.processes.values():
-        process.tell("{}")
+    patient.set_network(*UIDS)
 
 
 def _endure_odd_machine(patient: Patient, endure: Endure, oddity: str) -> None:

@@ -5,7 +5,9 @@ import random
 import threading
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 
 from multipaxos import AsyncValue, connect_async
@@ -17,7 +19,7 @@ PATIENCE_SECONDS = 120.0
 
 class Load:
     """
-    Clients that count, a key each, and one that reads their counts, at a steady pace.
+    Clients that count, a key each, and others that read their counts, at a steady pace.
 
     Each sum must be one more than the last, so a count that was lost or done twice shows at once.
     What is read must be no less than what was acknowledged before, and no more than what was begun
@@ -28,8 +30,11 @@ class Load:
     :meth:`take_times`; what went wrong, if anything did.
     """
 
-    def __init__(self, addresses: str, *, ca_file: Path, counts_a_second: float) -> None:
-        """Begin, in a thread of its own."""
+    def __init__(
+        self, addresses: str, *, ca_file: Path, counts_a_second: float, connections: int = 1
+    ) -> None:
+        """Begin, in a thread of its own. The *connections* are spread over the servers."""
+        self._connections = connections
         self.acknowledged = 0
         self._begun = [0] * COUNTERS
         self._done = [0] * COUNTERS
@@ -71,20 +76,22 @@ class Load:
 
     def _run(self, addresses: str, ca_file: Path) -> None:
         try:
-            asyncio.run(self._live(addresses, ca_file))
+            asyncio.run(self._live(addresses.split(","), ca_file))
         except BaseException as failure:  # noqa: BLE001 - whoever waits for the load is told
             self._failure = failure
 
-    async def _live(self, addresses: str, ca_file: Path) -> None:
-        async with (
-            connect_async(
-                addresses, tls_ca_file=ca_file, timeout_seconds=PATIENCE_SECONDS
-            ) as value,
-            asyncio.TaskGroup() as clients,
-        ):
-            for number in range(COUNTERS):
+    async def _live(self, addresses: list[str], ca_file: Path) -> None:
+        connect = partial(connect_async, tls_ca_file=ca_file, timeout_seconds=PATIENCE_SECONDS)
+        async with AsyncExitStack() as stack, asyncio.TaskGroup() as clients:
+            values: list[AsyncValue] = []
+            for number in range(self._connections):
+                turn = number % len(addresses)
+                own = connect(",".join((*addresses[turn:], *addresses[:turn])))
+                values.append(await stack.enter_async_context(own))
+            for number, value in zip(range(COUNTERS), cycle(values)):
                 clients.create_task(self._repeat(partial(self._count, value, number)))
-            clients.create_task(self._repeat(partial(self._read, value)))
+            for value in values[: len(addresses)]:
+                clients.create_task(self._repeat(partial(self._read, value)))
 
     async def _repeat(self, call: Callable[[], Coroutine[None, None, None]]) -> None:
         while not self._ends.is_set():

@@ -1,5 +1,6 @@
 """The cluster that is tried: secured as the manual says, with all that an operator does to it."""
 
+import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -30,9 +31,16 @@ class Patient(LiveCluster):
     Whoever makes one must call :meth:`end`.
     """
 
-    def __init__(self, directory: Path, settings: Mapping[str, float] = SETTINGS) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        settings: Mapping[str, float] = SETTINGS,
+        *,
+        round_trip_seconds: float = 0.0,
+    ) -> None:
         """Make keys and certificates; nothing runs yet."""
         super().__init__(directory, master=True, settings=settings)
+        self.round_trip_seconds = round_trip_seconds
         self.options += ["--state-machine", "dictionary", "--faults-from-stdin"]
         self.key_file = directory / "cluster.key"
         self.authority = Authority(directory)
@@ -55,6 +63,13 @@ class Patient(LiveCluster):
     def launch(self, *uids: str, **how: Any) -> None:
         """Start servers that can be told of faults, and that do not print their traffic."""
         self.start(*uids, **{"options": ["--quiet"], "listens": True, **how})
+        self.set_network(*uids)
+
+    def set_network(self, *uids: str, **faults: object) -> None:
+        """Let *uids* delay their messages by half the round trip, and add these *faults*."""
+        for uid in uids:
+            usual = {"delay_seconds": self.round_trip_seconds / 2}
+            self.processes[uid].tell(json.dumps({**usual, **faults}))
 
     def run(self, *command: str) -> None:
         """Run a command as an operator does; it must succeed."""
