@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
-from functools import lru_cache
+from functools import lru_cache, partial
 from inspect import getdoc, getmodule
 from random import Random
 from typing import cast
@@ -373,17 +373,14 @@ def with_quorums(
     replica_class: type[BaseReplicatedValue], *, promise_size: int, accept_size: int
 ) -> type[BaseReplicatedValue]:
     """Return *replica_class* with flexible quorums; its servers check that they intersect."""
+    sized = partial(Quorums, promise_size=promise_size, accept_size=accept_size)
+    chosen = choosing(lambda voters: sized(acceptors=frozenset(voters)))
+    return type("FlexibleReplicatedValue", (replica_class,), {"choose_quorums": chosen})
 
-    def choose_quorums(
-        _: BaseReplicatedValue, voters: Sequence[PeerID], _rules: Rules | None
-    ) -> Quorums:
-        return Quorums(
-            acceptors=frozenset(voters),
-            promise_size=promise_size,
-            accept_size=accept_size,
-        )
 
-    return type("FlexibleReplicatedValue", (replica_class,), {"choose_quorums": choose_quorums})
+def choosing(quorums_of: Callable[[Sequence[PeerID]], Quorums]) -> Callable[..., Quorums]:
+    """Return a ``choose_quorums`` method that asks *quorums_of*, whatever the chain's rules say."""
+    return lambda _self, voters, _rules: quorums_of(voters)
 
 
 def choice_in(

@@ -10,12 +10,7 @@ import msgspec
 import pytest
 from tests.bench.examples import histogram_of, measurement, observation, result_of
 
-from multipaxos.instruments.bench.figures import (
-    NoPlotsError,
-    over_time_figure,
-    throughput_figure,
-    write_plots,
-)
+from multipaxos.instruments.bench.figures import over_time_figure, throughput_figure, write_plots
 from multipaxos.instruments.bench.files import (
     NotReplaceableError,
     check_directory,
@@ -34,6 +29,7 @@ from multipaxos.instruments.bench.table import (
     cost_rows,
     server_rows,
 )
+from multipaxos.instruments.cli.bench_output import check_output, write_output
 
 
 def test_the_table_says_what_clients_saw() -> None:
@@ -164,12 +160,13 @@ def test_plots_are_written_in_all_formats(tmp_path: Path) -> None:
 
 
 def test_without_matplotlib_a_sentence_says_what_to_install(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """It is no dependency of the servers."""
+    """It is no dependency of the servers. The other results are written all the same."""
     monkeypatch.setitem(sys.modules, "matplotlib", None)
 
-    with pytest.raises(NoPlotsError, match=r"pip install 'multipaxos\[bench\]'"):
-        write_plots(tmp_path, [measurement()])
+    check_output(tmp_path)
+    write_output(tmp_path, [measurement()], this_machine(tmp_path), {})
 
-    assert list(tmp_path.iterdir()) == []
+    assert "pip install 'multipaxos[bench]'" in capsys.readouterr().err
+    assert {path.suffix for path in tmp_path.iterdir()} == {".csv", ".json"}

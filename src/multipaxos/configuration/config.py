@@ -46,10 +46,10 @@ from multipaxos.configuration.password import read_password
 from multipaxos.configuration.tls_files import TlsFiles, read_tls
 from multipaxos.configuration.toml_values import (
     read_integer,
+    read_path,
     read_rate_error,
     read_seconds,
     read_table,
-    refuse_unknown,
 )
 from multipaxos.text_file import TextFileError, read_text, user_path
 
@@ -160,15 +160,13 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
 
 
 def _read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
-    refuse_unknown(document, keys_under(""), "")
-    history = read_table(document.get("history", {}), "[history]")
-    refuse_unknown(history, keys_under("history."), "history.")
-    limits = read_table(document.get("limits", {}), "[limits]")
-    refuse_unknown(limits, keys_under("limits."), "limits.")
+    read_table(document, "", keys_under(""))
+    history = read_table(document.get("history", {}), "history", keys_under("history."))
+    limits = read_table(document.get("limits", {}), "limits", keys_under("limits."))
     return Config(
         cluster=_read_cluster(document),
         servers=_read_servers(document),
-        settings=_read_settings(read_table(document.get("settings", {}), "[settings]")),
+        settings=_read_settings(document.get("settings", {})),
         history_max=read_integer(
             history.get("links_max", HISTORY_MAX), "history.links_max", minimum=0
         ),
@@ -194,12 +192,7 @@ def _read_password(document: Mapping[str, object], directory: Path, *, reads: bo
 def _read_path(
     document: Mapping[str, object], key: str, directory: Path, example: str
 ) -> Path | None:
-    if key not in document:
-        return None
-    name = document[key]
-    if not isinstance(name, str) or not name or "\0" in name:
-        raise ConfigError(f'{key} must name a file, as in {key} = "{example}", not {name!r}')
-    return user_path(name, directory)
+    return read_path(document[key], key, directory, example) if key in document else None
 
 
 def _read_cluster(document: Mapping[str, object]) -> str:
@@ -214,7 +207,7 @@ def _read_cluster(document: Mapping[str, object]) -> str:
 
 
 def _read_servers(document: Mapping[str, object]) -> Mapping[str, ServerConfig]:
-    tables = read_table(document.get("servers", {}), "[servers]")
+    tables = read_table(document.get("servers", {}), "servers")
     if not 1 <= len(tables) <= SERVERS_MAX:
         raise ConfigError(
             f"[servers] must list 1 to {SERVERS_MAX} servers, not {len(tables)}: "
@@ -231,8 +224,7 @@ def _read_server(uid: str, value: object) -> ServerConfig:
         raise ConfigError(
             f"servers.{uid!r} is not a valid server name: use 1 to 16 letters, digits, '_' or '-'"
         )
-    table = read_table(value, f"[servers.{uid}]")
-    refuse_unknown(table, keys_under("servers.UID."), f"servers.{uid}.")
+    table = read_table(value, f"servers.{uid}", keys_under("servers.UID."))
     return ServerConfig(
         uid=uid,
         peer=_read_address(table, "peer", uid),
@@ -280,12 +272,12 @@ def _refuse_shared(servers: Mapping[str, ServerConfig]) -> None:
 # ------------------------------------------------------------------------------------- the settings
 
 
-def _read_settings(table: Mapping[str, object]) -> Settings:
+def _read_settings(table: object) -> Settings:
     known = {known_field.name: known_field.type for known_field in fields(Settings)}
-    refuse_unknown(table, tuple(known), "settings.")
+
     numbers = {
         name: _setting(known[name], name)(value, f"settings.{name}")
-        for name, value in table.items()
+        for name, value in read_table(table, "settings", tuple(known)).items()
     }
     settings = Settings(**numbers)  # type: ignore[arg-type]
     _check_settings(settings)

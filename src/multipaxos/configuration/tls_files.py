@@ -6,8 +6,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.toml_values import read_table, refuse_unknown
-from multipaxos.text_file import user_path
+from multipaxos.configuration.toml_values import read_path, read_table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,16 +47,14 @@ def read_tls(document: Mapping[str, object], directory: Path) -> TlsFiles | None
     """Return the files in the table ``[tls]``, relative to *directory*; None without the table."""
     if "tls" not in document:
         return None
-    table = read_table(document["tls"], "[tls]")
-    refuse_unknown(table, KEYS, "tls.")
+    table = read_table(document["tls"], "tls", KEYS)
     is_https = table.get(HTTPS, False)
     if not isinstance(is_https, bool):
         raise ConfigError(f"tls.{HTTPS} must be true or false, not {is_https!r}")
-    names = {key: name for key, name in table.items() if key != HTTPS}
-    for key, name in names.items():
-        if not isinstance(name, str) or not name or "\0" in name:
-            raise ConfigError(f'tls.{key} must name a file, as in {key} = "ca.crt", not {name!r}')
-    files: dict[str, Any] = {key: user_path(str(name), directory) for key, name in names.items()}
+    keys = [key for key in table if key != HTTPS]
+    files: dict[str, Any] = {
+        key: read_path(table[key], f"tls.{key}", directory, "ca.crt") for key in keys
+    }
     return TlsFiles(**files, https=is_https)
 
 

@@ -1,26 +1,33 @@
 """Validates values from a TOML file; errors name the invalid key."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
+from multipaxos.text_file import user_path
 
 SECONDS_MAX = 3600.0
 RATE_ERROR_LIMIT = 0.5
 """At this clock error, a master could trust only a third of its lease."""
 
 
-def refuse_unknown(table: Mapping[str, object], known: tuple[str, ...], prefix: str) -> None:
-    """Refuse a *table* with a key that is not *known*; *prefix* says which table it is."""
-    for name in table:
-        if name not in known:
-            raise ConfigError(f"{prefix}{name} is not a known key; the keys are {', '.join(known)}")
-
-
-def read_table(value: object, key: str) -> Mapping[str, object]:
-    """Return *value*, which must be a table."""
+def read_table(value: object, key: str, known: Sequence[str] | None = None) -> Mapping[str, object]:
+    """Return *value*, the table *key*, which may have only the *known* keys if there are any."""
     if not isinstance(value, dict):
-        raise ConfigError(f"{key} must be a table, not {value!r}")
+        raise ConfigError(f"[{key}] must be a table, not {value!r}")
+    for name in value:
+        if known is not None and name not in known:
+            whole = f"{key}.{name}" if key else name
+            raise ConfigError(f"{whole} is not a known key; the keys are {', '.join(known)}")
     return value
+
+
+def read_path(name: object, key: str, directory: Path, example: str) -> Path:
+    """Return the file *name* that *key* holds, relative to *directory*."""
+    if not isinstance(name, str) or not name or "\0" in name:
+        written = f'{key.rpartition(".")[2]} = "{example}"'
+        raise ConfigError(f"{key} must name a file, as in {written}, not {name!r}")
+    return user_path(name, directory)
 
 
 def read_integer(value: object, key: str, *, minimum: int, maximum: int = 10**9) -> int:

@@ -1,16 +1,14 @@
-"""Plots of the results: throughput against latency, and latency over time."""
+"""Plots of the results: throughput against latency, and latency over time. Needs matplotlib."""
 
 from collections.abc import Sequence
-from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+from matplotlib.axes import Axes
+from matplotlib.axis import Axis
+from matplotlib.figure import Figure
+from matplotlib.ticker import LogLocator
 
 from multipaxos.instruments.bench.measurement import Measurement
-
-if TYPE_CHECKING:
-    from matplotlib.axes import Axes
-    from matplotlib.axis import Axis
-    from matplotlib.figure import Figure
 
 FORMATS = ("svg", "png")
 COLUMNS = 3
@@ -20,23 +18,8 @@ RATE_COLOUR = "#cce5dd"
 KILL_COLOUR = "#cc0000"
 
 
-class NoPlotsError(Exception):
-    """Plotting is unavailable because matplotlib is missing."""
-
-
-def check_plots() -> None:
-    """Raise NoPlotsError unless matplotlib is installed."""
-    try:
-        import_module("matplotlib")
-    except ImportError as error:
-        raise NoPlotsError(
-            "There are no plots without matplotlib: pip install 'multipaxos[bench]'."
-        ) from error
-
-
 def write_plots(directory: Path, measurements: Sequence[Measurement]) -> list[Path]:
-    """Write each plot in each format to *directory*; return the files. Raises NoPlotsError."""
-    check_plots()
+    """Write each plot in each format to *directory*; return the files."""
     plain = [one for one in measurements if one.failover is None]
     figures = {}
     if plain:
@@ -57,10 +40,8 @@ def write_plots(directory: Path, measurements: Sequence[Measurement]) -> list[Pa
     return written
 
 
-def throughput_figure(measurements: Sequence[Measurement]) -> "Figure":
+def throughput_figure(measurements: Sequence[Measurement]) -> Figure:
     """Plot throughput against latency: a line per cluster and pipeline, a dot per client count."""
-    from matplotlib.figure import Figure  # noqa: PLC0415 - optional dependency
-
     figure = Figure(figsize=(10, 6), layout="constrained")
     axes = figure.add_subplot()
     for place, (title, line) in enumerate(_lines(measurements).items()):
@@ -86,10 +67,8 @@ def throughput_figure(measurements: Sequence[Measurement]) -> "Figure":
     return figure
 
 
-def over_time_figure(measurements: Sequence[Measurement], *, columns: int = COLUMNS) -> "Figure":
+def over_time_figure(measurements: Sequence[Measurement], *, columns: int = COLUMNS) -> Figure:
     """Plot latency over time, one plot for each load, with the failover if there was one."""
-    from matplotlib.figure import Figure  # noqa: PLC0415 - optional dependency
-
     columns = min(columns, len(measurements))
     rows = -(-len(measurements) // columns)
     width = 10.0 if columns == 1 else 5.0 * columns
@@ -99,7 +78,7 @@ def over_time_figure(measurements: Sequence[Measurement], *, columns: int = COLU
     return figure
 
 
-def _plot_over_time(axes: "Axes", one: Measurement) -> None:
+def _plot_over_time(axes: Axes, one: Measurement) -> None:
     seconds = [each.second for each in one.slices]
     rates = axes.twinx()
     rates.fill_between(
@@ -139,10 +118,8 @@ def _plot_over_time(axes: "Axes", one: Measurement) -> None:
     axes.legend(fontsize=7, loc="best")
 
 
-def _write_plain_numbers(*logarithmic: "Axis") -> None:
+def _write_plain_numbers(*logarithmic: Axis) -> None:
     """Label the axes 1, 2, 5, 10, 20: results rarely span many powers of ten."""
-    from matplotlib.ticker import LogLocator  # noqa: PLC0415 - optional dependency
-
     for axis in logarithmic:
         axis.set_minor_locator(LogLocator(subs=(2.0, 5.0)))
         axis.set_major_formatter("{x:,g}")

@@ -1,5 +1,6 @@
 """The results of one load, for tables, files and plots."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -37,6 +38,12 @@ class Slice:
     second: float
     requests_per_second: float
     latency: Latency
+
+    @classmethod
+    def of(cls, place: int, histogram: Histogram) -> "Slice":
+        """Summarize the *histogram* of the slice at *place*."""
+        second, rate = round(place * SLICE_SECONDS, 6), histogram.total / SLICE_SECONDS
+        return cls(second=second, requests_per_second=rate, latency=Latency.of(histogram))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -138,7 +145,7 @@ def measurement_of(
         latency=Latency.of(whole),
         seen=seen,
         counted=None if counts is None else counts.answers,
-        errors=_summed([result.errors for result in results]),
+        errors=dict(sum((Counter(result.errors) for result in results), Counter[str]())),
         unknown=unknown,
         uses=uses,
         saves_per_write=saves,
@@ -146,7 +153,7 @@ def measurement_of(
         writes_per_link=per_link,
         cpu_seconds_per_request=sum(use.cpu for use in uses) / rate if uses and rate else None,
         load_cpu_seconds_per_request=sum(result.cpu_seconds for result in results) / max(1, seen),
-        slices=[_slice(place, one) for place, one in enumerate(slices)],
+        slices=[Slice.of(place, one) for place, one in enumerate(slices)],
         failover=_failover(results, observed),
         faults=[*faults, *_faults(seen, unknown, counts)],
     )
@@ -160,14 +167,6 @@ def _merged(slices_of: Sequence[Sequence[Histogram]]) -> list[Histogram]:
     return merged
 
 
-def _summed(counts_of: Sequence[Mapping[str, int]]) -> dict[str, int]:
-    total: dict[str, int] = {}
-    for counts in counts_of:
-        for name, count in counts.items():
-            total[name] = total.get(name, 0) + count
-    return total
-
-
 def _work(
     writes: int, servers: int, counts: Counts | None
 ) -> tuple[float | None, float | None, float | None]:
@@ -177,14 +176,6 @@ def _work(
     # Every server counts every link.
     per_link = writes * servers / counts.links if counts.links else None
     return counts.saves / writes, counts.messages / writes, per_link
-
-
-def _slice(place: int, histogram: Histogram) -> Slice:
-    return Slice(
-        second=round(place * SLICE_SECONDS, 6),
-        requests_per_second=histogram.total / SLICE_SECONDS,
-        latency=Latency.of(histogram),
-    )
 
 
 def _uses(observed: Observation) -> list[ServerUse]:

@@ -1,7 +1,8 @@
 """The servers' own counters, read from their metrics."""
 
-from dataclasses import dataclass, fields
+from dataclasses import astuple, dataclass
 from http.client import HTTPConnection, HTTPException
+from operator import add, sub
 
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -28,14 +29,10 @@ class Counts:
     links: int = 0
 
     def __add__(self, other: "Counts") -> "Counts":
-        return Counts(
-            *(getattr(self, each.name) + getattr(other, each.name) for each in fields(self))
-        )
+        return Counts(*map(add, astuple(self), astuple(other)))
 
     def __sub__(self, other: "Counts") -> "Counts":
-        return Counts(
-            *(getattr(self, each.name) - getattr(other, each.name) for each in fields(self))
-        )
+        return Counts(*map(sub, astuple(self), astuple(other)))
 
 
 def read_counts(text: str) -> Counts:

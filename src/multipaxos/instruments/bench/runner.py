@@ -108,21 +108,15 @@ def parts_of(plan: LoadPlan, processes: int) -> list[LoadPlan]:
     return parts
 
 
+@dataclass
 class _Run:
     """A load in progress."""
 
-    def __init__(
-        self,
-        target: Target,
-        plan: LoadPlan,
-        loads: list[LoadProcess],
-        on_progress: Callable[[float, int], None],
-    ) -> None:
-        self.target = target
-        self.plan = plan
-        self.loads = loads
-        self._on_progress = on_progress
-        self._told: tuple[float, int] | None = None
+    target: Target
+    plan: LoadPlan
+    loads: list[LoadProcess]
+    on_progress: Callable[[float, int], None]
+    _told: tuple[float, int] | None = None
 
     def play(self, kill: Kill | None) -> tuple[Observation, list[LoadResult]]:
         """Run the load; return the server observations and the load processes' results."""
@@ -158,7 +152,7 @@ class _Run:
         now, answers = time.monotonic(), sum(load.answers for load in self.loads)
         if self._told is not None and answers > self._told[1]:
             speed = (answers - self._told[1]) / (now - self._told[0])
-            self._on_progress(speed, sum(load.errors for load in self.loads))
+            self.on_progress(speed, sum(load.errors for load in self.loads))
         if self._told is None or answers != self._told[1]:
             self._told = now, answers
 

@@ -2,13 +2,11 @@
 
 from collections.abc import Sequence
 
-from composable_paxos import PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.composition import compose
+from multipaxos.composition import choosing, compose
 from multipaxos.instruments.bugs.bug import Bug, UnknownBugError
 from multipaxos.instruments.bugs.bugs_of_chains import BUGS_OF_CHAINS
 from multipaxos.instruments.bugs.bugs_of_decisions import BUGS_OF_DECISIONS
-from multipaxos.machines.charter import Rules
 
 BUGS: dict[str, Bug] = {bug.name: bug for bug in (*BUGS_OF_DECISIONS, *BUGS_OF_CHAINS)}
 """Every bug there is, by name: those of single-decree Paxos first."""
@@ -37,14 +35,7 @@ def compose_with(strategies: Sequence[str], bug: str | None) -> type[BaseReplica
     changed: dict[str, object] = {}
     if found.roles is not None:
         changed["roles"] = found.roles
-    quorums_of = found.quorums
-    if quorums_of is not None:
-
-        def choose_quorums(
-            _: BaseReplicatedValue, voters: Sequence[PeerID], _rules: Rules | None
-        ) -> Quorums:
-            return quorums_of(voters)
-
-        changed["choose_quorums"] = choose_quorums
+    if found.quorums is not None:
+        changed["choose_quorums"] = choosing(found.quorums)
     layers = (right,) if found.mixin is None else (found.mixin, right)
     return type("BrokenReplicatedValue", layers, changed)

@@ -1,7 +1,7 @@
 """Print the results of ``multipaxos bench``, and write them to files."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 import click
@@ -10,7 +10,6 @@ from rich.table import Table
 from rich.text import Text
 
 from multipaxos.cli.entry import BadInputError, writing
-from multipaxos.instruments.bench.figures import NoPlotsError, check_plots, write_plots
 from multipaxos.instruments.bench.files import NotReplaceableError, check_directory, write_files
 from multipaxos.instruments.bench.machine import Machine
 from multipaxos.instruments.bench.measurement import Measurement
@@ -98,10 +97,10 @@ def check_output(directory: Path) -> None:
         raise BadInputError(str(error)) from error
     except OSError as error:
         raise BadInputError(f"{directory} cannot be written: {error.strerror}.") from error
-    try:
-        check_plots()
-    except NoPlotsError as error:
-        click.echo(str(error), err=True)
+    if find_spec("matplotlib") is None:
+        click.echo(
+            "There are no plots without matplotlib: pip install 'multipaxos[bench]'.", err=True
+        )
 
 
 def write_output(
@@ -111,7 +110,10 @@ def write_output(
     options: Mapping[str, object],
 ) -> None:
     """Write all results, with the *machine* and *options* behind them. Raises FailedError."""
-    with writing(directory), suppress(NoPlotsError):  # The warning came before the run.
+    with writing(directory):
         write_files(directory, measurements, machine=machine, options=options)
-        write_plots(directory, measurements)
+        if find_spec("matplotlib") is not None:
+            from multipaxos.instruments.bench.figures import write_plots
+
+            write_plots(directory, measurements)
     click.echo(f"The results are in {directory}.")

@@ -8,7 +8,7 @@ from dataclasses import replace
 from rich.console import Console
 from rich.text import Text
 
-from multipaxos.instruments.cli.simulated_storage import real_run, violation_in
+from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.diagram import text_diagram
 from multipaxos.instruments.invariants.names import RULES
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -233,7 +233,7 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
 def tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     """Print the run of *plan*, which was shrunk from *original*, as a diagram."""
     run = real_run(replace(plan, traced=True))
-    violation = violation_in(run)
+    violation = run.violation()
     assert violation is not None, "equal plans give equal runs"
     page.say()
     page.say(

@@ -15,7 +15,7 @@ from multipaxos.instruments.cli.simulate_report import (
     tell_result,
     tell_violation,
 )
-from multipaxos.instruments.cli.simulated_storage import real_run, violation_in
+from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import shrink
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -31,7 +31,7 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
     tell_plan(page, plan)
     counting = Counting()
     run = real_run(replace(plan, traced=trace is not None), observers=(counting,))
-    violation, result = violation_in(run), run.result()
+    violation, result = run.violation(), run.result()
     if trace is not None:
         with writing(trace):
             write_trace(trace, run.cluster.trace.events)
@@ -73,4 +73,4 @@ def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> N
 
 def play_plan(plan: RunPlan) -> InvariantViolation | None:
     """Play *plan* on its own kind of disks; return the violation, if any."""
-    return violation_in(real_run(replace(plan, traced=False)))
+    return real_run(replace(plan, traced=False)).violation()

@@ -7,7 +7,6 @@ from typing import Any
 
 from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import CLUSTER
 from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
 from multipaxos.instruments.simulation.disks.file_disk import FileDisk
@@ -55,15 +54,6 @@ def messenger_of(replica: BaseReplicatedValue, configuration: Configuration, ask
 def real_run(plan: RunPlan, **options: Any) -> RandomRun:
     """Return a run of *plan* with the real parts that it asks for."""
     return RandomRun(plan, disks=disks_of(plan), messengers=messenger_of, **options)
-
-
-def violation_in(run: RandomRun) -> InvariantViolation | None:
-    """Play *run*; return the violation that ends it, if any."""
-    try:
-        run.play()
-    except InvariantViolation as violation:
-        return violation
-    return None
 
 
 def _storage(

@@ -6,7 +6,6 @@ from typing import TypeAlias
 from typing_extensions import override
 
 from multipaxos.instruments.invariants.names import NAMES
-from multipaxos.trace.events import TraceEvent
 
 
 class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name says so
@@ -31,6 +30,16 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
         at = "" if self.link is None else f" at link {self.link}"
         return f"{self.name}{at}: {self.explanation}"
 
+    @property
+    def traced(self) -> dict[str, object]:
+        """The fields of its ``violated`` event."""
+        return {
+            "name": self.name,
+            "link": self.link,
+            "explanation": self.explanation,
+            "text": str(self),
+        }
+
 
 OnViolation: TypeAlias = Callable[[InvariantViolation], None]
 """Handles a violation: it raises it, or records it and lets the run continue."""
@@ -48,9 +57,3 @@ def violation_of(error: AssertionError) -> InvariantViolation:
         if name.endswith(f" {word}"):
             return InvariantViolation(name, None, explanation)
     raise error
-
-
-def violation_event(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
-    """Return the ``violated`` event that reports *violation* in a trace."""
-    fields = {**vars(violation), "text": str(violation)}
-    return TraceEvent(seconds=seconds, server="", kind="violated", fields=fields)

@@ -9,7 +9,7 @@ from multipaxos.instruments.invariants.conformance import Verdict
 from multipaxos.instruments.invariants.conformance.source import checked, read_source, sizes_at_once
 from multipaxos.instruments.invariants.conformance.verdict import check_sources
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES
-from multipaxos.instruments.invariants.violation import InvariantViolation, violation_event
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.text_file import TextFileError, read_lines
 from multipaxos.trace import TraceError, TraceEvent
 from multipaxos.trace.words.values import joined, name
@@ -84,7 +84,7 @@ def with_findings(events: Sequence[TraceEvent], violation: InvariantViolation) -
     shown = list(with_choices(events))
     if any(event.kind == "violated" and event.fields["name"] == violation.name for event in shown):
         return shown
-    return [*shown, violation_event(violation, seconds=shown[-1].seconds)]
+    return [*shown, _told(violation, seconds=shown[-1].seconds)]
 
 
 def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
@@ -95,7 +95,11 @@ def _with_its_end(events: list[TraceEvent]) -> list[TraceEvent]:
         return events
     explanation = "the last step breaks it, and no shorter explored run does"
     violation = InvariantViolation(broken, None, explanation)
-    return [*events, violation_event(violation, seconds=events[-1].seconds)]
+    return [*events, _told(violation, seconds=events[-1].seconds)]
+
+
+def _told(violation: InvariantViolation, *, seconds: float) -> TraceEvent:
+    return TraceEvent(seconds=seconds, server="", kind="violated", fields=violation.traced)
 
 
 def _read_lines(paths: Sequence[Path]) -> Iterator[tuple[Path, list[str]]]:
@@ -131,7 +135,7 @@ def _with_violation(events: Sequence[TraceEvent], verdict: Verdict) -> list[Trac
     if violation is None or told:
         return list(events)
     place = min(verdict.violated_at, len(events))
-    broken = violation_event(violation, seconds=events[place - 1].seconds)
+    broken = _told(violation, seconds=events[place - 1].seconds)
     return list(with_missing_choices([*events[:place], broken, *events[place:]]))
 
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from composable_paxos import PaxosInstance, PeerID, Quorums
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import choosing
 from multipaxos.instruments.practice.catalogue import ExerciseError, find_exercise
 from multipaxos.instruments.practice.exercise import Exercise
 from multipaxos.instruments.practice.solution import Solution, SolutionError
-from multipaxos.machines.charter import Rules
 from multipaxos.named_class import ClassNotFoundError
 from multipaxos.text_file import TextFileError, read_text
 
@@ -61,12 +61,7 @@ def strategy_of(name: str, solution: Solution) -> type[BaseReplicatedValue]:
         return type(exercise.mixin.__name__, (exercise.mixin,), given)
     roles, quorums_of = parts_of(exercise, solution)
 
-    def choose_quorums(
-        _: BaseReplicatedValue, voters: Collection[PeerID], _rules: Rules | None
-    ) -> Quorums:
-        return quorums_of(voters)
-
-    given |= {"roles": roles, "choose_quorums": choose_quorums}
+    given |= {"roles": roles, "choose_quorums": choosing(quorums_of)}
     return type("Practised", (BaseReplicatedValue,), given)
 
 

@@ -3,9 +3,12 @@
 import heapq
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from random import Random
 from typing import TypeAlias
+
+from composable_paxos import PeerID
 
 Action: TypeAlias = Callable[[], None]
 
@@ -230,3 +233,9 @@ class SimulatedClock:
         self._stalls = [(count - 1, stall) for count, stall in self._stalls if count > 1]
         for stall in due:
             stall()
+
+
+def draw_rates(seed: int, uids: Sequence[PeerID], error: float) -> dict[PeerID, float]:
+    """Return how fast each server's clock runs, within *error* of true time."""
+    rng = Random(f"{seed}/rates")
+    return {uid: 1.0 + rng.uniform(-error, error) for uid in uids} if error else {}

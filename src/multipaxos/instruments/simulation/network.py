@@ -7,6 +7,7 @@ Faults are drawn from a seed, so they are reproducible.
 from collections.abc import Callable
 from enum import StrEnum
 from functools import partial
+from itertools import permutations, product
 from random import Random
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
@@ -109,12 +110,8 @@ class Wires:
     def partition(self, *groups: tuple[PeerID, ...]) -> None:
         """Let nothing through between *groups*; within each, all passes."""
         self.heal()
-        for group in groups:
-            for other in groups:
-                if other is not group:
-                    for sender in group:
-                        for receiver in other:
-                            self.block(sender, receiver)
+        for group, other in permutations(groups, 2):
+            self.blocked |= dict.fromkeys(product(group, other))
 
     def heal(self) -> None:
         """Let everything through."""

@@ -96,25 +96,23 @@ class RunPlan:
 
     def __post_init__(self) -> None:
         """Validate the plan."""
-        _refuse_unless(
-            1 <= self.servers <= SERVERS_MAX, f"1 to {SERVERS_MAX} servers", self.servers
-        )
         spares_max = SERVERS_MAX - self.servers
-        _refuse_unless(0 <= self.spares <= spares_max, f"0 to {spares_max} spares", self.spares)
-        _refuse_unless(0 <= self.seconds < float("inf"), "seconds, zero or more", self.seconds)
-        _refuse_unless(
-            1 <= self.clients <= CLIENTS_MAX, f"1 to {CLIENTS_MAX} clients", self.clients
-        )
-        _refuse_unless(0 < self.rate <= RATE_MAX, "requests a second, up to a million", self.rate)
-        _refuse_unless(0 <= self.reads <= 1, "a share of reads from 0 to 1", self.reads)
-        _refuse_unless(self.faults in LEVELS, f"one of {', '.join(LEVELS)}", self.faults)
-        _refuse_unless(self.storage in STORAGES, f"one of {', '.join(STORAGES)}", self.storage)
-        _refuse_unless(self.focus in (None, *FOCUSES), f"one of {', '.join(FOCUSES)}", self.focus)
-        _refuse_unless(
-            self.sessions is None or 1 <= self.sessions <= SESSIONS_MAX,
-            f"1 to {SESSIONS_MAX} sessions",
-            self.sessions,
-        )
+        sessions = 1 if self.sessions is None else self.sessions
+        for found, is_valid, wanted in (
+            (self.servers, 1 <= self.servers <= SERVERS_MAX, f"1 to {SERVERS_MAX} servers"),
+            (self.spares, 0 <= self.spares <= spares_max, f"0 to {spares_max} spares"),
+            (self.seconds, 0 <= self.seconds < float("inf"), "seconds, zero or more"),
+            (self.clients, 1 <= self.clients <= CLIENTS_MAX, f"1 to {CLIENTS_MAX} clients"),
+            (self.rate, 0 < self.rate <= RATE_MAX, "requests a second, up to a million"),
+            (self.reads, 0 <= self.reads <= 1, "a share of reads from 0 to 1"),
+            (self.faults, self.faults in LEVELS, f"one of {', '.join(LEVELS)}"),
+            (self.storage, self.storage in STORAGES, f"one of {', '.join(STORAGES)}"),
+            (self.focus, self.focus in (None, *FOCUSES), f"one of {', '.join(FOCUSES)}"),
+            (sessions, 1 <= sessions <= SESSIONS_MAX, f"1 to {SESSIONS_MAX} sessions"),
+            *((part, part in PARTS, f"one of {', '.join(PARTS)}") for part in self.switched_off),
+        ):
+            if not is_valid:
+                raise PlanError(f"a run needs {wanted}, not {found!r}")
         try:
             if self.state not in MACHINES:
                 commands_of(self.machine, Random(0))
@@ -122,8 +120,6 @@ class RunPlan:
             raise PlanError(str(error)) from error
         if self.operations and not self.demands_progress:
             raise PlanError("an operator needs the strategies resolution and sync")
-        for part in self.switched_off:
-            _refuse_unless(part in PARTS, f"one of {', '.join(PARTS)}", part)
 
     @property
     def uids(self) -> tuple[PeerID, ...]:
@@ -324,8 +320,3 @@ def _shown(text: str) -> str:
 
 def _render(number: float) -> str:
     return f"{float(number)!r}".removesuffix(".0")
-
-
-def _refuse_unless(condition: bool, wanted: str, found: object) -> None:  # noqa: FBT001
-    if not condition:
-        raise PlanError(f"a run needs {wanted}, not {found!r}")

@@ -20,6 +20,7 @@ from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
 from multipaxos.instruments.invariants.names import PROGRESS
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
+from multipaxos.instruments.simulation.clock import draw_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Disk, SimulatedDisk
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
@@ -146,7 +147,7 @@ class RandomRun:
             inherited=plan.inherited,
             founders=plan.founders,
             weather=self.fault_plan.network,
-            rates=draw_rates(plan, error),
+            rates=draw_rates(plan.seed, plan.uids, error),
             traced=plan.traced,
             about={"command": plan.command_line(), "bug": plan.bug},
             disks=disks,
@@ -200,6 +201,14 @@ class RandomRun:
         except AssertionError as error:
             raise violation_of(error) from error
         return self.result()
+
+    def violation(self) -> InvariantViolation | None:
+        """Play the run; return the violation that ends it, if any."""
+        try:
+            self.play()
+        except InvariantViolation as violation:
+            return violation
+        return None
 
     def result(self) -> RunResult:
         """Return what happened so far, also when an invariant was violated."""
@@ -429,10 +438,3 @@ def collecting_seldom() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*thresholds)
-
-
-def draw_rates(plan: RunPlan, error: float) -> dict[PeerID, float]:
-    """Return how fast each server's clock runs, within *error* of true time."""
-    rng = Random(f"{plan.seed}/rates")
-    drawn = [rng.uniform(-error, error) for _ in plan.uids]
-    return {uid: 1.0 + off for uid, off in zip(plan.uids, drawn, strict=True)} if error else {}

@@ -1,8 +1,10 @@
 """Statistics of runs: an observer that counts without a trace, and totals over many runs."""
 
+from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import astuple, dataclass
 from enum import StrEnum
+from operator import add
 
 from typing_extensions import override
 
@@ -47,10 +49,10 @@ MEANINGS: Mapping[Sometimes, str] = {
 """What each of them is, in one line."""
 
 _COUNTED_EVENTS = {
-    EventKind.TAKEOVER: Sometimes.TAKEOVER,
-    EventKind.CAUGHT_UP: Sometimes.CATCH_UP,
-    EventKind.LEASE_ENDED: Sometimes.LEASE_LOSS,
-    EventKind.FORWARDED: Sometimes.FORWARDED,
+    EventKind.TAKEOVER: "takeovers",
+    EventKind.CAUGHT_UP: "catch_ups",
+    EventKind.LEASE_ENDED: "lease_losses",
+    EventKind.FORWARDED: "forwarded_requests",
 }
 
 CRASHES = (
@@ -66,7 +68,7 @@ PARTITIONS = (FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
 """Faults that cut wires."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Statistics:
     """
     The counts of one run, or their sums over several.
@@ -101,12 +103,7 @@ class Statistics:
 
     def __add__(self, other: "Statistics") -> "Statistics":
         """Return the sum of both, field by field."""
-        return Statistics(
-            **{
-                field.name: getattr(self, field.name) + getattr(other, field.name)
-                for field in fields(self)
-            }
-        )
+        return Statistics(*map(add, astuple(self), astuple(other)))
 
     def count_of(self, property_: Sometimes) -> int:
         """Return how often *property_* came true."""
@@ -123,22 +120,19 @@ class Counting(ClusterObserver):
     """
     Counts what the servers of one run and its network do, and spends next to no time on it.
 
-    State: the counts so far, and the rounds of each link.
+    State: the *counts* so far, by their names in Statistics, and the rounds of each link.
     """
 
     def __init__(self) -> None:
         """Begin at zero."""
-        self.sent_count = 0
-        self.dropped_count = 0
-        self.duplicated_count = 0
-        self.sometimes = dict.fromkeys(Sometimes, 0)
+        self.counts: Counter[str] = Counter()
         self.rounds: dict[int, dict[ProposalID, None]] = {}
         self._newest_request: Prepare | Accept | None = None
 
     @override
     def sent(self, envelope: Envelope) -> None:
         """Count a departure, and the round that it may begin."""
-        self.sent_count += 1
+        self.counts["sent"] += 1
         message = envelope.message
         if isinstance(message, (Prepare, Accept)) and message is not self._newest_request:
             # A broadcast is one message to several servers: it is looked at once.
@@ -148,21 +142,21 @@ class Counting(ClusterObserver):
     @override
     def dropped(self, envelope: Envelope, reason: str) -> None:
         """Count a loss."""
-        self.dropped_count += 1
+        self.counts["dropped"] += 1
 
     @override
     def duplicated(self, envelope: Envelope) -> None:
         """Count a duplicate."""
-        self.duplicated_count += 1
+        self.counts["duplicated"] += 1
 
     @override
     def happened(self, event: Event) -> None:
         """Count a protocol event."""
         counted = _COUNTED_EVENTS.get(event.kind)
         if counted is not None:
-            self.sometimes[counted] += 1
+            self.counts[counted] += 1
         elif event.kind is EventKind.REFUSED and isinstance(event.details["message"], Accept):
-            self.sometimes[Sometimes.REFUSED_ACCEPT] += 1
+            self.counts["refused_accepts"] += 1
 
     def result(self, chosen: Mapping[int, ChosenLink], result: RunResult) -> Statistics:
         """Return the statistics of a run with this *result*, in which these links were *chosen*."""
@@ -178,10 +172,7 @@ class Counting(ClusterObserver):
             # A run that starts from a founded chain did not decide link 0.
             links=sum(link.proposal_id != LOWEST for link in chosen.values()),
             requests=result.requests,
-            sent=self.sent_count,
             delivered=result.delivered,
-            dropped=self.dropped_count,
-            duplicated=self.duplicated_count,
             crashes=sum(faults.get(kind, 0) for kind in CRASHES),
             partitions=sum(faults.get(kind, 0) for kind in PARTITIONS),
             faults=sum(faults.values()),
@@ -189,14 +180,10 @@ class Counting(ClusterObserver):
             wasted_rounds=rounds - chosen_in,
             seconds=result.seconds,
             duels=sum(is_duel(of_link) for of_link in self.rounds.values()),
-            takeovers=self.sometimes[Sometimes.TAKEOVER],
-            catch_ups=self.sometimes[Sometimes.CATCH_UP],
-            lease_losses=self.sometimes[Sometimes.LEASE_LOSS],
-            forwarded_requests=self.sometimes[Sometimes.FORWARDED],
-            refused_accepts=self.sometimes[Sometimes.REFUSED_ACCEPT],
             requests_answered_elsewhere=result.answered_elsewhere,
             failed_conditions=result.failed_conditions,
             local_reads=result.local_reads,
+            **self.counts,
         )
 
 

@@ -223,9 +223,9 @@ class CampaignPlan:
     def _is_free(self, name: str) -> bool:
         return name not in self.settled and getattr(self.pattern, name) == getattr(_USUAL, name)
 
-    def all_runs(self, first: int = 0) -> Iterator["CampaignRun"]:
-        """Yield the runs from number *first* on, without steering by a search."""
-        return map(self.run, range(first, self.runs))
+    def all_runs(self) -> Iterator["CampaignRun"]:
+        """Yield the runs, without steering by a search."""
+        return map(self.run, range(self.runs))
 
     def generations(self, search: Search, first: int = 0) -> Iterator[Iterator["CampaignRun"]]:
         """
@@ -322,9 +322,7 @@ def play(
     violation: InvariantViolation | None = None
     fault: str | None = None
     try:
-        random_run.play()
-    except InvariantViolation as error:
-        violation = error
+        violation = random_run.violation()
     except Exception:  # noqa: BLE001 - whatever it is, it is this run's, and is reported with it
         fault = traceback.format_exc()
     statistics = counting.result(random_run.cluster.invariants.chosen, random_run.result())

@@ -24,11 +24,7 @@ Play: TypeAlias = Callable[[RunPlan], InvariantViolation | None]
 
 def play_plan(plan: RunPlan) -> InvariantViolation | None:
     """Return what a run of *plan* violates, if it does."""
-    try:
-        RandomRun(replace(plan, traced=False)).play()
-    except InvariantViolation as violation:
-        return violation
-    return None
+    return RandomRun(replace(plan, traced=False)).violation()
 
 
 def shrink(

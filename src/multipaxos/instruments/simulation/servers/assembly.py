@@ -151,6 +151,7 @@ class ClusterAssembly(ABC):
             deliver=self._deliver,
             postal=self,
         )
+        self.manual.wires = self.network.wires
         for uid in self.uids:
             # Register late starters now too: every server's quorums define what is chosen.
             self.invariants.quorums.choose(uid, choice)

@@ -135,28 +135,24 @@ class FaultInjection(Processes):
 
     def partition(self, *groups: Sequence[PeerID]) -> None:
         """Let nothing through between *groups*."""
-        for wires in (self.network.wires, self.manual.wires):
-            wires.partition(*(tuple(group) for group in groups))
+        self.network.wires.partition(*(tuple(group) for group in groups))
         self._note_wires()
 
     def block(self, sender: PeerID, receiver: PeerID) -> None:
         """Let nothing through from *sender* to *receiver*; the other way stays open."""
-        for wires in (self.network.wires, self.manual.wires):
-            wires.block(sender, receiver)
+        self.network.wires.block(sender, receiver)
         self._note_wires()
 
     def set_blocked(self, pairs: Iterable[tuple[PeerID, PeerID]]) -> None:
         """Block exactly these (sender, receiver) *pairs*."""
         blocked = dict.fromkeys(pairs)
         if blocked != self.network.wires.blocked:
-            for wires in (self.network.wires, self.manual.wires):
-                wires.blocked = dict(blocked)
+            self.network.wires.blocked = blocked
             self._note_wires()
 
     def heal(self) -> None:
         """Let everything through."""
-        for wires in (self.network.wires, self.manual.wires):
-            wires.heal()
+        self.network.wires.heal()
         self._note_wires()
 
     def _note_wires(self) -> None:

@@ -118,23 +118,12 @@ class NumberingObserver(TraceObserver):
 
     @override
     def sent(self, envelope: Envelope) -> None:
-        number = self._transmissions.begin(envelope)
-        self.record("sent", {"id": number, **self.traffic(envelope)})
+        self._transmissions.begin(envelope)
+        super().sent(envelope)
 
     @override
-    def delivered(self, envelope: Envelope) -> None:
-        number = self._transmissions.number(envelope)
-        self.record("delivered", {"id": number, **self.traffic(envelope)})
-
-    @override
-    def dropped(self, envelope: Envelope, reason: str) -> None:
-        number = self._transmissions.number(envelope)
-        self.record("dropped", {"id": number, **self.traffic(envelope), "reason": reason})
-
-    @override
-    def duplicated(self, envelope: Envelope) -> None:
-        number = self._transmissions.number(envelope)
-        self.record("duplicated", {"id": number, **self.traffic(envelope)})
+    def traffic(self, envelope: Envelope) -> dict[str, object]:
+        return {"id": self._transmissions.number(envelope), **super().traffic(envelope)}
 
 
 class TraceList:

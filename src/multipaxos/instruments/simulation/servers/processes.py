@@ -21,10 +21,7 @@ from multipaxos.instruments.simulation.network import LostBecause
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER, ClusterAssembly
 from multipaxos.instruments.simulation.servers.audit import Audit
 from multipaxos.instruments.simulation.servers.chains import Chain
-from multipaxos.instruments.simulation.servers.observers import (
-    ServerObserver,
-    TagWatch,
-)
+from multipaxos.instruments.simulation.servers.observers import ServerObserver, TagWatch
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
 from multipaxos.runtime.ports import StorageError
 from multipaxos.speed.pipelining import Pipelining
@@ -313,15 +310,7 @@ class Processes(ClusterAssembly):
         if key in self.violations:
             return
         self.violations[key] = violation
-        self.servers[self.acting].trace.record(
-            "violated",
-            {
-                "name": violation.name,
-                "link": violation.link,
-                "explanation": violation.explanation,
-                "text": str(violation),
-            },
-        )
+        self.servers[self.acting].trace.record("violated", violation.traced)
 
     def _stall(self, server: SimulatedServer, seconds: float) -> None:
         driver = server.driver
@@ -397,12 +386,4 @@ class Processes(ClusterAssembly):
         check = partial(chain.time_watch.chosen, began=began, now=self.time.now, seen=seen)
         chain.invariants.run_check(partial(check, chosen.link, chosen.value))
         if self.traced:
-            self.servers[chosen.acceptors[-1]].trace.record(
-                "chosen",
-                {
-                    "instance": chosen.link,
-                    "proposal_id": chosen.proposal_id,
-                    "value": chosen.value,
-                    "acceptors": chosen.acceptors,
-                },
-            )
+            self.servers[chosen.acceptors[-1]].trace.record("chosen", chosen.traced)

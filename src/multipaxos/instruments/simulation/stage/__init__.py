@@ -7,7 +7,7 @@ expecting, cut.
 
 from collections.abc import Callable
 
-from multipaxos.instruments.simulation.stage.base import BadCommandError, Step
+from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, Step
 from multipaxos.instruments.simulation.stage.clients import ClientCommands
 from multipaxos.instruments.simulation.stage.expecting import ExpectCommand
 from multipaxos.instruments.simulation.stage.members import MemberCommands
@@ -31,70 +31,20 @@ class Stage(
     """The stage with all its commands. See :data:`COMMANDS` for the vocabulary."""
 
 
-_SETTINGS = (
-    Stage.servers,
-    Stage.seed,
-    Stage.master,
-    Stage.with_,
-    Stage.without,
-    Stage.bug,
-    Stage.quorums,
-    Stage.newcomers,
-    Stage.newborn,
-    Stage.automatic,
-    Stage.faults,
-    Stage.clients,
-    Stage.state,
-    Stage.set,
-)
-
-_DEEDS = (
-    Stage.propose,
-    Stage.read,
-    Stage.ask,
-    Stage.add,
-    Stage.remove,
-    Stage.replace,
-    Stage.deliver,
-    Stage.drop,
-    Stage.duplicate,
-    Stage.delay,
-    Stage.hold,
-    Stage.flow,
-    Stage.partition,
-    Stage.block,
-    Stage.heal,
-    Stage.crash,
-    Stage.restart,
-    Stage.wipe,
-    Stage.backup,
-    Stage.restore,
-    Stage.pause,
-    Stage.resume,
-    Stage.stall,
-    Stage.disk_full,
-    Stage.disk_ok,
-    Stage.advance,
-    Stage.steps,
-    Stage.after,
-    Stage.fire,
-    Stage.clock,
-    Stage.show,
-    Stage.expect,
-)
+def _commands_of(*groups: type[StageBase]) -> dict[str, Callable[[Stage, str], None]]:
+    """Return the public methods of *groups*, each by the name that a script writes."""
+    return {
+        name.rstrip("_").replace("_", "-"): method
+        for group in groups
+        for name, method in vars(group).items()
+        if not name.startswith("_")
+    }
 
 
-def _command(method: Callable[[Stage, str], None]) -> str:
-    """Return how a script writes *method*."""
-    return method.__name__.rstrip("_").replace("_", "-")
-
-
-COMMANDS: dict[str, Callable[[Stage, str], None]] = {
-    _command(method): method for method in (*_SETTINGS, *_DEEDS)
-}
+COMMANDS = _commands_of(*Stage.__bases__)
 """The commands by name; the docstring of each shows how it is written."""
 
-SETTINGS = frozenset(map(_command, _SETTINGS))
+SETTINGS = frozenset(_commands_of(SettingCommands))
 """The commands that must come before the first event."""
 
 Stage.commands = COMMANDS

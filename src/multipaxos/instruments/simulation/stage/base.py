@@ -1,7 +1,7 @@
 """The stage, a cluster controlled by a script, and the code that all its commands share."""
 
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from math import isfinite
 from typing import Any, ClassVar
@@ -19,6 +19,15 @@ SHOWN_LENGTH_MAX = 60
 
 class BadCommandError(Exception):
     """A command is invalid. The caller adds its position in the script."""
+
+
+@contextmanager
+def as_bad_command(kind: type[Exception]) -> Iterator[None]:
+    """Turn an error of this *kind* into a BadCommandError with its message."""
+    try:
+        yield
+    except kind as error:
+        raise BadCommandError(str(error)) from error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,14 +181,11 @@ class StageBase:
 
     # -- words of a command ------------------------------------------------------------------------
 
-    def _uid(self, text: str) -> str:
-        self._check_uid(text)
-        return text
-
-    def _check_uid(self, uid: str) -> None:
+    def _uid(self, uid: str) -> PeerID:
         if uid not in self.cluster.servers:
             servers = ", ".join(self.cluster.uids)
             raise BadCommandError(f"{uid!r} is not a server; the servers are: {servers}")
+        return uid
 
     def _pair(self, text: str, *, anyone: bool = False) -> tuple[str, str]:
         sender, arrow, receiver = text.partition("->")
@@ -187,7 +193,7 @@ class StageBase:
             raise BadCommandError(f"{text!r} is not a pair: write SENDER->RECEIVER")
         for uid in (sender, receiver):
             if not (anyone and uid == "*"):
-                self._check_uid(uid)
+                self._uid(uid)
         if sender == receiver != "*":
             raise BadCommandError(f"what {sender} tells itself never travels: name two servers")
         return sender, receiver

@@ -37,7 +37,7 @@ class ClientCommands(StageBase):
         self._ask(uid, command, request)
 
     def _ask(self, uid: str, command: Command, request: str | None) -> None:
-        self._check_uid(uid)
+        self._uid(uid)
         fault = self.setup.machine.refusal(command)
         if fault is not None:
             raise BadCommandError(fault)

@@ -1,13 +1,12 @@
 """
-The script command that asserts a claim; the script fails if the claim is false.
+The script commands that look at the cluster; the script fails if a claim about it is false.
 
 A caption tells people what happens; an expectation beside it makes sure that it does.
 """
 
-from collections.abc import Callable
-
-from composable_paxos import PeerID
+from composable_paxos import LOWEST, PeerID
 from multipaxos.chain.links import Chosen
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.manual_network import way_of
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
 from multipaxos.trace import describe_link, describe_state, plain, printable
@@ -18,7 +17,13 @@ LENGTH_MAX = 200
 
 
 class ExpectCommand(StageBase):
-    """Checks a script's claims against the cluster."""
+    """Shows the servers, and checks a script's claims against them."""
+
+    def show(self, rest: str) -> None:
+        """``show``: each server's link, value, disk, and whether it trusts a lease of its own."""
+        self._no_more(rest)
+        self._tell()
+        self.lines.extend(describe_servers(self.cluster))
 
     def expect(self, rest: str) -> None:
         """``expect chosen 1 x``, ``expect not promised B 2.A``: fail unless this holds."""
@@ -26,7 +31,7 @@ class ExpectCommand(StageBase):
         is_wanted = words[:1] != ["not"]
         match words if is_wanted else words[1:]:
             case [claim, *details] if claim in _CLAIMS:
-                found = _CLAIMS[claim](self, details)
+                found = getattr(self, _CLAIMS[claim])(details)
             case _:
                 claims = ", ".join(_CLAIMS)
                 raise BadCommandError(
@@ -38,7 +43,7 @@ class ExpectCommand(StageBase):
 
     # -- claims: each returns all that is true of it -----------------------------------------------
 
-    def _chosen(self, details: list[str]) -> list[str]:
+    def _claim_chosen(self, details: list[str]) -> list[str]:
         link = self._link(details)
         chosen = self.cluster.invariants.chosen.get(link)
         if chosen is None:
@@ -46,12 +51,12 @@ class ExpectCommand(StageBase):
         told = describe_link(plain(chosen.value)).replace('"', "")
         return [f"{link}", f"{link} {told}", f"{link} {told} under {chosen.proposal_id}"]
 
-    def _promised(self, details: list[str]) -> list[str]:
+    def _claim_promised(self, details: list[str]) -> list[str]:
         uid = self._first_uid(details)
         state = self.cluster.servers[uid].disk.state
         return [f"{uid} {NOTHING if state is None else state.acceptor.promised_id}"]
 
-    def _accepted(self, details: list[str]) -> list[str]:
+    def _claim_accepted(self, details: list[str]) -> list[str]:
         uid = self._first_uid(details)
         state = self.cluster.servers[uid].disk.state
         if state is None or state.acceptor.accepted_id.number == 0:
@@ -60,18 +65,17 @@ class ExpectCommand(StageBase):
         number = state.acceptor.accepted_id
         return [f"{uid} {number}", f"{uid} {number} {value}"]
 
-    def _refused(self, _details: list[str]) -> list[str]:
+    def _claim_refused(self, _details: list[str]) -> list[str]:
         refusals = []
         for event in self.events:
             if event.kind == "refused":
                 message = event.fields["message"]
-                assert isinstance(message, dict)
                 number = message.get("proposal_id", "")
                 refused = f"{event.server} {message['type']}"
                 refusals += [refused, f"{refused} {number}"]
         return refusals or [NOTHING]
 
-    def _at(self, details: list[str]) -> list[str]:
+    def _claim_at(self, details: list[str]) -> list[str]:
         uid = self._first_uid(details)
         server = self.cluster.servers[uid]
         if server.up:
@@ -79,14 +83,14 @@ class ExpectCommand(StageBase):
         state = server.disk.state
         return [f"{uid} {NOTHING if state is None else state.instance}"]
 
-    def _value(self, details: list[str]) -> list[str]:
+    def _claim_value(self, details: list[str]) -> list[str]:
         uid = self._first_uid(details)
         state = self.cluster.servers[uid].disk.state
         value = None if state is None else state.snapshot.value
         told = NOTHING if value is None else describe_state(plain(value)).replace('"', "")
         return [f"{uid} {told}"]
 
-    def _members(self, _details: list[str]) -> list[str]:
+    def _claim_members(self, _details: list[str]) -> list[str]:
         charter = self.cluster.invariants.applied.model.prefixes[-1].charter
         if charter is None:
             return [NOBODY]
@@ -94,13 +98,13 @@ class ExpectCommand(StageBase):
         waits = f" expecting {' '.join(expected)}" if expected else ""
         return [f"{' '.join(charter.voters)}{waits}"]
 
-    def _trusting(self, _details: list[str]) -> list[str]:
+    def _claim_trusting(self, _details: list[str]) -> list[str]:
         return [*self.cluster.trusting()] or [NOBODY]
 
-    def _up(self, _details: list[str]) -> list[str]:
+    def _claim_up(self, _details: list[str]) -> list[str]:
         return [server.uid for server in self.cluster.live()] or [NOBODY]
 
-    def _answered(self, _details: list[str]) -> list[str]:
+    def _claim_answered(self, _details: list[str]) -> list[str]:
         answers = []
         for call in self.cluster.calls.values():
             outcome = call.outcome
@@ -109,11 +113,11 @@ class ExpectCommand(StageBase):
                 answers.append(f"{call.request_id} {outcome.link} {outcome.result}")
         return answers or [NOTHING]
 
-    def _broken(self, _details: list[str]) -> list[str]:
+    def _claim_broken(self, _details: list[str]) -> list[str]:
         names = [name.partition(" ")[0] for name, _ in self.cluster.violations]
         return names or [NOTHING]
 
-    def _in_flight(self, _details: list[str]) -> list[str]:
+    def _claim_in_flight(self, _details: list[str]) -> list[str]:
         return [way_of(envelope) for envelope in self.delivery.on_their_way()] or [NOTHING]
 
     def _link(self, details: list[str]) -> int:
@@ -123,23 +127,38 @@ class ExpectCommand(StageBase):
         return self._uid(details[0] if details else "")
 
 
+_CLAIMS = {
+    name.removeprefix("_claim_").replace("_", "-"): name
+    for name in vars(ExpectCommand)
+    if name.startswith("_claim_")
+}
+"""The name of each claim's method, by the word that a script writes."""
+
+
 def _shown(found: list[str]) -> str:
     return printable("; ".join(dict.fromkeys(found)), length_max=LENGTH_MAX)
 
 
-# ruff: disable[SLF001]
-_CLAIMS: dict[str, Callable[[ExpectCommand, list[str]], list[str]]] = {
-    "chosen": ExpectCommand._chosen,
-    "promised": ExpectCommand._promised,
-    "accepted": ExpectCommand._accepted,
-    "refused": ExpectCommand._refused,
-    "at": ExpectCommand._at,
-    "value": ExpectCommand._value,
-    "members": ExpectCommand._members,
-    "trusting": ExpectCommand._trusting,
-    "up": ExpectCommand._up,
-    "answered": ExpectCommand._answered,
-    "broken": ExpectCommand._broken,
-    "in-flight": ExpectCommand._in_flight,
-}
-# ruff: enable[SLF001]
+def describe_servers(cluster: SimulatedCluster) -> list[str]:
+    """Return a line for each server: where it is, what is on its disk."""
+    lines = []
+    for server in cluster.servers.values():
+        state = server.disk.state
+        words = ["up" if server.up else "down"]
+        if state is None:
+            words.append("no state file")
+        else:
+            words.append(
+                f"disk: at link {state.instance}, {describe_state(plain(state.snapshot.value))}"
+            )
+            if state.acceptor.promised_id > LOWEST:
+                words.append(f"promised {state.acceptor.promised_id}")
+            if state.acceptor.accepted_id > LOWEST:
+                link = describe_link(plain(state.acceptor.accepted_value))
+                words.append(f"accepted {state.acceptor.accepted_id} {link}")
+            if state.snapshot.master is not None:
+                words.append(f"the chain names {state.snapshot.master.uid} master")
+        if server.trusts_lease:
+            words.append("TRUSTS ITS LEASE")
+        lines.append(f"  | {server.uid} {', '.join(words)}")
+    return lines

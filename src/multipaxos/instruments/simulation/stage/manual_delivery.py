@@ -26,8 +26,9 @@ class ManualDelivery:
         for envelope in self.on_their_way():
             if self.number(envelope) == number:
                 return envelope
+        flying = ", ".join(f"#{self.number(each)} {way_of(each)}" for each in self.on_their_way())
         raise NoSuchMessageError(
-            f"no message #{number} is in flight; in flight: {self._describe() or 'nothing'}"
+            f"no message #{number} is in flight; in flight: {flying or 'nothing'}"
         )
 
     def deliver(self, envelope: Envelope) -> None:
@@ -42,11 +43,7 @@ class ManualDelivery:
 
     def drop(self, envelope: Envelope) -> None:
         """Lose *envelope*."""
-        manual = self._cluster.manual
-        if manual.holds(envelope):
-            manual.drop(envelope)
-            return
-        self._cluster.network.take(envelope)
+        self._take(envelope)
         self._cluster.dropped(envelope, LostBecause.LOSS)
 
     def duplicate(self, envelope: Envelope) -> None:
@@ -60,11 +57,7 @@ class ManualDelivery:
 
     def delay(self, envelope: Envelope, seconds: float) -> None:
         """Schedule *envelope* to arrive *seconds* from now."""
-        manual = self._cluster.manual
-        if manual.holds(envelope):
-            manual.take(envelope)
-        else:
-            self._cluster.network.take(envelope)
+        self._take(envelope)
         self._cluster.network.carry(envelope, delay_seconds=seconds)
 
     def hold(self) -> None:
@@ -83,5 +76,6 @@ class ManualDelivery:
             manual.take(envelope)
             network.carry(envelope)
 
-    def _describe(self) -> str:
-        return ", ".join(f"#{self.number(e)} {way_of(e)}" for e in self.on_their_way())
+    def _take(self, envelope: Envelope) -> None:
+        manual = self._cluster.manual
+        (manual if manual.holds(envelope) else self._cluster.network).take(envelope)

@@ -33,7 +33,7 @@ class MemberCommands(StageBase):
         if len(uids) < count or (at and (at[0] != "at" or len(at) != len(("at", "B")))):
             raise BadCommandError(f"write: {written}")
         for uid in (*uids, *at[1:]):
-            self._check_uid(uid)
+            self._uid(uid)
         server = self.cluster.servers[at[1]] if at else self._first_member()
         charter = server.replica.snapshot.charter if server.up else None
         if charter is None:

@@ -1,5 +1,7 @@
 """The script commands that control messages and partitions."""
 
+from collections.abc import Iterator
+
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.manual_network import NoSuchMessageError, way_of
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
@@ -16,27 +18,20 @@ class MessageCommands(StageBase):
         if rest == "all":
             self._deliver_all()
             return
-        for selector in rest.split(","):
-            for envelope in self._select(selector):
-                number = self.delivery.number(envelope)
-                self.delivery.deliver(envelope)
-                self._step(f"deliver #{number}")
+        for envelope in self._select_each(rest):
+            self._deliver(envelope)
 
     def drop(self, rest: str) -> None:
         """``drop A->C Prepare, #12``: lose it; ``drop all``: lose everything that is held."""
-        if rest == "all":
-            for envelope in list(self.cluster.manual.held):
-                self.delivery.drop(envelope)
-            return
-        for selector in rest.split(","):
-            for envelope in self._select(selector):
-                self.delivery.drop(envelope)
+        for envelope in (
+            list(self.cluster.manual.held) if rest == "all" else self._select_each(rest)
+        ):
+            self.delivery.drop(envelope)
 
     def duplicate(self, rest: str) -> None:
         """``duplicate A->B Accept, #12``: it will arrive once more."""
-        for selector in rest.split(","):
-            for envelope in self._select(selector):
-                self.delivery.duplicate(envelope)
+        for envelope in self._select_each(rest):
+            self.delivery.duplicate(envelope)
 
     def delay(self, rest: str) -> None:
         """``delay #12 500ms``: the message arrives 500 ms from now."""
@@ -63,7 +58,7 @@ class MessageCommands(StageBase):
         seen: set[str] = set()
         for group in groups:
             for uid in group:
-                self._check_uid(uid)
+                self._uid(uid)
             twice = seen.intersection(group)
             if twice:
                 raise BadCommandError(f"{min(twice)} is in two groups")
@@ -82,14 +77,11 @@ class MessageCommands(StageBase):
     # -- internals ---------------------------------------------------------------------------------
 
     def _deliver_all(self) -> None:
-        manual = self.cluster.manual
         count = 0
         while (envelope := self._first_deliverable()) is not None:
             self._tell()
             self.lines.append(f"  > {way_of(envelope)}")
-            number = self.delivery.number(envelope)
-            manual.deliver(envelope)
-            self._step(f"deliver #{number}")
+            self._deliver(envelope)
             count += 1
             if count > DELIVERIES_MAX:
                 raise BadCommandError(f"still messages after {DELIVERIES_MAX} deliveries")
@@ -97,6 +89,16 @@ class MessageCommands(StageBase):
     def _first_deliverable(self) -> Envelope | None:
         manual = self.cluster.manual
         return next((e for e in manual.held if manual.wires.carry(e.sender, e.receiver)), None)
+
+    def _deliver(self, envelope: Envelope) -> None:
+        number = self.delivery.number(envelope)
+        self.delivery.deliver(envelope)
+        self._step(f"deliver #{number}")
+
+    def _select_each(self, selectors: str) -> Iterator[Envelope]:
+        """Look for each of the *selectors* only once the messages before it are dealt with."""
+        for selector in selectors.split(","):
+            yield from self._select(selector)
 
     def _select(self, selector: str) -> list[Envelope]:
         wanted = selector.strip()

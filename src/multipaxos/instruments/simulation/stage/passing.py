@@ -1,7 +1,7 @@
 """The commands of a script that let time pass."""
 
 from multipaxos.chain.effects import Timer
-from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
+from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, as_bad_command
 
 STEPS_MAX = 100_000
 RATE_MIN, RATE_MAX = 0.01, 100.0
@@ -36,19 +36,17 @@ class TimeCommands(StageBase):
     def fire(self, rest: str) -> None:
         """``fire A takeover``: this timer of A ends now."""
         uid, _, name = rest.partition(" ")
-        self._check_uid(uid)
+        self._uid(uid)
         known = self.cluster.servers[uid].known_timers
         if name not in known:
             raise BadCommandError(f"{name!r} is not a timer; the timers are: {', '.join(known)}")
-        try:
+        with as_bad_command(LookupError):
             self.cluster.hurry(uid, Timer(name))
-        except LookupError as error:
-            raise BadCommandError(f"{error}") from error
 
     def clock(self, rest: str) -> None:
         """``clock B 1.03``: B's clock runs at this rate from now on."""
         uid, _, text = rest.partition(" ")
-        self._check_uid(uid)
+        self._uid(uid)
         rate = self._number(text)
         if not RATE_MIN <= rate <= RATE_MAX:
             raise BadCommandError(f"a clock runs at a rate from {RATE_MIN:g} to {RATE_MAX:g}")

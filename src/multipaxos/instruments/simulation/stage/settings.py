@@ -1,6 +1,7 @@
 """The settings of a script, which come before its first event."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 from multipaxos.chain.settings import Settings
@@ -8,7 +9,7 @@ from multipaxos.composition import UnknownStrategyError, strategy_names
 from multipaxos.instruments.bugs import UnknownBugError, find_bug
 from multipaxos.instruments.simulation.nemesis.fault_plan import LEVELS
 from multipaxos.instruments.simulation.nemesis.schedule import SERVERS_MAX
-from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
+from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase, as_bad_command
 from multipaxos.instruments.simulation.stage.setup import RandomClients, RandomFaults
 from multipaxos.machines import UnknownMachineError, find_machine
 
@@ -30,12 +31,6 @@ class SettingCommands(StageBase):
         _check_names((*names, *self.setup.newcomers))
         self.setup.servers = names
 
-    def newcomers(self, rest: str) -> None:
-        """``newcomers D E``: run spare servers that can be added later."""
-        names = tuple(rest.split())
-        _check_names((*self.setup.servers, *names))
-        self.setup.newcomers = names
-
     def seed(self, rest: str) -> None:
         """``seed 7``: set the random seed."""
         self.setup.seed = self._count(rest, 0, SEED_MAX, "a seed")
@@ -45,41 +40,33 @@ class SettingCommands(StageBase):
         self._no_more(rest)
         self.setup.master = True
 
-    def without(self, rest: str) -> None:
-        """``without brevity group-commit``: leave out these strategies."""
-        self._set_strategies(without=(*self.setup.without, *rest.split()), extra=self.setup.extra)
-
     def with_(self, rest: str) -> None:
         """``with fixed-order``: add these strategies; ``with package.module:Class`` of your own."""
         self._set_strategies(without=self.setup.without, extra=(*self.setup.extra, *rest.split()))
 
-    def _set_strategies(self, *, without: Sequence[str], extra: Sequence[str]) -> None:
-        try:
-            strategy_names(master=True, without=without, extra=extra)
-        except UnknownStrategyError as error:
-            raise BadCommandError(str(error)) from error
-        self.setup.without = tuple(dict.fromkeys(without))
-        self.setup.extra = tuple(dict.fromkeys(extra))
+    def without(self, rest: str) -> None:
+        """``without brevity group-commit``: leave out these strategies."""
+        self._set_strategies(without=(*self.setup.without, *rest.split()), extra=self.setup.extra)
 
     def bug(self, rest: str) -> None:
         """``bug own-value``: make the servers wrong on purpose; a run goes on when it breaks."""
-        try:
-            found = find_bug(rest)
-        except UnknownBugError as error:
-            raise BadCommandError(str(error)) from error
-        self.setup.bug = found.name
+        with as_bad_command(UnknownBugError):
+            self.setup.bug = find_bug(rest).name
 
     def quorums(self, rest: str) -> None:
         """``quorums 3 1``: require 3 promises and 1 acceptance."""
         match rest.split():
             case [promises, acceptances]:
-                sizes = (
-                    self._count(promises, 1, SERVERS_MAX, "a quorum's size"),
-                    self._count(acceptances, 1, SERVERS_MAX, "a quorum's size"),
-                )
+                size = partial(self._count, least=1, most=SERVERS_MAX, what="a quorum's size")
+                self.setup.quorums = size(promises), size(acceptances)
             case _:
                 raise BadCommandError("write: quorums PROMISES ACCEPTANCES")
-        self.setup.quorums = sizes
+
+    def newcomers(self, rest: str) -> None:
+        """``newcomers D E``: run spare servers that can be added later."""
+        names = tuple(rest.split())
+        _check_names((*self.setup.servers, *names))
+        self.setup.newcomers = names
 
     def newborn(self, rest: str) -> None:
         """Begin without memory instead of at link 1 of a chain."""
@@ -114,14 +101,12 @@ class SettingCommands(StageBase):
             raise BadCommandError(f"requests a second are above 0 and at most {RATE_MAX:g}")
         if often * seconds > REQUESTS_MAX:
             raise BadCommandError(f"clients make at most {REQUESTS_MAX:,} requests")
-        self.setup.clients = RandomClients(count=number, rate=often, seconds=seconds)
+        self.setup.clients = RandomClients(number=number, rate=often, seconds=seconds)
 
     def state(self, rest: str) -> None:
         """Replicate another state than a register: ``state dictionary``."""
-        try:
+        with as_bad_command(UnknownMachineError):
             self.setup.machine = find_machine(rest)
-        except UnknownMachineError as error:
-            raise BadCommandError(str(error)) from error
 
     def set(self, rest: str) -> None:
         """Change a setting: ``set lease_seconds 10``."""
@@ -135,11 +120,15 @@ class SettingCommands(StageBase):
         if value != wanted:
             raise BadCommandError(f"{name} is a whole number, not {number!r}")
         changed: dict[str, Any] = {**self.setup.settings, name: value}
-        try:
+        with as_bad_command(ValueError):
             Settings(**changed)
-        except ValueError as error:
-            raise BadCommandError(str(error)) from error
         self.setup.settings[name] = value
+
+    def _set_strategies(self, *, without: Sequence[str], extra: Sequence[str]) -> None:
+        with as_bad_command(UnknownStrategyError):
+            strategy_names(master=True, without=without, extra=extra)
+        self.setup.without = tuple(dict.fromkeys(without))
+        self.setup.extra = tuple(dict.fromkeys(extra))
 
     def _no_longer(self, duration: str) -> float:
         seconds = self._seconds(duration)

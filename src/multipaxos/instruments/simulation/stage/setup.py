@@ -1,14 +1,14 @@
 """The setup of a script: its servers, clients and faults."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from random import Random
+from typing import Any, NamedTuple
 
 from composable_paxos import PeerID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import strategy_names, with_quorums
 from multipaxos.instruments.bugs import compose_with
+from multipaxos.instruments.simulation.clock import draw_rates
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultPlan, draw_fault_plan
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
@@ -31,19 +31,17 @@ it delivers, so they must not depend on a measured round trip.
 """
 
 
-@dataclass(slots=True, kw_only=True)
-class RandomFaults:
+class RandomFaults(NamedTuple):
     """Faults at *level*, drawn from the seed, for a duration of *seconds*."""
 
     level: str
     seconds: float
 
 
-@dataclass(slots=True, kw_only=True)
-class RandomClients:
-    """*count* clients that together make *rate* requests per second, for *seconds*."""
+class RandomClients(NamedTuple):
+    """A *number* of clients that together make *rate* requests per second, for *seconds*."""
 
-    count: int
+    number: int
     rate: float
     seconds: float
 
@@ -63,27 +61,28 @@ class Setup:
     founded: bool = True
     manual: bool = True
     machine: StateMachine = field(default_factory=Register)
-    settings: dict[str, float] = field(default_factory=dict)
+    settings: dict[str, Any] = field(default_factory=dict)
     faults: RandomFaults | None = None
     clients: RandomClients | None = None
 
     def build(self, *, tolerant: bool) -> SimulatedCluster:
         """Return the cluster; nothing runs yet."""
         chances = self._chances()
+        about = {"bug": self.bug, "settings": dict(self.settings)}
         return SimulatedCluster(
             (*self.servers, *self.newcomers),
             founders=self.servers,
             seed=self.seed,
             replica_class=self._replica_class(),
             # A script decides itself who hears whom before founding.
-            settings=Settings(**{"founding_grace_seconds": 0.0, **self.settings}),  # type: ignore[arg-type]
+            settings=Settings(**{"founding_grace_seconds": 0.0, **self.settings}),
             founded=self.founded,
             machine=self.machine,
             manual=self.manual,
             weather=CALM if chances is None else chances.network,
-            rates=self._rates(chances),
+            rates=draw_rates(self.seed, (*self.servers, *self.newcomers), self._clock_error()),
             engine="scenario",
-            about=self._about(),
+            about={name: value for name, value in about.items() if value},
             tolerant=tolerant or self.bug is not None,
         )
 
@@ -95,19 +94,10 @@ class Setup:
         chances = self._chances()
         if self.faults is not None and chances is not None:
             schedule = draw_faults(self.seed, chances, self.faults.seconds)
-            nemesis = Nemesis(cluster, schedule, clock_error=self._clock_error(chances))
+            nemesis = Nemesis(cluster, schedule, clock_error=self._clock_error())
             nemesis.start()
             # Afterwards, servers restart and partitions heal.
             cluster.time.call_at(self.faults.seconds, nemesis.stop)
-
-    def _about(self) -> dict[str, object]:
-        """Return the non-default settings, for the trace's header."""
-        about: dict[str, object] = {}
-        if self.bug is not None:
-            about["bug"] = self.bug
-        if self.settings:
-            about["settings"] = dict(self.settings)
-        return about
 
     def _replica_class(self) -> type[BaseReplicatedValue]:
         strategies = strategy_names(master=self.master, without=self.without, extra=self.extra)
@@ -121,16 +111,9 @@ class Setup:
     def _chances(self) -> FaultPlan | None:
         return None if self.faults is None else draw_fault_plan(self.seed, self.faults.level)
 
-    def _clock_error(self, chances: FaultPlan) -> float:
-        settings = Settings(**self.settings)  # type: ignore[arg-type]
-        return settings.clock_rate_error * chances.clock_error
-
-    def _rates(self, chances: FaultPlan | None) -> Mapping[PeerID, float]:
-        error = 0.0 if chances is None else self._clock_error(chances)
-        if not error:
-            return {}
-        rng = Random(f"{self.seed}/rates")
-        return {uid: 1.0 + rng.uniform(-error, error) for uid in (*self.servers, *self.newcomers)}
+    def _clock_error(self) -> float:
+        chances = self._chances()
+        return Settings(**self.settings).clock_rate_error * chances.clock_error if chances else 0.0
 
     def _clients(self, cluster: SimulatedCluster) -> list[SimulatedClient]:
         asked = self.clients
@@ -143,7 +126,7 @@ class Setup:
             SimulatedClient(
                 cluster,
                 f"random-{number + 1}",
-                (request for request in requests if request.draw % asked.count == number),
+                (request for request in requests if request.draw % asked.number == number),
             )
-            for number in range(asked.count)
+            for number in range(asked.number)
         ]

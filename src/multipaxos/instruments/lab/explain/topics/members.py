@@ -67,7 +67,7 @@ RULES = (
         "know it, and would vote again. So after its start it asks the others which of its votes "
         "they have seen. If one knows of a later vote, its state is as good as lost.",
         invariant=PROMISE_KEPT,
-        function=f"{_VOUCHING}.receive_i_am_at",
+        function=f"{_VOUCHING}._weigh_answer",
         mark="self._is_forgotten",
     ),
     Rule(
