@@ -7,6 +7,7 @@ from immutables import Map
 
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.expiry import TIED
 from multipaxos.machines.moments import with_duration
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, Result, apply_safely
@@ -26,11 +27,24 @@ def until(text: str, seconds: float) -> tuple[str, int]:
 STAYS = {"k": "v"}
 ENDS = {"k": until("v", 10)}
 OVER = {"k": until("v", 0)}
+ANCHOR = {"a": until("x", 5)}
+TIE = {"k": ("v", TIED, "a")}
 
 
 @pytest.mark.parametrize(
     "before, command, after, result",
     [
+        (ENDS | ANCHOR, "TIE k a v", TIE | ANCHOR, 1),
+        (ENDS | ANCHOR, "TIE k a w", ENDS | ANCHOR, 0),
+        (OVER | ANCHOR, "TIE k a v", OVER | ANCHOR, 0),
+        (ENDS, "TIE k a v", ENDS, 0),
+        (ENDS, "TIE k k v", ENDS, 0),
+        (TIE | ANCHOR, "TIE a k x", TIE | ANCHOR, 0),
+        (TIE | ANCHOR, "PEXPIRE k 1000 GT", TIE | ANCHOR, 0),
+        (TIE | ANCHOR, "PEXPIRE k 10000", ENDS | ANCHOR, 1),
+        (TIE | ANCHOR, "TTL k", TIE | ANCHOR, -1),
+        (TIE | ANCHOR, "EXPIRED k", TIE | ANCHOR, 0),
+        (TIE, "EXPIRED k", {}, 1),
         ({}, "SET k v EX 10", ENDS, True),
         ({}, "SET k v PX 10000", ENDS, True),
         (ENDS, "SET k w", {"k": "w"}, True),
@@ -280,3 +294,31 @@ def test_memory_is_counted_in_bytes() -> None:
     assert machine.apply(Map({"k": "é"}), ("MEMORY", "USAGE", "k"))[1] == 3
     assert machine.apply(Map(), ("MEMORY", "USAGE", "k"))[1] is None
     assert machine.refusal(("MEMORY", "DOCTOR", "k")) == "ERR unknown subcommand 'DOCTOR'."
+
+
+def test_flushdb_revokes_the_keys_that_recipes_hold_and_deletes_all_others() -> None:
+    """A revoked key ends when it would have; the second release deletes it, too."""
+    held, lost = '{"holder": "ann", "hold": "5f"}', '{"holder": "ann", "lost": "5f"}'
+    state = Map(
+        {
+            **ANCHOR,
+            "lock": until(held, 10),
+            "tied": (held, TIED, "a"),
+            "shared": "its record",
+            "shared#readers/1": until(held, 10),
+            "expired": until(held, 0),
+            "orphan": (held, TIED, "gone"),
+            "endless": held,
+            "cached": until('{"holder": "ann", "hold": "5f", "more": 1}', 10),
+        }
+    )
+
+    after, _ = apply_safely(Dictionary().at(NOW), state, ("FLUSHDB",))
+
+    assert dict(after) == {
+        "lock": until(lost, 10),
+        "tied": until(lost, 5),
+        "shared": "its record",
+        "shared#readers/1": until(lost, 10),
+    }
+    assert not apply_safely(Dictionary().of_version(2).at(NOW), state, ("FLUSHDB",))[0]

@@ -4,6 +4,7 @@ import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
+from math import inf
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -24,6 +25,7 @@ from multipaxos.recipes import (
     Lock,
     Party,
     Queue,
+    ReadLock,
     Semaphore,
     Session,
 )
@@ -128,6 +130,28 @@ def test_an_older_and_a_newer_library_never_hold_a_lock_together(
     assert older("lock.acquire(), lock.token, lock.release()") == (True, token + 1, None)
     with lock as later:
         assert later > token + 1
+
+
+def test_an_older_writer_stays_out_while_a_reader_holds_the_lock(
+    store: Value, older: Older
+) -> None:
+    """It knows no readers."""
+    with ReadLock(store, key="job", lease_seconds=LONG):
+        assert older("hasty.acquire(timeout_seconds=1)") == "refused"
+
+    assert older("lock.acquire(), lock.release()") == (True, None)
+
+
+def test_a_lock_is_taken_from_a_silent_older_holder_only_after_the_stated_lease(
+    store: Value, older: Older
+) -> None:
+    """The waiter's own lease does not matter then. The older holder learns of its loss."""
+    older("(silent := Lock(store, key='silent', lease_seconds=0.1)).acquire()")
+    patient = Lock(store, key="silent", lease_seconds=0.01, older_lease_seconds=inf)
+    assert not patient.acquire(timeout_seconds=0.3)
+
+    with Lock(store, key="silent", lease_seconds=LONG, older_lease_seconds=0.1):
+        assert older("silent.seconds_left < 0")
 
 
 def test_both_libraries_share_the_other_recipes(store: Value, older: Older) -> None:

@@ -15,6 +15,7 @@ from tests.live.growing import Writer
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import ServerProcess, wait_until
+from multipaxos.recipes import Session
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
@@ -106,7 +107,11 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
         cluster.start("B", "C", options=["--quiet"], program=old_program)
         cluster.wait_until_all_vote("A", "B", "C")
         assert clients["B"].set("large", large)
+        session = Session(connect(cluster.addresses, timeout_seconds=60), lease_seconds=3600)
+        assert all(session.hold(f"held/{number}") for number in range(20))
         for uid in "BC":
+            session.renew()
+            assert clients["B"].ttl("held/0") > 0
             for client in clients.values():
                 transact(client)
                 assert clients["C"].getdel("ending") == b"v"
@@ -118,6 +123,9 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
             cluster.wait(uid, lambda status: status["rules"]["quota_mib"] == 2048)
 
         transact(clients["C"])
+        with session.value, session:
+            session.renew()
+            assert clients["B"].ttl("held/0") == -1  # Only now can keys be tied.
         with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
             assert store.rules()["quota_mib"] == 2048
         # The client of the second release still works with the rules.

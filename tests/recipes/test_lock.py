@@ -1,6 +1,7 @@
 """Locks in a simulated cluster: one holder at a time, whatever the others believe."""
 
 from functools import partial
+from math import inf
 from typing import Any
 
 import pytest
@@ -9,7 +10,7 @@ from tests.recipes.stage import Call, Stage
 from multipaxos.instruments.simulation.recipes.programs import Program
 from multipaxos.recipes import AsyncLock, AsyncReadLock, AsyncSession, LockLostError
 from multipaxos.recipes.leases import holder_in
-from multipaxos.recipes.lock_record import SILENCE_SECONDS_MIN, LockRecord
+from multipaxos.recipes.lock_record import OLDER_LEASE_SECONDS, LockRecord
 from multipaxos.recipes.steps import GRACE_SECONDS
 
 
@@ -135,19 +136,45 @@ def test_a_short_outage_ends_in_relief(stage: Stage) -> None:
 # -- tokens ----------------------------------------------------------------------------------------
 
 
-def test_flushdb_frees_the_lock_with_a_higher_token_and_the_holder_notices(stage: Stage) -> None:
-    """It notices within a quarter of its lease."""
-    lost: list[str] = []
-    first = attempt(stage, 0, lease_seconds=0.5)
-    stage.wait(1)
-    hold(stage, 100, lease_seconds=8, on_lost=lost.append)
+@pytest.mark.parametrize("kind", [AsyncLock, AsyncReadLock])
+@pytest.mark.parametrize("seconds, delay", [(4, 4), (100, 8)])
+def test_after_flushdb_the_holder_is_told_before_the_next_enters(
+    stage: Stage, kind: type[AsyncLock], seconds: float, delay: float
+) -> None:
+    """The next one waits for the end of the block or of the lease, and gets a higher token."""
+    program, told, began = stage.program(), list[object](), stage.now
+
+    async def work() -> None:
+        with pytest.raises(LockLostError, match="flushed"):  # noqa: PT012 - the end raises
+            async with kind(program, key="job", lease_seconds=8, on_lost=told.append) as token:
+                told.append(token)
+                await program.sleep(seconds)
+
+    stage.start(program, work)
+    stage.wait(0.1)
     waiter = hold(stage, 0)
 
     stage.call("FLUSHDB")
+    stage.call("FLUSHALL")
     stage.wait(2)
 
-    assert lost == ["job"]
-    assert waiter.result[1] > first
+    assert told[1:] == ["job"]
+    entered_at, token = stage.finish(waiter)
+    assert delay <= entered_at - began < delay + 0.5
+    assert token > told[0]
+
+
+def test_a_holder_that_flushes_frees_the_lock_with_its_release(stage: Stage) -> None:
+    """It has not noticed anything before."""
+    program = stage.program()
+    lock = AsyncLock(program, key="job", lease_seconds=60)
+    stage.run(program, lock.acquire)
+    stage.call("FLUSHDB")
+    assert attempt(stage, 0) is None
+
+    assert not stage.run(program, lock.release)
+
+    assert stage.call("DBSIZE") == 0
 
 
 def test_tokens_stay_above_those_of_keys_from_a_longer_chain(stage: Stage) -> None:
@@ -398,7 +425,7 @@ def test_readers_share_the_lock_and_a_waiting_writer_goes_before_later_readers(
 
 
 def test_a_dead_reader_delays_a_writer_by_its_lease(stage: Stage) -> None:
-    """The writer then removes the list of readers."""
+    """Its key is gone by then."""
     hold(stage, 100, AsyncReadLock, lease_seconds=3)
     stage.programs[-1].die()
 
@@ -447,11 +474,35 @@ def test_brief_attempts_add_up_to_free_the_lock_of_a_dead_older_holder(stage: St
     """The chain remembers since when its record has been the same."""
     stage.call("SET", "job", LockRecord(token=7, owner="old:1").text)
     assert attempt(stage, 0) is None
-    stage.wait(SILENCE_SECONDS_MIN - 1)
+    stage.wait(OLDER_LEASE_SECONDS - 1)
     assert attempt(stage, 0) is None
     stage.wait(2)
 
     assert attempt(stage, 0)
+
+
+def test_the_pace_of_an_older_holders_renewals_shows_a_longer_lease(stage: Stage) -> None:
+    """Here it is 200 seconds, and the holder is cut off after its first renewal."""
+    record = partial(LockRecord, token=7, owner="old:1")
+    stage.call("SET", "job", record().text)
+    waiter = hold(stage, 0, lease_seconds=40)
+    stage.wait(49)
+    stage.call("SET", "job", record(renewals=1).text)
+    renewed_at = stage.now
+
+    assert 200 < stage.finish(waiter)[0] - renewed_at < 230
+
+
+@pytest.mark.parametrize("seconds, is_taken", [(2, True), (100, False), (inf, False)])
+def test_a_waiter_may_be_told_the_lease_of_older_holders(
+    stage: Stage, seconds: float, is_taken: bool
+) -> None:
+    """That replaces the default, in either direction."""
+    stage.call("SET", "job", LockRecord(token=7, owner="old:1").text)
+    assert attempt(stage, 0, older_lease_seconds=seconds) is None
+    stage.wait(3 if is_taken else OLDER_LEASE_SECONDS + 5)
+
+    assert bool(attempt(stage, 0, older_lease_seconds=seconds)) == is_taken
 
 
 @pytest.mark.parametrize("text", ["hello", "7", '{"token": 1, "colour": "red"}', '{"holder": "x"}'])

@@ -21,27 +21,121 @@ from multipaxos.recipes import (
     AsyncSemaphore,
     AsyncSession,
 )
+from multipaxos.recipes.ties import NAMED_MAX
 
 # -- sessions --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("count", [1, 100])
-def test_a_renewal_is_one_request_however_much_is_held(stage: Stage, count: int) -> None:
-    """The keys stay while the session lives, and vanish a lease after its program died."""
-    program = stage.program()
-    session = AsyncSession(program, lease_seconds=4)
+def hoard(stage: Stage, count: int, *, lease_seconds: float = 4, **options: Any) -> AsyncSession:
+    """Return the session of a new program that holds *count* keys, and has renewed them."""
+    session = AsyncSession(stage.program(), lease_seconds=lease_seconds, **options)
     session.start()
-    for number in range(count):
-        assert stage.run(program, partial(session.hold, f"key/{number}"))
+    holds = [partial(session.hold, f"key/{number}") for number in range(count)]
+    assert all(map(stage.finish, [stage.start(session.value, hold) for hold in holds]))
+    stage.wait(0.375 * lease_seconds)
+    return session
 
-    with stage.counting() as requests:
-        stage.wait(5)
 
-    assert len(requests) in {5, 6}
-    assert stage.call("DBSIZE") == count
-    program.die()
-    stage.wait(4.3)
+@pytest.mark.parametrize("count", [1, 30, 300])
+def test_a_renewal_is_one_small_request_however_much_is_held(stage: Stage, count: int) -> None:
+    """The keys stay while the session lives, and vanish a lease after its program died."""
+    session = hoard(stage, count)
+    before = len(stage.cluster.calls)
+
+    stage.wait(5)
+    stage.run(session.value, session.renew)
+
+    requests = [call.command for call in stage.cluster.calls.values()][before:]
+    assert len(requests) in {6, 7}
+    assert max(request.count("PEXPIRE") for request in requests) <= NAMED_MAX + 1
+    stage.cluster.crash("A")
+    stage.cluster.restart("A")
+    session.value.die()
+    stage.wait(3.8)
+    assert len(stage.call("KEYS", "key/*")) == count
+    stage.wait(2)
     assert stage.call("DBSIZE") == 0
+
+
+def test_a_large_session_checks_its_keys_in_turn_and_releases_them_all(stage: Stage) -> None:
+    """It loses only the key that was deleted."""
+    lost: list[str] = []
+    session = hoard(stage, 30, on_lost=lost.append)
+
+    stage.call("DEL", "key/17")
+    stage.wait(3.2)
+
+    assert lost == ["key/17"]
+    assert stage.run(session.value, partial(session.release, "key/3"))
+    assert len(stage.call("KEYS", "key/*")) == 28
+    stage.run(session.value, session.close)
+    assert stage.call("DBSIZE") == 0
+
+
+@pytest.mark.parametrize("mishap", ["flush", "cut-off"])
+def test_a_large_session_is_told_of_all_losses_before_its_keys_vanish(
+    stage: Stage, mishap: str
+) -> None:
+    """It can hold them again afterwards."""
+    lost: list[str] = []
+    session = hoard(stage, 30, on_lost=lost.append)
+
+    if mishap == "flush":
+        stage.call("FLUSHDB")
+    else:
+        session.value.cut_off_until = stage.now + 4
+    assert stage.cluster.run_until(lambda: bool(lost), limit_seconds=3)
+
+    assert len(set(lost)) == len(lost) == len(stage.call("KEYS", "key/*")) == 30
+    stage.wait(4.2)
+    assert stage.call("DBSIZE") == 0
+    assert stage.run(session.value, partial(session.hold, "key/0"))
+
+
+def test_a_large_session_loses_its_keys_in_a_restore(stage: Stage) -> None:
+    """Otherwise it would keep alive a key of the backup that it has released since."""
+    lost: list[str] = []
+    session = hoard(stage, 30, on_lost=lost.append, lease_seconds=12)
+    backup = stage.cluster.servers["A"].disk.state
+    assert backup is not None
+    stage.run(session.value, partial(session.release, "key/3"))
+
+    for uid in "ABC":
+        stage.cluster.servers[uid].is_enabled = uid == "A"
+        stage.cluster.crash(uid)
+        stage.cluster.wipe(uid)
+    stage.cluster.addresses.configure("A", ["A"])
+    stage.cluster.restore("A", backup)
+    stage.cluster.restart("A")
+    stage.wait(18)
+
+    assert len(lost) == 29
+    assert stage.call("DBSIZE") == 0
+
+
+def test_a_member_can_join_again_as_soon_as_it_hears_of_flushdb(stage: Stage) -> None:
+    """Its own revoked key does not keep it out."""
+    lost: list[str] = []
+    party = AsyncParty(stage.program(), key="p", name="ann", on_lost=lost.append)
+    stage.run(party.value, party.join)
+
+    stage.call("FLUSHDB")
+
+    assert stage.cluster.run_until(lambda: bool(lost), limit_seconds=3)
+    assert stage.run(party.value, party.join)
+
+
+def test_a_worker_from_before_flushdb_does_not_finish_a_new_item(stage: Stage) -> None:
+    """The new item has the same number."""
+    queue = AsyncQueue(stage.program(), key="q")
+    stage.run(queue.value, partial(queue.put, "old"))
+    item = stage.run(queue.value, queue.take)
+    stage.call("FLUSHDB")
+    stage.run(queue.value, partial(queue.put, "new"))
+
+    assert not stage.run(queue.value, partial(queue.done, item))
+
+    assert stage.run(queue.value, partial(queue.take, timeout_seconds=0)).text == "new"
 
 
 def test_a_session_reports_only_the_key_that_it_lost(stage: Stage) -> None:

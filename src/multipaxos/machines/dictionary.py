@@ -13,9 +13,11 @@ from multipaxos.machines.expiry import (
     Entries,
     ExpiryCommand,
     apply_to_texts,
+    due,
     expiry_fault,
     text_at,
 )
+from multipaxos.machines.holds import TIE, flushed
 from multipaxos.machines.lock_scripts import EVALSHA, script_fault
 from multipaxos.machines.moments import apply_dated, dated, is_dated, with_duration
 from multipaxos.machines.state_machine import (
@@ -23,6 +25,7 @@ from multipaxos.machines.state_machine import (
     Change,
     Command,
     CommandForm,
+    End,
     Result,
     StateMachine,
     apply_safely,
@@ -40,7 +43,7 @@ from multipaxos.machines.strings import (
 
 KEY_CHARACTERS_MAX = 4096
 
-NEW_IN_THIRD = frozenset({"FINGERPRINT", "GETPREFIX"})
+NEW_IN_THIRD = frozenset({"FINGERPRINT", "GETPREFIX", "TIE"})
 """The commands that a chain gets only once all its members run the third version."""
 
 _TIMED: Mapping[str, ExpiryCommand] = {
@@ -48,6 +51,7 @@ _TIMED: Mapping[str, ExpiryCommand] = {
     "EVALSHA": EVALSHA,
     "FINGERPRINT": FINGERPRINT,
     "GETPREFIX": GETPREFIX,
+    "TIE": TIE,
 }
 """Commands that set or read a key's time to live."""
 
@@ -219,17 +223,20 @@ class Dictionary(FirstDictionary):
             return state.set(command[1], command[2]), True
         timed = _TIMED.get(command[0])
         if timed is None:
-            return apply_to_texts(self.time, state, command)
+            after, result = apply_to_texts(self.time, state, command)
+            if command[0] in CLEARING and result is True and self.version >= THIRD_VERSION:
+                return flushed(self.time, state), result
+            return after, result
         if is_dated(command):
             return apply_dated(self.time, state, command)
         return timed.apply(self.time, state, command[1:])
 
     @override
-    def ends(self, state: Entries, keys: Iterable[str] | None = None) -> Sequence[tuple[int, str]]:
+    def ends(self, state: Entries, keys: Iterable[str] | None = None) -> Sequence[End]:
         """Return the expiry times of keys."""
         if keys is None:
-            return [(entry[1], key) for key, entry in state.items() if isinstance(entry, tuple)]
-        return [(entry[1], key) for key in keys if type(entry := state.get(key)) is tuple]
+            return [(due(state, one), key) for key, one in state.items() if type(one) is tuple]
+        return [(due(state, one), key) for key in keys if type(one := state.get(key)) is tuple]
 
     @override
     def changes(self, before: Any, after: Any, command: Command) -> tuple[Change, ...]:

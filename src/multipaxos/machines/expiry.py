@@ -18,11 +18,12 @@ from multipaxos.machines.state_machine import EXPIRED, Command, CommandForm, Fai
 from multipaxos.machines.strings import COMMANDS, INTEGER_MAX, NO_INTEGER, SYNTAX, integer
 from multipaxos.machines.usage import form_of
 
-Entry: TypeAlias = str | tuple[str, int] | tuple[str, int, int] | None
+Entry: TypeAlias = str | tuple[str, int] | tuple[str, int, int | str] | None
 """
 A stored string, or a string with its expiry time in microseconds of the chain.
 
-A third item is the same time as a client gave it, in Unix milliseconds.
+A third item is the same time as a client gave it, in Unix milliseconds. If the time is
+:data:`TIED`, the third item is the *anchor*: the key that this one expires with.
 """
 Entries: TypeAlias = Map[str, Any]
 """The :data:`Entry` of each key."""
@@ -38,6 +39,8 @@ MOMENTS = {"EXAT": SECOND, "PXAT": MILLISECOND}
 """The options that give an absolute time."""
 TIME_MAX = INTEGER_MAX // 4
 """The maximum time to live, about 73,000 years."""
+TIED = INTEGER_MAX
+"""The expiry time of a tied key. It has none of its own: servers remove it after its anchor."""
 
 NO_TIME_OF_DAY = "ERR the time of day is missing, which only a server that is asked can add"
 
@@ -70,6 +73,19 @@ def text_at(time: int, entry: Entry) -> str | None:
 def end_of(entry: Entry) -> int | None:
     """Return the expiry time of *entry*; None if it has none."""
     return entry[1] if isinstance(entry, tuple) else None
+
+
+def anchor_of(entry: Entry) -> str | None:
+    """Return the key that *entry* is tied to, if any."""
+    return entry[-1] if isinstance(entry, tuple) and isinstance(entry[-1], str) else None
+
+
+def due(entries: Entries, entry: Entry) -> int | str:
+    """Return the expiry time of *entry*; for a tied one, its anchor, or 0 once that is gone."""
+    anchor = anchor_of(entry)
+    if anchor is None:
+        return end_of(entry) or TIED
+    return anchor if anchor in entries else 0
 
 
 def _ending(text: str, end: int | None) -> Entry:
@@ -186,10 +202,10 @@ def _left(unit: int, time: int, entries: Entries, arguments: Command) -> _Applie
     end = end_of(before)
     if text_at(time, before) is None:
         return entries, NO_KEY
-    if end is None:
+    if end is None or end == TIED:
         return entries, NO_END
     match now, before:
-        case [_], (_, _, moment):
+        case [_], (_, _, int(moment)):
             microseconds = moment * MILLISECOND
         case _:
             microseconds = (int(now[0]) * MILLISECOND if now else 0) + end - time
@@ -217,8 +233,8 @@ def _get_prefix(time: int, entries: Entries, arguments: Command) -> _Applied:
 
 
 def _remove(time: int, entries: Entries, arguments: Command) -> _Applied:
-    ends = {key: end_of(entries.get(key)) for key in arguments}
-    gone = [key for key, end in ends.items() if end is not None and end <= time]
+    ends = {key: due(entries, entries.get(key)) for key in arguments}
+    gone = [key for key, end in ends.items() if isinstance(end, int) and end <= time]
     for key in gone:
         entries = entries.delete(key)
     return entries, len(gone)

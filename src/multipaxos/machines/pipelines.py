@@ -18,6 +18,7 @@ from multipaxos.machines.state_machine import (
     THIRD_VERSION,
     Change,
     Command,
+    End,
     Failure,
     Result,
     State,
@@ -204,7 +205,7 @@ class Pipelining(StateMachine):
         return there
 
     @override
-    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[tuple[int, str]]:
+    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
         """Return the expiry times of entries."""
         return self.machine.ends(state, keys)
 

@@ -12,6 +12,7 @@ from multipaxos.machines.state_machine import (
     Change,
     Command,
     CommandForm,
+    End,
     Result,
     State,
     StateMachine,
@@ -101,7 +102,7 @@ class Register(StateMachine):
         return there
 
     @override
-    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[tuple[int, str]]:
+    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
         """Return the expiry times of keys."""
         return self._by_key.ends(state, keys) if isinstance(state, Map) else ()
 

@@ -30,6 +30,9 @@ keys.
 Change: TypeAlias = tuple[str | None, State]
 """A key (None if the machine has no keys) and its new value (None if it was deleted)."""
 
+End: TypeAlias = tuple[int | str, str]
+"""An expiry time, and the key that has it: see :meth:`StateMachine.ends`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Failure:
@@ -206,8 +209,12 @@ class StateMachine(ABC):
         self,
         state: State,  # noqa: ARG002 - for others
         keys: Iterable[str] | None = None,  # noqa: ARG002 - the same
-    ) -> Sequence[tuple[int, str]]:
-        """Return (expiry time, key) for the expiring entries among *keys*, or among all."""
+    ) -> Sequence[End]:
+        """
+        Return (expiry time, key) for the expiring entries among *keys*, or among all.
+
+        In place of a time may stand another key. The server asks again once that one is gone.
+        """
         return ()
 
     def dated(self, command: Command, wall_milliseconds: int) -> Command:  # noqa: ARG002 - for others

@@ -21,6 +21,7 @@ from math import ceil, inf
 from typing import Any, TypeAlias
 
 from multipaxos.errors import MultipaxosError
+from multipaxos.machines.holds import revoked
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.runners import Job, Runner
 from multipaxos.recipes.steps import (
@@ -41,6 +42,8 @@ RENEWALS_PER_LEASE = 4
 """A hold is renewed after a quarter of its lease, and given up when only a quarter is left."""
 HOLDS_PER_REQUEST = 1000
 """The most holds that one transaction renews or releases; a request has a limit on its words."""
+ANCHOR = "anchor"
+"""The text of a key that others are tied to; its key is unique."""
 
 OnLost: TypeAlias = Callable[[str], object]
 OnDoubt: TypeAlias = Callable[[bool], object]
@@ -55,7 +58,8 @@ class Hold:
 
     *release* holds the commands that give it up, and *if_gone* those that run instead if the key
     no longer has the text. *is_kept* is true if it is renewed in the background. *on_lost* is
-    called with the key if it is lost. *token* is its fencing token.
+    called with the key if it is lost. *token* is its fencing token. *anchor* is the hold that its
+    key may be tied to; once it is known to be, *until* is infinite. See :mod:`.ties`.
     """
 
     key: str
@@ -66,6 +70,12 @@ class Hold:
     until: float = -inf
     token: int = 0
     if_gone: tuple[Command, ...] = ()
+    anchor: "Hold | None" = None
+
+    @property
+    def ends_at(self) -> float:
+        """The local time from which the hold cannot be trusted."""
+        return self.until if self.anchor is None else min(self.until, self.anchor.until)
 
 
 def text_of_hold(holder: str, hold_id: str) -> str:
@@ -77,7 +87,7 @@ def holder_in(text: str | None) -> str | None:
     """Return the holder's name in a held key's *text*; None if it is no such text."""
     with suppress(ValueError):
         match json.loads(text or "null"):
-            case {"holder": str(name), "hold": str()}:
+            case {"holder": str(name), "hold": str()} | {"holder": str(name), "lost": str()}:
                 return name
     return None
 
@@ -95,8 +105,9 @@ class Leases:
     """
     The holds of one holder, whose *name* others see. Threads may share it.
 
-    State: the holds by key; the *keeper*, a job that renews them and reports their loss; whether
-    it *keeps all* holds; whether the last renewal went unanswered (*is_in_doubt*).
+    State: the holds by key; the *lost* ones whose keys may still exist; the *keeper*, a job that
+    renews holds and reports their loss; whether it *keeps all* holds; whether the last renewal went
+    unanswered (*is_in_doubt*).
     """
 
     def __init__(
@@ -133,18 +144,23 @@ class Leases:
         self.id = self.runner.new_id()
         self.is_in_doubt = False
         self._holds: dict[str, Hold] = {}
+        self._lost: dict[str, Hold] = {}
         self._keeper: Job | None = None
         # Nothing waits while it holds this lock, so it also suits asyncio and gevent.
         self._lock = threading.Lock()
 
     def is_held(self, hold: Hold | None) -> bool:
         """Tell whether *hold* can be trusted now. Once it cannot, it never can again."""
-        return hold is not None and self._holds.get(hold.key) is hold and self.now() < hold.until
+        return hold is not None and self._holds.get(hold.key) is hold and self.now() < hold.ends_at
 
     def find(self, key: str) -> Hold | None:
         """Return the hold on *key*, if it can be trusted now."""
         hold = self._holds.get(key)
         return hold if self.is_held(hold) else None
+
+    def pop_lost(self, key: str) -> Hold | None:
+        """Return the lost hold that may still occupy *key*, and forget it."""
+        return self._lost.pop(key, None)
 
     @property
     def holds(self) -> list[Hold]:
@@ -205,7 +221,7 @@ class Leases:
         with self._lock:
             if not self.is_held(ticket) or self.now() >= self._renewal_time(ticket):
                 return False
-            del self._holds[ticket.key]
+            self._unlist(ticket)
             hold.until, ticket.if_gone = ticket.until, ()
         self._add(hold)
         return True
@@ -219,7 +235,9 @@ class Leases:
     def _add(self, hold: Hold) -> None:
         with self._lock:
             replaced = self._holds.get(hold.key)
-            self._holds[hold.key] = hold
+            if replaced is not None:
+                self._unlist(replaced)
+            self._list(hold)
         if replaced is not None:
             self._report_lost([replaced])  # The key was free, so that hold had ended.
         if hold.is_kept or hold.on_lost is not None or self.keeps_all:
@@ -229,22 +247,31 @@ class Leases:
         """Stop trusting *holds*; return those that were listed."""
         keeper = None
         with self._lock:
-            removed = [self._holds.pop(h.key) for h in holds if self._holds.get(h.key) is h]
+            removed = [hold for hold in dict.fromkeys(holds) if self._holds.get(hold.key) is hold]
+            for hold in removed:
+                self._unlist(hold)
             if not self._holds:
                 keeper, self._keeper = self._keeper, None
         if keeper is not None:
             keeper.stop()
         return removed
 
+    def _list(self, hold: Hold) -> None:
+        self._holds[hold.key] = hold
+
+    def _unlist(self, hold: Hold) -> None:
+        del self._holds[hold.key]
+
     # -- renewing ----------------------------------------------------------------------------------
 
     def renew(self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE) -> Steps[None]:
         """Start a new lease for all *holds*, in one transaction; report those that are lost."""
-        for batch in _batches(holds):
+        for some in batches(holds):
+            batch = list(dict.fromkeys([*_anchors_of(some), *some]))
             asked_at = self.now()
             try:
                 trusted = [hold for hold in batch if self.is_held(hold)]
-                found = yield from self._apply(trusted, self._renewal_of, deadline)
+                found = set((yield from self._apply(trusted, self._renewal_of, deadline)))
             except MultipaxosError:
                 self._set_doubt(is_in_doubt=True)
                 raise
@@ -253,10 +280,18 @@ class Leases:
                 hold.until = max(hold.until, asked_at + self.trusted_seconds)
             if trusted:
                 self._set_doubt(is_in_doubt=False)
-            self._lose([hold for hold in batch if hold not in renewed])
+            self._lose([hold for hold in trusted if hold not in found])
+            self._give_up([hold for hold in batch if hold not in renewed])
 
     def _renewal_of(self, hold: Hold) -> Sequence[Command]:
-        return [("PEXPIRE", hold.key, self._milliseconds)]
+        return [("PEXPIRE", hold.key, self._milliseconds, "GT")]  # GT leaves a tie as it is.
+
+    def _renew_kept(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
+        return self.renew(holds, deadline)
+
+    def _timed_holds(self) -> list[Hold]:
+        """Return the holds whose leases the keeper must follow."""
+        return self.holds
 
     def start_keeper(self) -> None:
         """Make sure that the keeper runs for as long as anything is held."""
@@ -270,16 +305,17 @@ class Leases:
         """Renew the kept holds when the first is due, and give up those that are running out."""
         while True:
             now = self.now()
-            self._lose([hold for hold in self.holds if self._loss_time(hold) <= now])
-            kept = sorted(filter(self._is_kept, self.holds), key=self._renewal_time)
+            self._give_up([hold for hold in self._timed_holds() if self._loss_time(hold) <= now])
+            holds = self._timed_holds()
+            kept = sorted(filter(self._is_kept, holds), key=self._renewal_time)
             renewal_at = min(map(self._renewal_time, kept), default=inf)
             # A hold that is taken from now on needs nothing for this long, so nobody must wake us.
-            look_at = min([now + self._renewal_seconds, *map(self._loss_time, self.holds)])
+            look_at = min([now + self._renewal_seconds, *map(self._loss_time, holds)])
             if now < renewal_at:
                 yield Sleep(min(renewal_at, look_at) - now)
                 continue
             try:
-                yield from self.renew(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
+                yield from self._renew_kept(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
             except MultipaxosError:
                 yield Sleep(min(RETRY_SECONDS, max(0.0, look_at - self.now())))
 
@@ -287,15 +323,27 @@ class Leases:
         return hold.is_kept or self.keeps_all
 
     def _renewal_time(self, hold: Hold) -> float:
-        return hold.until - self.trusted_seconds + self._renewal_seconds
+        return hold.ends_at - self.trusted_seconds + self._renewal_seconds
 
     def _loss_time(self, hold: Hold) -> float:
         """Return when to give up *hold*: early, unless its holder may still renew it by hand."""
-        return hold.until - self._renewal_seconds * self._is_kept(hold)
+        return hold.ends_at - self._renewal_seconds * self._is_kept(hold)
+
+    def _give_up(self, holds: Sequence[Hold]) -> None:
+        """Lose those *holds* that are listed, and their anchors, which would keep them alive."""
+        listed = [hold for hold in holds if self._holds.get(hold.key) is hold]
+        self._lose([*listed, *_anchors_of(listed)])
 
     def _lose(self, holds: Sequence[Hold]) -> None:
         # Their keys are left to expire, which gives the holder time to stop its work.
-        self._report_lost(self._remove(holds))
+        lost = self._remove(holds)
+        if anchors := {hold for hold in lost if hold.text == ANCHOR}:
+            lost += self._remove([hold for hold in self.holds if hold.anchor in anchors])
+        if lost:
+            since = self.now() - self.lease_seconds
+            recent = {key: hold for key, hold in self._lost.copy().items() if hold.ends_at > since}
+            self._lost = recent | {hold.key: hold for hold in lost}
+        self._report_lost(lost)
 
     def _report_lost(self, holds: Sequence[Hold]) -> None:
         calls = [partial(hold.on_lost, hold.key) for hold in holds if hold.on_lost is not None]
@@ -348,17 +396,23 @@ class Leases:
 
     def _release_eventually(self, holds: Sequence[Hold]) -> Steps[None]:
         deadline = Deadline.after(self.runner.now, self.lease_seconds)
+        is_released = None
         with suppress(MultipaxosError):
-            yield from persist(lambda: self._release_all(holds, deadline), deadline)
+            is_released = yield from persist(lambda: self._release_all(holds, deadline), deadline)
+        if is_released is None:
+            self._lose(_anchors_of(holds))  # Tied keys would never expire.
 
     def _release_all(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[bool]:
-        released: list[Hold] = []
-        for batch in _batches(holds):
-            released += yield from self._apply(batch, lambda hold: hold.release, deadline)
-        for hold in holds:
-            if hold.if_gone and hold not in released:
-                yield from transact({}, *hold.if_gone, deadline=deadline)
-        return len(released) == len(holds)
+        count = 0
+        for batch in batches(sorted(holds, key=lambda hold: hold.text == ANCHOR)):
+            found = set((yield from self._apply(batch, lambda hold: hold.release, deadline)))
+            gone = [hold for hold in batch if hold not in found]
+            flushed = [Hold(hold.key, text, ()) for hold in gone if (text := revoked(hold.text))]
+            yield from self._apply(flushed, lambda hold: [("DEL", hold.key)], deadline)
+            if instead := [command for hold in gone for command in hold.if_gone]:
+                yield from transact({}, *instead, deadline=deadline)
+            count += len(found)
+        return count == len(holds)
 
     # -- many holds at once ------------------------------------------------------------------------
 
@@ -373,6 +427,7 @@ class Leases:
             return []
         commands = [command for hold in holds for command in commands_of(hold)]
         reply = yield from transact({h.key: h.text for h in holds}, *commands, deadline=deadline)
+        self._hear_of(reply.link)
         if reply.result is not None:
             return list(holds)
         if len(holds) == 1:
@@ -384,8 +439,16 @@ class Leases:
         first = yield from self._apply(left[:middle], commands_of, deadline)
         return first + (yield from self._apply(left[middle:], commands_of, deadline))
 
+    def _hear_of(self, link: int) -> None:
+        """Note that the chain has reached *link*. Does nothing by default."""
 
-def _batches(holds: Sequence[Hold]) -> Iterator[Sequence[Hold]]:
+
+def _anchors_of(holds: Sequence[Hold]) -> list[Hold]:
+    return [hold.anchor for hold in holds if hold.anchor is not None]
+
+
+def batches(holds: Sequence[Hold]) -> Iterator[Sequence[Hold]]:
+    """Return *holds* in parts that each fit into a request."""
     return (holds[at : at + HOLDS_PER_REQUEST] for at in range(0, len(holds), HOLDS_PER_REQUEST))
 
 

@@ -9,9 +9,9 @@ The protected resource, here the printer, should refuse a token lower than one i
 keeps out a holder that was paused past the end of its lease. (M. Kleppmann, How to do distributed
 locking, 2016)
 
-An exclusive holder holds the lock's own key. Each reader holds a key that ``<key>#readers`` lists.
-Whoever takes the lock has seen both, and its transaction requires that neither has changed. A busy
-lock passes from one exclusive holder to the next without that; see :mod:`.succession`.
+An exclusive holder holds the lock's own key. Each reader holds a key of its own, which the lock's
+key lists. Whoever takes the lock has read that key, and its transaction requires that it has not
+changed. A busy lock passes from one exclusive holder to the next; see :mod:`.succession`.
 """
 # ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
@@ -21,10 +21,17 @@ from typing import Any, ClassVar
 from typing_extensions import override
 
 from multipaxos.errors import MultipaxosError
+from multipaxos.machines.holds import READERS
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked
-from multipaxos.recipes.lock_record import freeing, parse_record, wait_out
+from multipaxos.recipes.lock_record import (
+    OLDER_LEASE_SECONDS,
+    LockRecord,
+    freeing,
+    parse_record,
+    wait_out,
+)
 from multipaxos.recipes.ownership import Fenced
 from multipaxos.recipes.recipe import Source
 from multipaxos.recipes.runners import awaiting, blocking
@@ -49,16 +56,24 @@ class BaseLock(Fenced):
         lease_seconds: float | None = None,
         clock_rate_error: float | None = None,
         name: str | None = None,
+        older_lease_seconds: float | None = None,
         **options: Any,
     ) -> None:
-        """Start unlocked, on the store or session *value*; see :class:`.recipe.Options`."""
+        """
+        Start unlocked, on the store or session *value*; see :class:`.recipe.Options`.
+
+        *older_lease_seconds* is the longest lease that a program with the library of release 0.2
+        has on this lock. If it is infinite, the lock is never taken from such a program.
+        """
         options |= {"lease_seconds": lease_seconds, "clock_rate_error": clock_rate_error}
         super().__init__(value, key=key or "", name=name, **options)
-        self._readers_key = f"{self.key}#readers"
+        if older_lease_seconds is None:
+            older_lease_seconds = max(OLDER_LEASE_SECONDS, self.leases.lease_seconds)
+        if not older_lease_seconds > 0:
+            raise ValueError(f"older_lease_seconds must be above 0, not {older_lease_seconds!r}")
+        self._older_lease_seconds = older_lease_seconds
         self._token_key = f"{self.key}#token"
-        self._succession = Succession(
-            self.leases, self.key, readers_key=self._readers_key, on_lost=self.on_lost
-        )
+        self._succession = Succession(self.leases, self.key, on_lost=self.on_lost)
 
     @property
     def token(self) -> int:
@@ -69,7 +84,7 @@ class BaseLock(Fenced):
     def seconds_left(self) -> float:
         """How long the lock can be trusted without a renewal; 0 if it is not held."""
         hold = self._current()
-        return hold.until - self.leases.now() if hold and self.leases.is_held(hold) else 0.0
+        return hold.ends_at - self.leases.now() if hold and self.leases.is_held(hold) else 0.0
 
     def _holder(self) -> Steps[str | None]:
         """Return the name of the exclusive holder; None if there is none."""
@@ -102,14 +117,14 @@ class BaseLock(Fenced):
         if not was_held and error is None:
             raise LockLostError(
                 "the lock was lost before the work was done: it could not be renewed in time, or "
-                "its key was deleted"
+                "its key was deleted or flushed"
             )
 
     def _held(self, hold: Hold | None) -> Hold:
         if hold is None:
             raise LockLostError("the lock is not held: acquire it first")
         if not self.leases.is_held(hold):
-            raise LockLostError("the lock was lost: its lease ran out, or its key was deleted")
+            raise LockLostError("the lock was lost: it ran out, or its key was deleted or flushed")
         return hold
 
     @override
@@ -124,27 +139,28 @@ class BaseLock(Fenced):
 
     @override
     def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
-        keys = (self.key, self._readers_key, self._token_key)
-        link, (text, listing, highest) = yield from execute("MGET", *keys, deadline=deadline)
+        keys = (self.key, self._token_key)
+        link, (text, highest) = yield from execute("MGET", *keys, deadline=deadline)
         if holder_in(text) is not None:
             return Blocked(link, {self.key: text})
         record = parse_record(text)
         if record.owner is not None:
-            lease_seconds = self.leases.lease_seconds
-            timer = yield from wait_out(
-                self.key, text, lease_seconds=lease_seconds, deadline=deadline
-            )
-            return Blocked(link, {self.key: text, **timer.seen}) if timer.seen else timer
-        readers = yield from self._find_readers(listing, deadline)
-        if readers and not self.is_shared:
+            seconds = self._older_lease_seconds
+            return (yield from wait_out(self.key, text, lease_seconds=seconds, deadline=deadline))
+        readers = yield from self._find_readers(record.readers, deadline)
+        commands: list[Command] = []
+        if self.is_shared:
+            hold, commands = self._as_reader(record.token, tuple(readers))
+        elif readers:
             name, held = readers.popitem()
-            return Blocked(link, {f"{self._readers_key}/{name}": held})
-        hold, commands = self._as_reader(readers) if self.is_shared else self._as_writer(listing)
+            return Blocked(link, {self._reader_key(name): held})
+        else:
+            hold = self.leases.new_hold(self.key, is_kept=False, on_lost=self.on_lost)
         above = max(record.token, int(highest or 0))
         if above >= link:
             # The keys were copied from a longer chain. The record vanishes if the holder dies.
             commands.append(("SET", self._token_key, str(above + 1)))
-        watched = dict(zip(keys, (text, listing, highest), strict=True))
+        watched = dict(zip(keys, (text, highest), strict=True))
         found = yield from self._take(
             hold, watched, *commands, above=above, ticket=ticket, deadline=deadline
         )
@@ -152,26 +168,25 @@ class BaseLock(Fenced):
             hold.release = (freeing(hold),)
         return found
 
-    def _find_readers(self, listing: str | None, deadline: Deadline) -> Steps[dict[str, str]]:
-        """Return the text of each reader in *listing* that still holds the lock."""
-        names = (listing or "").split()
+    def _find_readers(self, names: tuple[str, ...], deadline: Deadline) -> Steps[dict[str, str]]:
+        """Return the text of each reader among *names* that still holds the lock."""
         if not names:
             return {}
-        keys = [f"{self._readers_key}/{name}" for name in names]
-        _, texts = yield from execute("MGET", *keys, deadline=deadline)
+        _, texts = yield from execute("MGET", *map(self._reader_key, names), deadline=deadline)
         return {name: text for name, text in zip(names, texts, strict=True) if text is not None}
 
-    def _as_reader(self, others: dict[str, str]) -> tuple[Hold, list[Command]]:
-        name = self.runner.new_id()
-        key, on_lost = f"{self._readers_key}/{name}", self.on_lost
+    def _as_reader(self, token: int, others: tuple[str, ...]) -> tuple[Hold, list[Command]]:
+        name, on_lost = self.runner.new_id(), self.on_lost
         hold = self.leases.new_hold(
-            key, is_kept=False, on_lost=on_lost and (lambda _: on_lost(self.key))
+            self._reader_key(name), is_kept=False, on_lost=on_lost and (lambda _: on_lost(self.key))
         )
-        return hold, [("SET", self._readers_key, " ".join([*others, name]))]
+        listing = LockRecord(token=token, readers=(*others, name)).text
+        if not others:
+            hold.release += (("CAS", self.key, listing, LockRecord(token=token).text),)
+        return hold, [("SET", self.key, listing)]
 
-    def _as_writer(self, listing: str | None) -> tuple[Hold, list[Command]]:
-        hold = self.leases.new_hold(self.key, is_kept=False, on_lost=self.on_lost)
-        return hold, [] if listing is None else [("DEL", self._readers_key)]
+    def _reader_key(self, name: str) -> str:
+        return f"{self.key}{READERS}{name}"
 
 
 class Lock(BaseLock):

@@ -3,39 +3,48 @@ The record in the key of a free lock, which is also how an older library marks a
 
 That library (commit e476841d and before) keeps ``{"token": 7, "owner": null, "renewals": 0}`` in
 the key for good, and takes the lock by compare-and-set. While we hold the lock, the key has a text
-that it refuses to overwrite. While it holds the lock, we wait.
+that it refuses to overwrite. So does a record that lists readers. While it holds the lock, we wait.
 
-Its record does not tell its lease. So a dead holder is recognized as that library does it, by a
-record that stays the same for a long time. But the chain measures that time, so that many short
-attempts add up.
+Its record does not tell its lease, so nothing can tell a dead holder from one with a longer lease.
+A holder counts as dead once its record has stayed the same for longer than any lease that it is
+known or said to have. The chain measures that time, so that many short attempts add up.
 """
 
 import json
 from contextlib import suppress
-from dataclasses import asdict, dataclass
-from math import ceil
+from dataclasses import dataclass
+from math import ceil, inf
 
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.steps import Deadline, Steps, execute, transact
 
-SILENCE_SECONDS_MIN = 30.0
-"""An older holder counts as dead after this silence, or after the waiter's lease if longer."""
+OLDER_LEASE_SECONDS = 60.0
+"""By default, an older holder's lease is taken to be this long, or as long as the waiter's."""
+GAPS_PER_LEASE = 4.5
+"""A ``with`` block of that library renews a little more than four times per lease."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockRecord:
-    """The newest *token*, its *owner* (None if the lock is free) and its number of *renewals*."""
+    """
+    The newest *token*, and the names of the *readers* that may still hold the lock.
+
+    *owner* is the older holder, if there is one, and *renewals* counts its renewals.
+    """
 
     token: int = 0
     owner: str | None = None
     renewals: int = 0
+    readers: tuple[str, ...] = ()
 
     @property
     def text(self) -> str:
         """The record as stored."""
-        return json.dumps(asdict(self))
+        if self.readers:
+            return json.dumps({"token": self.token, "readers": self.readers})
+        return json.dumps({"token": self.token, "owner": self.owner, "renewals": self.renewals})
 
     @property
     def name(self) -> str | None:
@@ -56,6 +65,8 @@ def parse_record(text: str | None) -> LockRecord:
                 **others,
             } if not others:
                 return LockRecord(token=token, owner=owner, renewals=renewals)
+            case {"token": int(token), "readers": [str(), *_] as readers, **others} if not others:
+                return LockRecord(token=token, readers=tuple(readers))
     raise ValueError(f"this is not a lock, but another value: {text[:80]!r}")
 
 
@@ -66,15 +77,25 @@ def freeing(hold: Hold) -> Command:
 
 def wait_out(key: str, text: str, *, lease_seconds: float, deadline: Deadline) -> Steps[Blocked]:
     """Time the record *text* of an older holder in *key*, and free the lock once it is stale."""
-    copy, timer = f"{key}#record", f"{key}#silence"
+    copy, timer = f"{key}#timed", f"{key}#silence"
     link, (copied, running) = yield from execute("MGET", copy, timer, deadline=deadline)
-    if copied != text:
-        milliseconds = str(ceil(max(lease_seconds, SILENCE_SECONDS_MIN) * 1000))
-        start = [("SET", copy, text), ("SET", timer, "1", "PX", milliseconds)]
+    if lease_seconds == inf:
+        return Blocked(link, {key: text})
+    allowed, _, timed = (copied or "0").partition(" ")
+    record, before = parse_record(text), parse_record(timed or None)
+    milliseconds = ceil(lease_seconds * 1000)
+    if before.owner == record.owner:
+        milliseconds = max(milliseconds, int(allowed))
+        if running is not None and record.renewals > before.renewals:
+            _, left = yield from execute("PTTL", timer, deadline=deadline)
+            gap = (int(allowed) - left) / (record.renewals - before.renewals)
+            milliseconds = max(milliseconds, ceil(GAPS_PER_LEASE * gap))
+    if (timing := f"{milliseconds} {text}") != copied:
+        start = [("SET", copy, timing), ("SET", timer, "1", "PX", str(milliseconds))]
         yield from transact({key: text}, *start, deadline=deadline)
     elif running is None:
-        free = [("SET", key, LockRecord(token=parse_record(text).token).text), ("DEL", copy)]
-        yield from transact({key: text, copy: text, timer: None}, *free, deadline=deadline)
+        free = [("SET", key, LockRecord(token=record.token).text), ("DEL", copy)]
+        yield from transact({key: text, copy: copied, timer: None}, *free, deadline=deadline)
     else:
-        return Blocked(link, {timer: running})
+        return Blocked(link, {key: text, timer: running})
     return Blocked()

@@ -41,6 +41,7 @@ class Recipe:
     """
 
     is_async: ClassVar = False
+    leases_type: ClassVar[type[Leases]] = Leases
 
     def __init__(
         self,
@@ -66,7 +67,7 @@ class Recipe:
         if self.session is not None and given:
             raise TypeError(f"{min(given)} belongs to the session: pass it there")
         self.leases: Leases = (
-            self.session.leases if self.session else Leases(_runner_of(value), **given)
+            self.session.leases if self.session else self.leases_type(_runner_of(value), **given)
         )
         self.on_lost: OnLost | None = on_lost or (self.session.on_lost if self.session else None)
         self.runner: Any = self.leases.runner
@@ -99,13 +100,15 @@ class Recipe:
             yield from self.leases.renew([hold], deadline)
         if self.leases.is_held(hold):
             return hold
+        if lost := self.leases.pop_lost(key):
+            yield from self.leases.release_now([lost], deadline)
         hold = self.leases.new_hold(key, is_kept=is_kept, on_lost=on_lost)
         yield from self.leases.take(hold, {key: None}, deadline=deadline)
         return self.leases.find(key)
 
     def _release_key(self, key: str) -> Steps[bool]:
         """Release *key*; return whether it was held."""
-        hold = self.leases.find(key)
+        hold = self.leases.find(key) or self.leases.pop_lost(key)
         return hold is not None and (yield from self.leases.release(hold))
 
 

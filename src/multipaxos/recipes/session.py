@@ -14,10 +14,14 @@ from typing import Self
 from multipaxos.recipes.recipe import Recipe
 from multipaxos.recipes.runners import awaiting, blocking
 from multipaxos.recipes.steps import Steps
+from multipaxos.recipes.ties import SessionLeases
 
 
 class BaseSession(Recipe):
     """Holds keys while it lives, and for up to one lease afterwards."""
+
+    leases_type = SessionLeases
+    leases: SessionLeases
 
     def holds(self, key: str) -> bool:
         """Return whether *key* is held. A pause can make the answer stale."""
@@ -34,7 +38,7 @@ class BaseSession(Recipe):
 
     def _renew(self) -> Steps[None]:
         """Start a new lease for everything that is held. Raises if the cluster does not answer."""
-        return self.leases.renew(self.leases.holds)
+        return self.leases.renew_all()
 
     def _close(self) -> Steps[None]:
         """Stop renewing, and release everything."""

@@ -82,9 +82,7 @@ class Succession:
     checks what it relies on.
     """
 
-    def __init__(
-        self, leases: Leases, key: str, *, readers_key: str, on_lost: OnLost | None
-    ) -> None:
+    def __init__(self, leases: Leases, key: str, *, on_lost: OnLost | None) -> None:
         """Know nothing yet."""
         self.leases = leases
         self.key = key
@@ -92,7 +90,6 @@ class Succession:
         self.bells = Bells(leases.runner)
         self.newest = Turn(None, "", None)
         self.last_listing: tuple[str, list[str]] | None = None
-        self._readers_key = readers_key
         self._write_seconds = 0.0
 
     def time_write(self, seconds: float) -> None:
@@ -131,14 +128,16 @@ class Succession:
         link, results = yield from transact(
             {self.key: hold.text}, freeing(hold), ("CAS", line, turn.listing, ""), ("GET", line)
         )
+        if results is None:
+            return (yield from self.leases.release_now([hold]))  # FLUSHDB may have revoked it.
         # Tokens from a longer chain are above the links, and the next holder must count on.
-        if results is not None and hold.token <= link:
+        if hold.token <= link:
             with suppress(MultipaxosError):  # The lock is free, and the waiters will find out.
                 waiters = yield from self._find_heirs(
                     turn.later_in(results[-1]), is_busy=turn.behind is not None
                 )
                 yield from self._hand_over(LockRecord(token=hold.token).text, waiters)
-        return results is not None
+        return True
 
     def _find_heirs(self, waiters: list[str], *, is_busy: bool) -> Steps[list[str]]:
         """Return those *waiters* that are still there, if the first needs a ring."""
@@ -158,7 +157,7 @@ class Succession:
         heir, *later = heirs
         ticket, bell = ticket_key(self.key, heir), self.bell_key(heir)
         _, results = yield from transact(
-            {self.key: text, self._readers_key: None, ticket: WAITING},
+            {self.key: text, ticket: WAITING},
             *self._moving(ticket, _text_for(heir)),
             ("SET", bell, f"{heir} {' '.join(later)}", *_expiry(BELL_SECONDS)),
             ("GET", line_key(self.key)),

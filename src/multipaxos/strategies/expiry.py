@@ -1,6 +1,6 @@
 """Expiry: links record elapsed time, so that a key expires at the same link on all servers."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from heapq import heapify, heappop, heappush
 from typing import Any
@@ -13,7 +13,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.state_machine import EXPIRED
+from multipaxos.machines.state_machine import EXPIRED, End
 
 SECOND = 1_000_000
 REMOVED_TOGETHER = 500
@@ -53,6 +53,7 @@ class Expiring(BaseReplicatedValue):
     - *_last_at*, *_accepted_at*, *_proposed_at*: when it first saw the last decided updates, the
       link that it accepted, and the one that it proposes.
     - *_ends*: the expiry time of each key. *_heap* has them in order, and may hold stale ones.
+    - *_tied*: the anchor of each key that expires with another. *_anchors* may hold stale ones.
     - *_awaited*: the expiry time that the timer is set for.
     - *_removal*: the newest request to remove keys.
     """
@@ -64,6 +65,8 @@ class Expiring(BaseReplicatedValue):
         self._started_at = self._last_at = self._accepted_at = self._proposed_at = 0.0
         self._ends: dict[str, int] = {}
         self._heap: list[tuple[int, str]] = []
+        self._tied: dict[str, str] = {}
+        self._anchors: set[str] = set()
         self._awaited: int | None = None
         self._removal: RequestID | None = None
 
@@ -161,7 +164,7 @@ class Expiring(BaseReplicatedValue):
             return
         now = super().time_to_read_at() + self._passed()
         over: list[tuple[int, str]] = []
-        while len(over) < REMOVED_TOGETHER and (self._first_end() or now + 1) <= now:
+        while len(over) < REMOVED_TOGETHER and self._is_expired_by(now):
             over.append(heappop(self._heap))
         for item in over:
             heappush(self._heap, item)  # They are removed when a link says so, and not before.
@@ -177,7 +180,7 @@ class Expiring(BaseReplicatedValue):
             self.propose_next()
 
     def _find_ends(self) -> None:
-        self._ends, self._heap = {}, []
+        self._ends, self._heap, self._tied, self._anchors = {}, [], {}, set()
         if self.machine.keeps_time:
             self._note_ends((), self.machine.ends(self.snapshot.value))
 
@@ -186,12 +189,30 @@ class Expiring(BaseReplicatedValue):
         if self.machine.keeps_time and (self._ends or isinstance(self.snapshot.value, Map)):
             keys = self.machine.keys_of_all(update.command for update in learned.updates)
             ends = self.machine.ends(self.snapshot.value, keys)
-            if ends or self._ends:
-                self._note_ends(tuple(self._ends) if keys is None else keys, ends)
+            if ends or self._ends or self._tied:
+                self._note_ends((*self._ends, *self._tied) if keys is None else keys, ends)
 
-    def _note_ends(self, keys: Iterable[str], ends: Iterable[tuple[int, str]]) -> None:
+    def _note_ties(self, keys: Collection[str], ends: Iterable[End]) -> dict[str, int]:
+        """Record the ties in *ends*; return their times, and those of keys whose anchor is gone."""
+        if self._anchors:
+            for key in keys:
+                self._tied.pop(key, None)
+            if gone := {key for key in keys if key in self._anchors and self._is_gone(key)}:
+                self._anchors -= gone
+                orphans = [key for key, anchor in self._tied.items() if anchor in gone]
+                ends = (*ends, *self.machine.ends(self.snapshot.value, orphans))
+        times = {}
+        for end, key in ends:
+            if isinstance(end, str):
+                self._tied[key] = end
+                self._anchors.add(end)
+            else:
+                times[key] = end
+        return times
+
+    def _note_ends(self, keys: Collection[str], ends: Iterable[End]) -> None:
         """Record that of *keys* only those in *ends* expire, and adjust the timer."""
-        now = {key: end for end, key in ends}
+        now = self._note_ties(keys, ends)
         for key in keys:
             if key not in now:
                 self._ends.pop(key, None)
@@ -204,6 +225,13 @@ class Expiring(BaseReplicatedValue):
             heapify(self._heap)
         if self._first_end() != self._awaited:
             self._await_end()
+
+    def _is_expired_by(self, time: int) -> bool:
+        first = self._first_end()
+        return first is not None and first <= time
+
+    def _is_gone(self, key: str) -> bool:
+        return not isinstance(self.snapshot.value, Map) or key not in self.snapshot.value
 
     def _await_end(self) -> None:
         """Set the timer for the next expiry."""

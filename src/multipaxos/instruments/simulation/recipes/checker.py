@@ -1,8 +1,8 @@
 """
 What the recipes promise, checked in true time from what the programs were told.
 
-FLUSHDB, a restore and a recovery can erase a hold. Its holder is then excused for one lease, in
-which it must notice; tokens must grow all the same.
+A restore and a recovery can erase a hold. Its holder is then excused for one lease, in which it
+must notice; tokens must grow all the same. FLUSHDB excuses nobody.
 """
 
 from collections.abc import Callable
@@ -156,8 +156,8 @@ class Checker:
             self.fail(EXCLUSION, f"{' and '.join(map(str, holders))} hold {resource.name}")
 
     def _may_be_erased(self, claim: Claim) -> bool:
-        erased_at = self.feed.erased_at
-        return claim.renewed_at <= erased_at > self.now - claim.lease_seconds * LEASE_MARGIN
+        replaced_at = self.feed.replaced_at
+        return claim.renewed_at <= replaced_at > self.now - claim.lease_seconds * LEASE_MARGIN
 
     def _check_token(self, claim: Claim, token: int) -> None:
         resource = claim.resource

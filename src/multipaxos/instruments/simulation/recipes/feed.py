@@ -19,7 +19,8 @@ class Feed:
     Follows the checkers' own model of the chain. It must observe the cluster's saves.
 
     State: all *changes*, with a gap where a successor begins; the listeners to wake at the next
-    one; the true time at which keys were last *erased*, by FLUSHDB, a restore or a recovery.
+    one; the true times at which the chain was last *replaced*, by a restore or a recovery, and at
+    which keys were last *erased*, by that or by FLUSHDB.
     """
 
     cluster: SimulatedCluster
@@ -28,7 +29,7 @@ class Feed:
         """Begin without changes."""
         self.changes: list[Change] = []
         self.listeners: dict[Callable[[], None], None] = {}
-        self.erased_at = -inf
+        self.replaced_at = self.erased_at = -inf
         self._next_link = 0
 
     @property
@@ -48,7 +49,8 @@ class Feed:
         invariants, count = self.cluster.invariants, len(self.changes)
         model = invariants.applied.model
         if model.first > self._next_link:
-            self._next_link, self.erased_at = model.first, self.cluster.time.now
+            self._next_link = model.first
+            self.replaced_at = self.erased_at = self.cluster.time.now
             gap = Change(link=model.first - 1, index=0, key=None, value=None, missed=True)
             self.changes.append(gap)
         for number in range(self._next_link, model.length):

@@ -1,6 +1,6 @@
 """Recipes that are wrong on purpose. Each shows that the checker finds its kind of mistake."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,11 +11,18 @@ from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.workloads import Kit
 from multipaxos.machines.state_machine import Command
-from multipaxos.recipes import AsyncConfiguration, AsyncCounter, AsyncElection, AsyncLock
+from multipaxos.recipes import (
+    AsyncConfiguration,
+    AsyncCounter,
+    AsyncElection,
+    AsyncLock,
+    AsyncSession,
+)
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.steps import Deadline, Steps, execute
 from multipaxos.recipes.succession import Succession
+from multipaxos.recipes.ties import SessionLeases
 
 
 class WaitersLease(AsyncLock):
@@ -107,9 +114,31 @@ class HoldersLease(AsyncLock):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Hand over carelessly."""
         super().__init__(*arguments, **options)
-        self._succession = self.Careless(
-            self.leases, self.key, readers_key=self._readers_key, on_lost=self.on_lost
-        )
+        self._succession = self.Careless(self.leases, self.key, on_lost=self.on_lost)
+
+
+class ForgottenAnchor(AsyncSession):
+    """A session trusts its tied holds for ever, as if they did not end with the anchor."""
+
+    class Trusting(SessionLeases):
+        """Forgets the anchor of a hold once the tie is made."""
+
+        @override
+        def _tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
+            yield from super()._tie(holds, deadline)
+            for hold in self._tied:
+                hold.anchor = None
+
+    leases_type = Trusting
+
+
+class FlushedLock(AsyncLock):
+    """The lock's key has a text that FLUSHDB does not recognize, and deletes."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        """Draw ids that are not hexadecimal."""
+        super().__init__(*arguments, **options)
+        self.runner.new_id = lambda: f"x{self.runner.rng.getrandbits(48)}"
 
 
 class PollWithoutRenewal(AsyncElection):
@@ -158,6 +187,8 @@ MISTAKES: Mapping[str, Mistake] = {
     "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),
     "no-line": Mistake(Kit(lock=NoLine), "lock", checker.FAIRNESS),
     "holders-lease": Mistake(Kit(lock=HoldersLease), "rush", checker.EXCLUSION),
+    "flushed-lock": Mistake(Kit(lock=FlushedLock), "lock", checker.EXCLUSION),
+    "forgotten-anchor": Mistake(Kit(session=ForgottenAnchor), "hoard", checker.EXCLUSION),
     "poll-without-renewal": Mistake(
         Kit(election=PollWithoutRenewal), "election", checker.EXCLUSION
     ),

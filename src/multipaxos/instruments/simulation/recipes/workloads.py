@@ -22,6 +22,7 @@ from multipaxos.recipes import (
 )
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.ownership import Owned
+from multipaxos.recipes.ties import NAMED_MAX
 
 TIMEOUTS = (0.0, 0.3, 1.5, 5.0, None)
 POLLED_SHARE = 0.97
@@ -29,6 +30,9 @@ POLLED_SHARE = 0.97
 RUSH_SECONDS = 3.0
 """The time from one rush for a lock to the next."""
 PERMITS = 2
+ROWS = 5
+ROW_SECONDS = 8.0
+"""Sessions hoard this many locks, each for up to this long."""
 SETTINGS = "config/"
 OPENING_SECONDS = 0.025
 """About as long as a view takes to read its keys."""
@@ -39,6 +43,7 @@ class Kit:
     """The classes that programs use; a mistake replaces one."""
 
     lock: type[AsyncLock] = AsyncLock
+    session: type[AsyncSession] = AsyncSession
     election: type[AsyncElection] = AsyncElection
     counter: type[AsyncCounter] = AsyncCounter
     configuration: type[AsyncConfiguration] = AsyncConfiguration
@@ -79,7 +84,7 @@ class Workload:
         self._told: set[Hold] = set()
         self._used: dict[Hold, Owned | AsyncQueue] = {}
         self._options: dict[str, Any] = {"name": program.name, "lease_seconds": lease_seconds}
-        self._session = AsyncSession(program, **self._options)
+        self._session = world.kit.session(program, **self._options)
         if self._rng.random() < 1 / 2:
             self._session.start()
 
@@ -126,6 +131,25 @@ class Workload:
             await self._program.sleep(self._rng.uniform(1, 4))
 
         return [turn]
+
+    def hoard(self) -> list["Turn"]:
+        """Return tasks that hold so many locks in one session that it ties them to its anchor."""
+        self._session.start()
+
+        async def turn() -> None:
+            lock = self._make(self._world.kit.lock, key=f"row {self._rng.randrange(ROWS)}")
+            await self._hold_in_block(lock, work_seconds=self._rng.uniform(0, ROW_SECONDS))
+
+        async def hold_more() -> None:
+            for number in range(2 * NAMED_MAX):
+                with suppress(MultipaxosError):
+                    await self._session.hold(f"{self._program.name}/{number}")
+            await self._program.sleep(self._lease_seconds)
+            for number in range(NAMED_MAX + 1):
+                with suppress(MultipaxosError):
+                    await self._session.release(f"{self._program.name}/{number}")
+
+        return [turn, turn, hold_more]
 
     def election(self) -> list["Turn"]:
         """Return a candidate that polls, or one that waits in a block."""
@@ -202,13 +226,13 @@ class Workload:
             await turn()
             await self._program.sleep(self._rng.expovariate(1.0))
 
-    async def _hold_in_block(self, recipe: Any) -> None:
+    async def _hold_in_block(self, recipe: Any, *, work_seconds: float | None = None) -> None:
         permits, is_shared = getattr(recipe, "permits", 1), getattr(recipe, "is_shared", False)
         claiming = self._claim(recipe.key, permits=permits, is_shared=is_shared)
         with claiming as claim, suppress(LockLostError):
             async with recipe as token:
                 with self._using(claim, recipe, recipe._current(), token):  # noqa: SLF001
-                    await self._program.sleep(self._work_seconds())
+                    await self._program.sleep(work_seconds or self._work_seconds())
 
     async def _poll_lock(self, lock: AsyncLock, **options: float) -> None:
         async def acquire(timeout_seconds: float | None) -> int | None:
@@ -322,7 +346,7 @@ Turn = Callable[[], Coroutine[Any, Any, None]]
 SUBJECTS: dict[str, Callable[[Workload], list[Turn]]] = {
     each.__name__: each
     for each in (
-        *(Workload.lock, Workload.rush, Workload.cron, Workload.election, Workload.semaphore),
-        *(Workload.queue, Workload.counter, Workload.configuration),
+        *(Workload.lock, Workload.rush, Workload.cron, Workload.hoard, Workload.election),
+        *(Workload.semaphore, Workload.queue, Workload.counter, Workload.configuration),
     )
 }

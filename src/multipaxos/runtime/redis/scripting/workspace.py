@@ -110,14 +110,14 @@ class Workspace:
         return result
 
     def writes(self) -> list[Command]:
-        """Return the commands that turn what was found into what there is now: one for each key."""
+        """Return the commands that turn what was found into what there is now."""
         found = {} if self._is_cleared else self._found
         writes: list[Command] = [("FLUSHALL",)] if self._is_cleared else []
         for key in dict.fromkeys((*found, *self._entries)):
             before, after = found.get(key), self._entries.get(key)
             if after is not before:
                 writes += self._writes_to(key, before, after)
-        return writes
+        return sorted(writes, key=lambda write: write[0] == "TIE")  # It needs its anchor.
 
     def holds(self, conditions: Sequence[Command]) -> bool:
         """Tell whether the *conditions* of a client's WATCH hold."""
@@ -143,7 +143,7 @@ class Workspace:
             reads.append((("KEYS", pattern), self._listed))
         return [pipelines.expect(read, self.machine.apply(state, read)[1]) for read, state in reads]
 
-    def _writes_to(self, key: str, before: Entry, after: Entry) -> list[Command]:
+    def _writes_to(self, key: str, before: Entry, after: Entry) -> list[Command]:  # noqa: PLR0911
         old, new = text_at(self._time, before), text_at(self._time, after)
         if new is None:
             return [] if old is None else [("DEL", key)]
@@ -157,8 +157,10 @@ class Workspace:
             return [] if new == old else [("SET", key, new, "KEEPTTL")]
         span = -((self._time - after[1]) // MILLISECOND)
         match after:
-            case (_, _, moment):
+            case (_, _, int(moment)):
                 return [("SET", key, new, "PXAT", str(moment), NOW, str(moment - span))]
+            case (_, _, str(anchor)):
+                return [("SET", key, new, "PX", "1"), ("TIE", key, anchor, new)]
             case _ if new == old:
                 return [("PEXPIRE", key, str(span))]
             case _:

@@ -1,0 +1,117 @@
+"""
+A session with many holds ties their keys to one more key, its *anchor*, and renews only that.
+
+A tied key has no expiry of its own, and the servers remove it once the anchor is gone. So a tied
+hold is trusted for as long as the anchor is. A tie is for life: otherwise a request that arrives
+late could move a key to a lease that ends sooner than its holder believes.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import islice
+from math import inf
+
+from typing_extensions import override
+
+from multipaxos.client.errors import CommandError, RefusedError
+from multipaxos.recipes.leases import ANCHOR, Hold, Leases, batches
+from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, transact
+
+NAMED_MAX = 10
+"""A session ties its holds once more are loose. Each renewal checks this many tied ones in turn."""
+LINKS_A_SECOND_MAX = 100_000
+"""No chain is this fast, but a restore or a recovery skips ten times as many links a second."""
+
+
+class SessionLeases(Leases):
+    """
+    Leases that are all renewed together.
+
+    State: the *loose* holds, which include the *anchor*; the *tied* ones, next to be checked first;
+    the newest link that it has *heard* of, and when.
+    """
+
+    @override
+    def after_fork(self) -> None:
+        super().after_fork()
+        self._loose: dict[Hold, None] = {}
+        self._tied: OrderedDict[Hold, None] = OrderedDict()
+        self._anchor: Hold | None = None
+        self._heard = 0, -inf
+
+    def renew_all(self) -> Steps[None]:
+        """Start a new lease for everything that is held."""
+        return self._renew_and_tie(list(self._loose), NO_DEADLINE)
+
+    @override
+    def _renew_kept(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
+        return (self._renew_and_tie if self.keeps_all else self.renew)(holds, deadline)
+
+    def _renew_and_tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
+        with self._lock:
+            checked = list(islice(self._tied, NAMED_MAX))
+            for hold in checked:
+                self._tied.move_to_end(hold)
+        yield from self.renew([*checked, *holds], deadline)
+        # The ticket of an heir may become a lock at any time, and must keep its expiry for that.
+        loose = [h for h in holds if self.is_held(h) and h is not self._anchor and not h.if_gone]
+        if len(loose) > NAMED_MAX:
+            # Servers of an older release refuse this, and so may a full store.
+            with suppress(CommandError, RefusedError):
+                yield from self._tie(loose, deadline)
+
+    def _tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
+        if self._anchor is None:
+            key = f"#session/{self.runner.new_id()}"
+            new = Hold(key, ANCHOR, (("DEL", key),))
+            # This ties nothing, but fails the transaction if the chain lacks the command.
+            if (yield from self.take(new, {}, ("TIE", key, key, ""), deadline=deadline)):
+                self._adopt(new)
+        for some in batches(holds):
+            with self._lock:
+                anchor = self._anchor
+                if anchor is None:
+                    return
+                batch = [hold for hold in some if hold.anchor in (None, anchor)]
+                for hold in batch:
+                    hold.anchor = anchor
+            # The anchor is renewed, so that no key ends sooner than its holder was promised.
+            ties = [("TIE", hold.key, anchor.key, hold.text) for hold in batch]
+            commands = [*self._renewal_of(anchor), *ties]
+            reply = yield from transact({anchor.key: anchor.text}, *commands, deadline=deadline)
+            if reply.result is None:
+                return
+            with self._lock:
+                for hold in filter(self._loose.__contains__, batch):
+                    self._tied[hold], hold.until = self._loose.pop(hold), inf
+
+    def _adopt(self, anchor: Hold) -> None:
+        with self._lock:
+            if self._anchor is None and anchor in self._loose:
+                self._anchor = anchor
+
+    @override
+    def _hear_of(self, link: int) -> None:
+        """Give up the anchor in a new chain, which may have other keys tied to it than we know."""
+        (newest, then), now = self._heard, self.now()
+        self._heard = link, now
+        if self._anchor is not None and link - newest > LINKS_A_SECOND_MAX * (1 + now - then):
+            self._lose([self._anchor])
+
+    @override
+    def _timed_holds(self) -> list[Hold]:
+        return list(self._loose) if self.keeps_all else self.holds
+
+    @override
+    def _list(self, hold: Hold) -> None:
+        super()._list(hold)
+        self._loose[hold] = None
+
+    @override
+    def _unlist(self, hold: Hold) -> None:
+        super()._unlist(hold)
+        self._loose.pop(hold, None)
+        self._tied.pop(hold, None)
+        if hold is self._anchor:
+            self._anchor = None
