@@ -211,6 +211,7 @@ def test_one_that_extends_a_strategy_of_ours_takes_its_place() -> None:
             (),
             "has a method 'luck', which is not a hook. Helper methods must begin",
         ),
+        (f"{OWN}:MisspeltTimer", (), "for a timer 'elction'; did you mean 'election'?"),
         ("reads", ("reads",), "'reads' cannot be both asked for and left out"),
         ("fixed-order", ("forwarding",), "'fixed-order' needs 'forwarding', which is left out"),
         ("reads", ("thrifty",), "'thrifty' is already off by default"),

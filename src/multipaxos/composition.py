@@ -3,7 +3,8 @@
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from functools import lru_cache, partial
-from inspect import getdoc, getmodule
+from inspect import getdoc, getmodule, signature
+from itertools import filterfalse
 from random import Random
 from typing import cast
 
@@ -114,14 +115,14 @@ def messages_of(mixin: type) -> Iterator[type]:
     """
     Yield the messages of *mixin*: the frozen dataclasses in its module that it has a method for.
 
-    If it overrides ``receive`` itself, these are all that the module defines and could be sent.
+    If it overrides ``receive`` instead, these are all that the module defines and could be sent.
     """
-    for kind in filter(is_frozen_dataclass, getattr(getmodule(mixin), "__dict__", {}).values()):
-        is_local = kind.__module__ == mixin.__module__ and not kind.__name__.startswith("_")
-        if f"receive_{snake_name(kind)}" in vars(mixin) or (
-            is_local and "receive" in vars(mixin) and not fault_in_class(kind)
-        ):
-            yield kind
+    kinds = [*filter(is_frozen_dataclass, getattr(getmodule(mixin), "__dict__", {}).values())]
+    handled = [kind for kind in kinds if f"receive_{snake_name(kind)}" in vars(mixin)]
+    local = [k for k in kinds if k.__module__ == mixin.__module__ and k.__name__[0] != "_"]
+    yield from handled
+    if "receive" in vars(mixin) and {*handled}.isdisjoint(local):
+        yield from filterfalse(fault_in_class, local)
 
 
 MESSAGES: Mapping[str, type] = {
@@ -186,6 +187,11 @@ def _fault_in_messages(found: type) -> str:
             return f"has a message {name}, but that name is taken: choose another"
         if fault := fault_in_class(kind):
             return f"has a message that servers cannot send: {fault}"
+        try:
+            if method in vars(found):
+                signature(vars(found)[method]).bind("self", "envelope", "message")
+        except TypeError:
+            return f"has a method {method!r}, which must take (self, envelope, message)"
     return ""
 
 
@@ -202,6 +208,9 @@ def _fault_in_methods(found: type[BaseReplicatedValue]) -> str:
     for name in filter(_is_private, vars(found)):
         if name in taken:
             return f"has a method {name!r}, as {taken[name].__name__} has: choose another name"
+    for timer in timers_of(found).keys() - TIMERS.keys():
+        if alike := get_close_matches(timer, TIMERS, n=1, cutoff=0.85):
+            return f"has a method for a timer '{timer}'; did you mean '{alike[0]}'?"
     own = [name for name in vars(found) if not name.startswith(("_", "timeout_"))]
     for name in own:
         if name in hooks or not callable(vars(found)[name]):

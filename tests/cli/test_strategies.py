@@ -1,6 +1,7 @@
 """``--with`` and ``--without``: every command that runs servers takes them, and means the same."""
 
 import shlex
+import sys
 from pathlib import Path
 
 import pytest
@@ -45,6 +46,25 @@ def test_a_strategy_loads_from_the_current_folder(
 
     assert result.exit_code == 0
     assert "3 servers, without masters, with file_of_mine:Mine, " in result.output
+
+
+def test_a_script_finds_a_strategy_in_the_current_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As the option --with does."""
+    (tmp_path / "file_of_a_script.py").write_text(FILE, encoding="utf-8")
+    (tmp_path / "run.txt").write_text("with file_of_a_script:Mine\npropose A x\n", encoding="utf-8")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("sys.path", [path for path in sys.path if path])
+
+    assert run("lab", "--script", "run.txt", "--save", "run.html").exit_code == 0
+
+
+def test_a_strategy_that_needs_a_master_is_simulated_with_masters() -> None:
+    """Otherwise a run would take strategies away that a cluster with a master depends on."""
+    result = run("simulate", "--seed", "1", "--seconds", "1", "--with", f"{OWN}:Elective")
+
+    assert "3 servers, with masters, " in result.output
 
 
 def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:

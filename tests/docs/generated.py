@@ -309,7 +309,7 @@ def hooks() -> str:
         if getattr(value, "__override__", False)
     } | {"may_propose", "receive_from_ahead"}  # Only users' strategies extend these.
     on_base = dict.fromkeys(name for layer in reversed(SpeedHooks.__mro__) for name in vars(layer))
-    assert extended <= on_base.keys(), "a hook exists on the base"
+    assert not extended - on_base.keys(), "an overridden method must be a hook of the base class"
     names = [name for name in on_base if name in extended and name[0] != "_"]
     assert set(_MAIN_HOOKS) <= set(names)
     receiving = [name for name in names if re.match(r"receive_(?!from_)", name)]

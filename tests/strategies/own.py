@@ -121,6 +121,19 @@ class Misspelt(BaseReplicatedValue):
         """Never run."""
 
 
+class MisspeltTimer(BaseReplicatedValue):
+    """Waits for a timer that nobody sets."""
+
+    def timeout_elction(self) -> None:
+        """Never run."""
+
+
+class Elective(BaseReplicatedValue):
+    """Makes sense only with a master."""
+
+    strategy = Strategy(needs=("master",))
+
+
 class Strange(BaseReplicatedValue):
     """Extends nothing."""
 

@@ -22,6 +22,7 @@ from multipaxos.composition import (
     check_sendable,
     compose,
     find_strategy,
+    messages_of,
     own_messages,
     try_out,
 )
@@ -217,11 +218,34 @@ class Misspells(BaseReplicatedValue):
         """Do nothing."""
 
 
+class LacksEnvelope(BaseReplicatedValue):
+    """Takes its message as if it were one of Paxos."""
+
+    def receive_even(self, message: Even) -> None:
+        """Do nothing."""
+
+
+class Listens(BaseReplicatedValue):
+    """Sees every message, but has a method for only one of this module."""
+
+    def receive(self, envelope: Envelope) -> None:  # type: ignore[explicit-override]
+        """Do nothing."""
+
+    def receive_even(self, envelope: Envelope, message: Even) -> None:
+        """Do nothing."""
+
+
+def test_overriding_receive_does_not_hide_a_missing_method() -> None:
+    """The other classes are no messages of it, so the simulator refuses to send them."""
+    assert [*messages_of(Listens)] == [Even]
+
+
 @pytest.mark.parametrize(
     "name, fault",
     [
         ("TakesSync", "has a message Sync, but that name is taken"),
         ("TakesCrowd", "servers cannot send: the type of Crowd.uids must be"),
+        ("LacksEnvelope", r"'receive_even', which must take \(self, envelope, message\)"),
         ("Misspells", "has a method 'receive_odd'"),
     ],
 )

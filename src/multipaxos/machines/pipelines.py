@@ -319,10 +319,10 @@ class Pipelining(StateMachine):
     @override
     def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
         """Return the keys that *commands* name, each once; None if they may change any."""
-        asked = (type(self.machine), *commands)
+        asked = type(self.machine), tuple(commands)
         known, keys = _newest_keys[0]
         if asked != known:
-            keys = self.machine.keys_of_all(chain.from_iterable(map(commands_of, asked[1:])))
+            keys = self.machine.keys_of_all(chain.from_iterable(map(commands_of, asked[1])))
             _newest_keys[0] = asked, keys
         return keys
 

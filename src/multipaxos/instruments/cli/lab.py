@@ -11,6 +11,7 @@ from multipaxos.cli.parameters import (
     FilePath,
     directory_option,
     file_option,
+    look_here,
     read_user_text,
     refuse_options,
     refuse_overwriting,
@@ -117,10 +118,13 @@ def _run_of_script(path: Path, stack: Mapping[str, Sequence[str]]) -> "Run":
     from multipaxos.instruments.lab.run import run_of
 
     script = read_user_text(path, "a script", length_max=SCRIPT_LENGTH_MAX)
+    for line in script.splitlines():
+        if line.split()[:1] == ["with"]:
+            look_here(line)
     try:
         return run_of(play(with_strategies(script, **stack)))
     except ScriptError as error:
-        raise BadInputError(sentence(with_name(path, error))) from error
+        raise BadInputError(f"{with_name(path, error).removesuffix('.')}.") from error
 
 
 def _run_of_traces(paths: Sequence[Path]) -> "Run":

@@ -26,7 +26,7 @@ from multipaxos.cli.parameters import (
     seconds_option,
 )
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
-from multipaxos.composition import needs_of
+from multipaxos.composition import needs_of, strategy_names
 from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.cli.options import bug_named, bug_option
 from multipaxos.instruments.cli.processes import interrupt_at_end
@@ -268,7 +268,8 @@ def _run_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> RunPlan:
     """Return the plan of a run: the given options, then the bug's own, then the defaults."""
     planned = {field.name for field in fields(RunPlan)} - {"seed"}
     given = {name: value for name, value in options.items() if name in planned and is_given(name)}
-    given["master"] = options["master"] or (bug is not None and bug.master)
+    brings_master = "master" in strategy_names(master=False, extra=options["extra"])
+    given["master"] = options["master"] or brings_master or (bug is not None and bug.master)
     # A command with a seed must repeat the run, so it lists every deviation from the defaults.
     searches = bug is not None and options["seed"] is None and options["runs"] is None
     usual: dict[str, Any] = dict(bug.plan) if bug is not None and searches else {}
