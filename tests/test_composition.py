@@ -55,7 +55,7 @@ def test_a_strategy_of_ones_own_turns_pipelining_off_unless_that_is_asked_for() 
 
 
 @pytest.mark.parametrize("name", INDISPENSABLE)
-def test_what_protects_the_others_cannot_be_left_out(name: str) -> None:
+def test_a_strategy_needed_for_safety_cannot_be_left_out(name: str) -> None:
     """Without it a server could break the promises of others; the message says what can go."""
     with pytest.raises(UnknownStrategyError) as caught:
         strategy_names(master=True, without=(name,))
@@ -87,7 +87,7 @@ def test_a_plain_server_has_the_textbook_and_what_safety_needs() -> None:
     assert not [layer for layer in compose(names).__mro__ if "speed" in layer.__module__]
 
 
-def test_what_is_no_strategy_cannot_be_left_out() -> None:
+def test_an_unknown_strategy_cannot_be_left_out() -> None:
     """A slip of the pen is told, not ignored."""
     with pytest.raises(UnknownStrategyError, match="'synk' cannot be left out"):
         strategy_names(master=False, without=("synk",))
@@ -158,7 +158,7 @@ def test_a_strategy_may_be_added_in_its_place() -> None:
     assert names == (*strategy_names(master=False), "batching", "thrifty")
 
 
-def test_what_an_added_strategy_needs_comes_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_added_strategy_brings_its_dependencies(monkeypatch: pytest.MonkeyPatch) -> None:
     """Although nobody asked for that."""
     needs = Strategy("thrifty", is_usual=False, needs=("reads",))
     monkeypatch.setattr(STRATEGIES["thrifty"], "strategy", needs)
@@ -217,7 +217,7 @@ def test_one_that_extends_a_strategy_of_ours_takes_its_place() -> None:
         ("reads", ("thrifty",), "'thrifty' is already off by default"),
     ],
 )
-def test_what_cannot_be_woven_gets_a_sentence(
+def test_an_impossible_composition_is_refused(
     extra: str, without: tuple[str, ...], sentence: str
 ) -> None:
     """It says what is wrong, by name."""

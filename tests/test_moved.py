@@ -65,7 +65,7 @@ def test_all_others_are_left_alone(name: str) -> None:
     assert new_name(name) is None
 
 
-def test_what_never_was_is_not_found() -> None:
+def test_a_module_that_never_existed_is_not_found() -> None:
     """It fails as any import of what there is not."""
     with pytest.raises(ModuleNotFoundError):
         import_module("multipaxos.lab.nowhere")

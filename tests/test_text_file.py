@@ -58,7 +58,7 @@ def test_standard_input_is_read_alike_and_stays_open(
     assert not given.closed
 
 
-def test_no_standard_input_gets_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_standard_input_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """As after ``<&-``."""
     monkeypatch.setattr(sys, "stdin", None)
 
@@ -83,7 +83,7 @@ def test_no_standard_input_gets_a_sentence(monkeypatch: pytest.MonkeyPatch) -> N
         (b"\x28\xb5\x2f\xfd...", "compressed with zstd: unpack it first"),
     ],
 )
-def test_what_is_no_text_gets_a_sentence(tmp_path: Path, content: bytes, sentence: str) -> None:
+def test_a_file_that_is_not_text_is_refused(tmp_path: Path, content: bytes, sentence: str) -> None:
     """It names the cause, and what to do."""
     path = tmp_path / "script"
     path.write_bytes(content)

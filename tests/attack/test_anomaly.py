@@ -68,7 +68,7 @@ WRITTEN = call("c1", "write 0", {}, 1, 2)
         ),
     ],
 )
-def test_an_anomaly_is_said_in_a_sentence(calls: list[Call], sentence: str) -> None:
+def test_an_anomaly_is_explained(calls: list[Call], sentence: str) -> None:
     """It names the first reply that was impossible."""
     anomaly = anomaly_in(calls)
 

@@ -136,7 +136,7 @@ def test_files_are_grouped_by_student(
     assert {each.student: sorted(map(str, each.files)) for each in found} == students
 
 
-def test_what_cannot_be_unpacked_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_archive_that_cannot_be_unpacked_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is written outside the folder, or beyond the limit."""
     monkeypatch.setattr(reading, "HAND_IN_BYTES_MAX", reading.MIB)
     inner = zipped({"../out.py": b"", "a\\ok.py": b"", "bomb": bytes(2 * reading.MIB)})

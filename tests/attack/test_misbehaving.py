@@ -32,7 +32,7 @@ def test_a_bad_start_is_explained(source: str, said: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "deed, said",
+    "statement, said",
     [
         ('self.send("n9", {"type": "hi"})', 'to "n9": there is no such node or client'),
         ('self.send("lin-kv", {"type": "read"})', "there is no such node or client"),
@@ -43,13 +43,13 @@ def test_a_bad_start_is_explained(source: str, said: str) -> None:
     ],
 )
 def test_a_bad_message_is_explained(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, deed: str, said: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str, said: str
 ) -> None:
     """The milestones have no services, or a student could leave the work to them."""
     monkeypatch.setattr(scheduler, "IN_FLIGHT_MAX", 50)
     monkeypatch.setattr(scheduler, "STEPS_MAX", 100)
     monkeypatch.setattr("multipaxos.instruments.attack.run.FAULTY_STEPS_MAX", 50)
-    command = server(tmp_path, f"    def on_propose(self, client, body): {deed}")
+    command = server(tmp_path, f"    def on_propose(self, client, body): {statement}")
 
     violation = attacked(command, 1).last.violation
 
@@ -92,8 +92,8 @@ def test_a_flood_in_small_portions_is_ended(
 ) -> None:
     """A run keeps all that was printed, so this would fill the memory."""
     monkeypatch.setattr(process, "RUN_BYTES_MAX", process.MIB)
-    deed = 'self.send(self.name, body | {"padding": "x" * 99_999})'
-    command = server(tmp_path, f"    def on_propose(self, client, body): {deed}")
+    statement = 'self.send(self.name, body | {"padding": "x" * 99_999})'
+    command = server(tmp_path, f"    def on_propose(self, client, body): {statement}")
 
     assert "prints too much in one run" in str(attacked(command, 1).last.violation)
 

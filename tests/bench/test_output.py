@@ -159,7 +159,7 @@ def test_plots_are_written_in_all_formats(tmp_path: Path) -> None:
     ]
 
 
-def test_without_matplotlib_a_sentence_says_what_to_install(
+def test_without_matplotlib_the_error_says_what_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """It is no dependency of the servers. The other results are written all the same."""

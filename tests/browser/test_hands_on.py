@@ -33,8 +33,8 @@ def decisions(page: Page) -> int:
 def test_a_dropped_message_makes_a_branch_and_the_old_future_stays(page: Page) -> None:
     """The branch shows the loss; the run before it shows none."""
     page.open_script(BEGUN)
-    page.click("[data-hands=messages] summary")
-    page.click("[data-hands=messages] [data-command^='drop #']")
+    page.click("[data-manual=messages] summary")
+    page.click("[data-manual=messages] [data-command^='drop #']")
 
     wait_for_branch(page)
     # One question, as the diagram may be drawn anew between two.
@@ -50,8 +50,8 @@ def test_a_dropped_message_makes_a_branch_and_the_old_future_stays(page: Page) -
 def test_after_a_change_play_goes_forward(page: Page) -> None:
     """The protocol goes on from the change, and decides."""
     page.open_script(BEGUN)
-    page.click("[data-hands=servers] summary")
-    page.click("[data-hands=servers] [data-command='crash C']")
+    page.click("[data-manual=servers] summary")
+    page.click("[data-manual=servers] [data-command='crash C']")
     wait_for_branch(page)
     changed_at = page.at
 
@@ -65,8 +65,8 @@ def test_the_picture_comes_to_rest(page: Page) -> None:
     """Also where its room ends in the midst of a pixel, as under the row of branches."""
     page.prefer("prefers-reduced-motion", "no-preference")
     page.open_script(BEGUN)
-    page.click("[data-hands=messages] summary")
-    page.click("[data-hands=messages] [data-command^='drop #']")
+    page.click("[data-manual=messages] summary")
+    page.click("[data-manual=messages] [data-command^='drop #']")
     wait_for_branch(page)
     page.settle()
 
@@ -86,8 +86,8 @@ def test_a_run_in_virtual_time_goes_on_otherwise(page: Page) -> None:
     """From its middle: the past is common, the new future is as long as the old one."""
     page.open_script("# Alone\nseed 5\nautomatic\npropose A x\nadvance 3s\n")
     page.press_at_once("Home", *9 * ["ArrowRight"])
-    page.click("[data-hands=servers] summary")
-    page.click("[data-hands=servers] [data-command='crash B']")
+    page.click("[data-manual=servers] summary")
+    page.click("[data-manual=servers] [data-command='crash B']")
 
     wait_for_branch(page)
     page.press_on_page(page.keys.END)
@@ -100,13 +100,13 @@ def test_a_message_that_is_chosen_in_the_ring_is_delivered_by_keys_alone(page: P
     page.open_script(BEGUN)
     page.run("document.querySelector('#ring [data-message]').focus()")
     page.press(page.keys.ENTER)
-    page.wait(lambda: page.all(".hands-quick [data-command^='deliver #']"), "its commands")
-    page.run("document.querySelector('.hands-quick [data-command^=\"deliver #\"]').focus()")
+    page.wait(lambda: page.all(".manual-quick [data-command^='deliver #']"), "its commands")
+    page.run("document.querySelector('.manual-quick [data-command^=\"deliver #\"]').focus()")
     page.press(page.keys.ENTER)
 
     wait_for_branch(page)
     assert page.all("#spacetime [data-fate=delivered]")
-    assert focus_is_in(page, "#spacetime, .hands-quick")
+    assert focus_is_in(page, "#spacetime, .manual-quick")
 
 
 def focus_is_in(page: Page, selector: str) -> bool:
@@ -114,16 +114,16 @@ def focus_is_in(page: Page, selector: str) -> bool:
     return bool(page.run("return !!document.activeElement.closest(arguments[0])", selector))
 
 
-def test_who_intervenes_by_keys_goes_on_at_the_menu(page: Page) -> None:
+def test_focus_returns_to_the_menu_after_an_intervention_by_keyboard(page: Page) -> None:
     """It has closed; the focus is not lost."""
     page.open_script(BEGUN)
-    page.run("document.querySelector('[data-hands=clients] summary').focus()")
+    page.run("document.querySelector('[data-manual=clients] summary').focus()")
     page.press(page.keys.ENTER)
     page.one("[data-client=value]").send_keys("z", page.keys.ENTER)
 
     wait_for_branch(page)
-    assert not page.all("[data-hands][open]")
-    assert focus_is_in(page, "[data-hands=clients] summary")
+    assert not page.all("[data-manual][open]")
+    assert focus_is_in(page, "[data-manual=clients] summary")
 
 
 @pytest.mark.parametrize(
@@ -135,16 +135,16 @@ def test_who_intervenes_by_keys_goes_on_at_the_menu(page: Page) -> None:
         ("messages", "[data-command^='drop #']"),
     ],
 )
-def test_who_intervenes_by_pointer_goes_on_in_the_picture(
+def test_focus_moves_to_the_picture_after_an_intervention_by_pointer(
     page: Page, menu: str, button: str
 ) -> None:
     """Each menu closes when it has done what it was asked for."""
     page.open_script(BEGUN)
-    page.click(f"[data-hands={menu}] summary")
-    page.click(f"[data-hands={menu}] {button}")
+    page.click(f"[data-manual={menu}] summary")
+    page.click(f"[data-manual={menu}] {button}")
 
     wait_for_branch(page)
-    assert not page.all("[data-hands][open]")
+    assert not page.all("[data-manual][open]")
     assert focus_is_in(page, "#spacetime .st-scroll")
 
 
@@ -306,16 +306,16 @@ def test_a_cut_in_two_is_one_wall_and_no_message_is_delivered_through_it(page: P
     """What a wall keeps back can be lost, and not delivered; the button says why."""
     page.open_script("propose A x\npartition A | B C\n")
     page.wait(lambda: page.all("#ring [data-wall=across]"), "the wall")
-    page.click("[data-hands=messages] summary")
+    page.click("[data-manual=messages] summary")
 
     deliver = page.wait(
-        lambda: page.one("[data-hands=messages] [data-command^='deliver #']"), "its commands"
+        lambda: page.one("[data-manual=messages] [data-command^='deliver #']"), "its commands"
     )
 
     assert len(page.all("#ring .ring-wall")) == 1
     assert not deliver.is_enabled()
     assert "heal the network" in str(deliver.get_attribute("title"))
-    assert page.one("[data-hands=messages] [data-command^='drop #']").is_enabled()
+    assert page.one("[data-manual=messages] [data-command^='drop #']").is_enabled()
 
 
 def test_two_settings_are_counted_beside_the_switches(page: Page) -> None:
@@ -334,8 +334,8 @@ def test_moves_at_the_end_of_a_branch_of_one_s_own_go_on_in_it(page: Page) -> No
     """Whoever plays on loses no future: no branch is added for each move."""
     page.open_script(BEGUN)
     for move in range(1, 4):
-        page.click("[data-hands=messages] summary")
-        page.click("[data-hands=messages] [data-command^='drop #']")
+        page.click("[data-manual=messages] summary")
+        page.click("[data-manual=messages] [data-command^='drop #']")
         page.wait(lambda n=move: len(page.all("#spacetime [data-fate=dropped]")) == n, "a loss")  # type: ignore[misc]
 
     assert branches(page) == 2

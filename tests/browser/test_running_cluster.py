@@ -1,4 +1,4 @@
-"""A running cluster, troubled by clicks in a real browser."""
+"""A running cluster, given faults by clicks in a real browser."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -54,10 +54,10 @@ def ask(page: Page, server: str, value: str) -> None:
     page.wait(is_set, f"{server} sets {value}")
 
 
-def become(page: Page, server: str, deed: str, state: str) -> None:
-    """Click *deed* at *server*, and wait until it is in that *state*."""
+def become(page: Page, server: str, action: str, state: str) -> None:
+    """Click *action* at *server*, and wait until it is in that *state*."""
     card = CARD.format(server)
-    page.click(f'{card} [data-deed="{deed}"]')
+    page.click(f'{card} [data-action="{action}"]')
     page.wait(lambda: page.all(f'{card}[data-state="{state}"]') or None, f"{server} is {state}")
 
 
@@ -84,7 +84,7 @@ def test_servers_are_killed_and_stand_still_and_the_others_go_on(cluster: Page) 
     cluster.wait(lambda: cluster.text(link).startswith("at link") or None, "B has saved something")
     become(cluster, "B", "kill", "down")
     ask(cluster, "A", "without B")
-    assert not cluster.one(f'{CARD.format("B")} [data-deed="pause"]').is_enabled()
+    assert not cluster.one(f'{CARD.format("B")} [data-action="pause"]').is_enabled()
     become(cluster, "B", "restart", "up")
 
     become(cluster, "C", "pause", "paused")
@@ -95,7 +95,7 @@ def test_servers_are_killed_and_stand_still_and_the_others_go_on(cluster: Page) 
     cluster.wait(lambda: told <= kinds(cluster) or None, f"{told} in the list")
 
 
-def test_a_page_that_is_opened_anew_shows_the_faults_as_they_are(cluster: Page) -> None:
+def test_a_reopened_page_shows_the_current_faults(cluster: Page) -> None:
     """And one that changes leaves the others alone."""
     cluster.click('[data-cut="A->C"]')
     cluster.wait(lambda: said(cluster) == "The network is faulty." or None, "a cut")

@@ -143,8 +143,8 @@ def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(page: Page, s
         assert answer == ask_server(page.link, name, body), name
     assert [status for status, _ in answers] == [200] * (len(ASKED) - 1) + [400]
 
-    page.click("[data-hands=servers] summary")
-    page.click("[data-hands=servers] [data-command='crash B']")
+    page.click("[data-manual=servers] summary")
+    page.click("[data-manual=servers] [data-command='crash B']")
     wait_for_python(
         page, "return document.querySelectorAll('#branches [data-branch]').length === 2"
     )

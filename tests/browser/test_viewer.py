@@ -43,7 +43,7 @@ def test_each_scenario_opens_and_shows_its_decision(page: Page) -> None:
         assert is_drawn, story.name
 
 
-def test_what_decided_a_step_is_explained_and_nothing_of_it_is_cut_off(page: Page) -> None:
+def test_the_cause_of_a_step_is_explained_in_full(page: Page) -> None:
     """B's promise, with the value that it carries; and not the timer that B set last."""
     script = find("04_value_survives_its_proposer").script
     marks = run_of(play(script))["marks"]
@@ -98,7 +98,7 @@ def test_a_link_holds_the_run(page: Page) -> None:
     assert "token" not in link
 
 
-def test_what_a_link_asks_for_in_vain_is_told(page: Page) -> None:
+def test_an_invalid_link_shows_an_error(page: Page) -> None:
     """When the page is opened with it, and when it comes into a page that is open."""
     sentences = {
         "#script=propose%20A%20x&at=99999": "The link asks for event 99999: this run has",
@@ -143,7 +143,7 @@ def _lie_over_each_other(one: Mapping[str, float], other: Mapping[str, float]) -
     )
 
 
-def test_who_the_members_are_is_drawn(page: Page) -> None:
+def test_the_membership_is_drawn(page: Page) -> None:
     """In the ring by each server's card, in the diagram by its column and a line across."""
     page.open()
     script = "newcomers D\n"
@@ -284,7 +284,7 @@ def test_light_and_dark_differ_and_both_are_legible(page: Page) -> None:
     assert len(papers) == 2
 
 
-def test_who_wants_less_motion_gets_less(page: Page) -> None:
+def test_reduced_motion_is_respected(page: Page) -> None:
     """Nothing flashes or slides."""
     page.prefer("prefers-reduced-motion", "reduce")
     page.open()

@@ -39,7 +39,7 @@ def test_a_change_of_the_durable_state_is_saved_without_being_asked() -> None:
     assert outbox.save == Save(state=stored(votes_from=7))
 
 
-def test_what_was_saved_is_not_saved_again() -> None:
+def test_unchanged_state_is_not_saved_again() -> None:
     """An event that leaves the durable state as it was costs no write."""
     hand = Hand(Tinkerer)
     hand.timeout(Timer.SYNC)

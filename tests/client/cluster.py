@@ -31,6 +31,7 @@ from multipaxos.client.following import follow
 from multipaxos.client.servers import Progress, Servers
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import (
+    ClientStep,
     Close,
     Elsewhere,
     Endpoint,
@@ -39,7 +40,6 @@ from multipaxos.client.steps import (
     Pause,
     Receive,
     Send,
-    Step,
     Steps,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member
@@ -389,7 +389,7 @@ class VirtualShell:
         self.clock = clock
         self.connection: FakeConnection | None = None
         self.parser = hiredis.Reader()
-        self.steps: list[Step] = []
+        self.steps: list[ClientStep] = []
 
     def run(self, steps: Steps[T]) -> T:
         """Perform *steps* and return their result."""
@@ -403,7 +403,7 @@ class VirtualShell:
         """Return the servers that were connected, in order."""
         return [step.server for step in self.steps if isinstance(step, Open)]
 
-    def _perform(self, step: Step) -> Any:
+    def _perform(self, step: ClientStep) -> Any:
         self.steps.append(step)
         match step:
             case Open(server=server):

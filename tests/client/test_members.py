@@ -220,12 +220,12 @@ def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Value) -> N
     assert [member.uid for member in value.members()] == ["a", "c"]
 
 
-@pytest.mark.parametrize("trouble", ["newborn", "behind"])
+@pytest.mark.parametrize("fault", ["newborn", "behind"])
 def test_member_that_cannot_vote_does_not_count(
-    cluster: SocketCluster, value: Value, trouble: str
+    cluster: SocketCluster, value: Value, fault: str
 ) -> None:
     """It answers, but it has lost its votes, or has to learn thousands of links first."""
-    if trouble == "newborn":
+    if fault == "newborn":
         cluster.newborn.add("c")
     else:
         cluster.progress |= {"a": 5000, "b": 5000, "c": 7}
@@ -237,15 +237,15 @@ def test_member_that_cannot_vote_does_not_count(
 class Changing:
     """A server whose members change between the look and the change."""
 
-    def __init__(self, *rosters: MemberList) -> None:
-        self.rosters = list(rosters)
+    def __init__(self, *member_lists: MemberList) -> None:
+        self.member_lists = list(member_lists)
         self.commands: list[Command] = []
 
     def look(self, *, asks_around: bool) -> Asking[MemberList]:
         """Return the next member list."""
         assert not asks_around
         yield from ()
-        return self.rosters.pop(0)
+        return self.member_lists.pop(0)
 
     def execute(self, command: Command) -> Asking[Outcome]:
         """Refuse what was decided on an older link than 5."""

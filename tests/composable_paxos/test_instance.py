@@ -168,7 +168,7 @@ def test_rounds_of_an_instance_begin_at_its_lowest_number() -> None:
 # ------------------------------------------------------------------------------------ brief answers
 
 
-def test_who_accepted_a_proposal_knows_what_it_stands_for() -> None:
+def test_an_acceptor_knows_the_value_of_the_proposal_it_accepted() -> None:
     """It was asked to accept number and value together (OneValuePerNumber)."""
     instance = new_instance()
     instance.receive(Accept(proposal_id=SECOND, value="y"))
@@ -176,7 +176,7 @@ def test_who_accepted_a_proposal_knows_what_it_stands_for() -> None:
     assert instance.value_of(SECOND) == "y"
 
 
-def test_who_asked_for_a_proposal_knows_what_it_stands_for() -> None:
+def test_a_proposer_knows_the_value_of_its_proposal() -> None:
     """Also where its own acceptor has accepted something else, or nothing."""
     instance = new_instance()
     instance.receive(Accept(proposal_id=FIRST, value="x"))

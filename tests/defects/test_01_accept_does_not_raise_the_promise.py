@@ -37,7 +37,7 @@ def test_an_acceptance_is_a_promise_that_outlives_a_restart() -> None:
     assert not wanted_by_c.answered
 
 
-def test_what_is_saved_of_an_acceptance_names_it_as_promised() -> None:
+def test_a_saved_acceptance_is_also_a_promise() -> None:
     """The state after an Accept above the promise holds the Accept's number as the promise."""
     acceptor = Acceptor("A", AcceptorState(promised_id=ProposalID(2, "B")))
 

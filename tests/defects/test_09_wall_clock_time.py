@@ -73,7 +73,7 @@ def test_boot_time_is_no_wall_clock() -> None:
     assert abs(shown - time.time()) > 3600
 
 
-def test_a_lease_is_respected_in_full_after_the_clock_began_anew() -> None:
+def test_a_lease_is_respected_in_full_after_the_clock_was_reset() -> None:
     """
     A machine that reboots has a clock that begins at zero: no saved time means anything then.
 

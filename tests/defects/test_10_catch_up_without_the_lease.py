@@ -12,7 +12,7 @@ TWO_SECONDS = Settings(lease_seconds=2.0, renewal_head_start_seconds=1.0, electi
 """The times below are told for these leases."""
 
 
-def test_whoever_learns_of_a_renewal_by_catch_up_respects_it_in_full() -> None:
+def test_a_renewal_learned_by_catch_up_is_respected_in_full() -> None:
     """
     Two servers that know of the master's renewal from a catch-up only elect no other meanwhile.
 

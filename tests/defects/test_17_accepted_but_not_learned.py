@@ -8,7 +8,7 @@ from multipaxos.composition import compose
 
 
 @pytest.mark.parametrize("accepted_by_a_quorum", [True, False], ids=["quorum", "minority"])
-def test_what_a_server_accepted_is_brought_to_its_end_without_a_request(
+def test_an_accepted_value_is_decided_without_a_new_request(
     accepted_by_a_quorum: bool,
 ) -> None:
     """

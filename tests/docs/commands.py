@@ -38,21 +38,21 @@ REMOVE = re.compile(r"rm (?P<pattern>state/\w+\.\*)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
+class TypedCommand:
     """A command of a console block, and the lines that it prints there."""
 
     command: str
     output: list[str] = field(default_factory=list)
 
 
-def steps_of(block: Block) -> Iterator[Step]:
+def steps_of(block: Block) -> Iterator[TypedCommand]:
     """Yield the commands of a console *block*."""
-    step: Step | None = None
+    step: TypedCommand | None = None
     for line in block.text.splitlines():
         if line.startswith("$ "):
             if step is not None:
                 yield step
-            step = Step(command=line.removeprefix("$ "))
+            step = TypedCommand(command=line.removeprefix("$ "))
         else:
             assert step is not None, f"{block.place}: output without a command"
             step.output.append(line)

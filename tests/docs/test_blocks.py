@@ -81,7 +81,7 @@ def check_prometheus(block: Block, _directory: Path) -> None:
 
 
 def check_shown(_block: Block, _directory: Path) -> None:
-    """Leave it to test_what_is_shown_is_what_the_code_gives, which can rewrite it."""
+    """Leave it to test_generated_blocks_match_the_code, which can rewrite it."""
 
 
 def check_layers(block: Block, _directory: Path) -> None:
@@ -191,7 +191,7 @@ GIVEN = {
     "block",
     [pytest.param(block, id=block.place) for block in all_blocks() if block.kind in GIVEN],
 )
-def test_what_is_shown_is_what_the_code_gives(block: Block, request: pytest.FixtureRequest) -> None:
+def test_generated_blocks_match_the_code(block: Block, request: pytest.FixtureRequest) -> None:
     """A picture of a run is drawn again, a stack of strategies printed again."""
     expect(block, GIVEN[block.kind](), request)
 

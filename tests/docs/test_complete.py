@@ -20,13 +20,7 @@ from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import SHARED
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.composition import (
-    MASTER_ONLY,
-    NOT_PLAIN,
-    ON_REQUEST,
-    compose,
-    strategy_names,
-)
+from multipaxos.composition import MASTER_ONLY, NOT_PLAIN, ON_REQUEST, compose, strategy_names
 from multipaxos.configuration.keys import keys_under
 from multipaxos.configuration.tls_files import KEYS
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -100,7 +94,7 @@ def test_every_request_of_clients_is_described() -> None:
     assert sorted(described) == sorted(usages)
 
 
-def test_what_is_unlike_redis_is_so() -> None:
+def test_documented_differences_from_redis_still_hold() -> None:
     """Each difference that the reference explains is there still."""
     rules = Rules(machine=Dictionary(), value_bytes_max=100)
     differences = rows(read(REDIS_PAGE), ("request", "reply begins with", "why"))
@@ -171,7 +165,7 @@ def test_every_field_of_the_durable_state_is_described() -> None:
 # -------------------------------------------------------------------------------------- strategies
 
 
-def test_what_strategies_may_call_is_there() -> None:
+def test_documented_methods_for_strategies_exist() -> None:
     """Strategies of users' own rely on it."""
     (sentence,) = re.findall(r"Strategies can also use ([^.]*)\.", read(STRATEGIES_PAGE))
     offered = code_words(sentence)

@@ -18,9 +18,9 @@ from itertools import cycle, islice
 from pathlib import Path
 
 import click
+from tests.endurance.cluster import SecuredCluster
 from tests.endurance.faults import ALL, all_die
 from tests.endurance.load import Load
-from tests.endurance.patient import Patient
 from tests.live.cluster import UIDS
 from typing_extensions import override
 
@@ -49,12 +49,12 @@ class Need:
         )
 
 
-def look_at(patient: Patient) -> Need:
+def look_at(cluster: SecuredCluster) -> Need:
     """Return what the greediest of the servers takes."""
-    homes = [Path(f"/proc/{patient.processes[uid].pid}") for uid in UIDS]
+    homes = [Path(f"/proc/{cluster.processes[uid].pid}") for uid in UIDS]
     pages = [int((home / "statm").read_text().split()[1]) for home in homes]
     disk = [
-        sum(file.stat().st_size for file in patient.state_directory.glob(f"{uid}[.-]*"))
+        sum(file.stat().st_size for file in cluster.state_directory.glob(f"{uid}[.-]*"))
         for uid in UIDS
     ]
     return Need(
@@ -94,11 +94,11 @@ def main(*, minutes: int, rate: float, gap: float, round_trip: float) -> None:
     needs: list[Need] = []
     failures: list[str] = []
     with tempfile.TemporaryDirectory() as directory:
-        patient = Patient(Path(directory), settings={}, round_trip_seconds=round_trip / 1000)
+        cluster = SecuredCluster(Path(directory), settings={}, round_trip_seconds=round_trip / 1000)
         try:
-            patient.launch(*UIDS)
-            patient.recover()
-            load = Load(patient.addresses, ca_file=patient.authority.file, counts_a_second=rate)
+            cluster.launch(*UIDS)
+            cluster.recover()
+            load = Load(cluster.addresses, ca_file=cluster.authority.file, counts_a_second=rate)
             load.wait_for_more()
             load.take_times()
 
@@ -108,11 +108,11 @@ def main(*, minutes: int, rate: float, gap: float, round_trip: float) -> None:
 
             for minute, fault in enumerate(islice(cycle(ALL), minutes), 1):
                 began_at = time.monotonic()
-                fault(patient, endure)
-                patient.recover()
+                fault(cluster, endure)
+                cluster.recover()
                 endure(began_at + MINUTE - time.monotonic())
                 silence, longest = load.take_times()
-                needs.append(look_at(patient))
+                needs.append(look_at(cluster))
                 name = fault.__name__.replace("_", " ")
                 click.echo(
                     f"{minute:4} {name:20} {load.acknowledged:8} counts, longest silence "
@@ -120,9 +120,9 @@ def main(*, minutes: int, rate: float, gap: float, round_trip: float) -> None:
                 )
                 if silence > gap and fault is not all_die:
                     failures.append(f"{name}: {silence:.1f} s without an answer")
-            patient.check(load.end())
+            cluster.check(load.end())
         finally:
-            patient.end()
+            cluster.end()
     before, after = most(needs[:SETTLING_MINUTES]), most(needs[-SETTLING_MINUTES:])
     if has_grown(before, after):
         failures.append(f"the servers took {before} at first, and {after} at the end")

@@ -31,11 +31,7 @@ from multipaxos.chain.links import (
     Updates,
 )
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.invariants.cluster import (
-    ChosenLink,
-    Invariants,
-    ServerCheck,
-)
+from multipaxos.instruments.invariants.cluster import ChosenLink, Invariants, ServerCheck
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
@@ -435,7 +431,7 @@ def test_a_disk_that_lost_what_was_saved_is_a_violation_at_the_start() -> None:
         watch.invariants.observer("A")
 
 
-def test_what_survived_unseen_is_counted_at_the_next_save() -> None:
+def test_an_unreported_save_is_counted_at_the_next_save() -> None:
     """A process may die between its save and the news of it."""
     watch = Watch()
     state = replace(AT_LINK_1, acceptor=accepted(TWO_A, X))

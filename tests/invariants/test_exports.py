@@ -131,7 +131,7 @@ def test_a_dictionary_in_porcupines_form() -> None:
     "command",
     [("INCR", "k"), ("CAS", "k", "1", "2"), ("MSET", "k", "1"), ("DEL", "k", "l"), ("KEYS", "*")],
 )
-def test_what_porcupines_form_cannot_say_is_refused(command: Command) -> None:
+def test_calls_that_porcupine_cannot_express_are_refused(command: Command) -> None:
     """With a sentence that names the call."""
     with pytest.raises(NotExpressibleError, match=f"of one key only, and a/1 is {command[0]}"):
         list(porcupine_lines([call("a/1", *command, at=(0, 1))], DICTIONARY))

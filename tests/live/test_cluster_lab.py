@@ -1,4 +1,4 @@
-"""A real cluster behind the lab: troubled through the page's own requests, and ended with it."""
+"""A real cluster behind the lab: it takes faults from the page, and ends with the lab."""
 
 import json
 import os
@@ -70,7 +70,7 @@ class Lab:
         with urllib.request.urlopen(request, timeout=WAIT_SECONDS) as reply:  # noqa: S310 - the same
             return json.load(reply)
 
-    def wish(self, **body: Any) -> str:
+    def act(self, **body: Any) -> str:
         """Ask for a fault, and return what is said of it."""
         said: str = self.ask("live/fault", **body)["text"]
         return said
@@ -89,7 +89,7 @@ class Lab:
     def set(self, server: str, value: str) -> None:
         """Have *server* set *value*, however often it must be asked."""
         assert wait_until(
-            lambda: "has set" in self.wish(action="propose", server=server, value=value),
+            lambda: "has set" in self.act(action="propose", server=server, value=value),
             seconds=WAIT_SECONDS,
         ), self.said
 
@@ -124,21 +124,21 @@ def test_a_real_cluster_recovers_from_faults_injected_by_the_page(lab: Lab) -> N
     # Killed without a state to come back to, it would need both others; one will stand still.
     lab.wait_for(lambda _: any(_is_saved(each, "B") for each in lab.seen))
 
-    lab.wish(action="kill", server="B")
+    lab.act(action="kill", server="B")
     lab.wait_for(lambda told: told["servers"]["B"] == "down")
     lab.set("A", "without B")
-    lab.wish(action="restart", server="B")
+    lab.act(action="restart", server="B")
     lab.wait_for(lambda told: told["servers"]["B"] == "up")
 
-    lab.wish(action="pause", server="C")
+    lab.act(action="pause", server="C")
     lab.wait_for(lambda told: told["servers"]["C"] == "paused")
     lab.set("A", "without C")
-    lab.wish(action="resume", server="C")
+    lab.act(action="resume", server="C")
 
-    lab.wish(action="network", blocked=[["A", "C"]], loss=0.0, delay_seconds=0.0)
+    lab.act(action="network", blocked=[["A", "C"]], loss=0.0, delay_seconds=0.0)
     lab.set("A", "with B")
     lab.wait_for(lambda _: any(each["kind"] == "dropped" for each in lab.seen))
-    lab.wish(action="network", blocked=[])
+    lab.act(action="network", blocked=[])
     lab.set("C", "healed")
     lab.wait_for(lambda _: any(_is_healed(each) for each in lab.seen))
 
@@ -163,7 +163,7 @@ def _is_healed(event: Mapping[str, Any]) -> bool:
 def test_an_invalid_action_is_refused_and_the_cluster_continues(lab: Lab) -> None:
     """The error says why."""
     with pytest.raises(urllib.error.HTTPError) as error:
-        lab.wish(action="restart", server="A")
+        lab.act(action="restart", server="A")
 
     assert "nothing to restart" in json.load(error.value)["error"]
     lab.set("A", "still here")
@@ -173,9 +173,9 @@ def test_the_page_keeps_updating_while_a_request_is_unanswered(lab: Lab) -> None
     """Without a quorum no answer comes, so the lab does not wait for one."""
     lab.set("A", "x")
     for server in "BC":
-        lab.wish(action="kill", server=server)
+        lab.act(action="kill", server=server)
 
-    said = lab.wish(action="propose", server="A", value="alone")
+    said = lab.act(action="propose", server="A", value="alone")
 
     assert said.startswith("A has not answered yet")
     lab.wait_for(lambda _: any("alone" in json.dumps(each) for each in lab.seen))
@@ -183,16 +183,16 @@ def test_the_page_keeps_updating_while_a_request_is_unanswered(lab: Lab) -> None
 
 def test_a_paused_server_does_not_block_the_lab(lab: Lab) -> None:
     """However often the network changes meanwhile; it learns of the last change in the end."""
-    lab.wish(action="pause", server="C")
+    lab.act(action="pause", server="C")
     blocked = [[one, other] for one in "ABC" for other in "ABC" if one != other]
 
     for number in range(1000):
-        lab.wish(action="network", blocked=blocked, loss=number / 1000)
-    lab.wish(action="network", blocked=[["C", "A"]])
-    lab.wish(action="resume", server="C")
+        lab.act(action="network", blocked=blocked, loss=number / 1000)
+    lab.act(action="network", blocked=[["C", "A"]])
+    lab.act(action="resume", server="C")
 
     lab.wait_for(lambda _: any(_is_cut_off(each, "C", "A") for each in lab.seen))
-    lab.wish(action="network")
+    lab.act(action="network")
     lab.set("C", "goes on")
 
 
@@ -204,7 +204,7 @@ def _is_cut_off(event: Mapping[str, Any], sender: str, receiver: str) -> bool:
 def test_ctrl_c_ends_all_servers_even_a_paused_one(lab: Lab) -> None:
     """Nothing is left behind."""
     lab.set("A", "x")
-    lab.wish(action="pause", server="B")
+    lab.act(action="pause", server="B")
 
     lab.process.send_signal(signal.SIGINT)
 
@@ -228,7 +228,7 @@ def test_a_lab_under_nohup_outlives_its_terminal(tmp_path: Path) -> None:
 def test_no_server_outlives_a_lab_that_is_killed(lab: Lab) -> None:
     """Each sees the end of its standard input; even a paused one exits."""
     lab.set("A", "x")
-    lab.wish(action="pause", server="B")
+    lab.act(action="pause", server="B")
     pids = lab.pids
 
     os.kill(lab.process.pid, signal.SIGKILL)

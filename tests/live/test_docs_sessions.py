@@ -18,7 +18,7 @@ from tests.docs.commands import (
     REDIS_CLI,
     REMOVE,
     SUBCOMMANDS,
-    Step,
+    TypedCommand,
     arguments_of,
     environment,
     run,
@@ -105,7 +105,7 @@ class Session:
         self.terminals: dict[str, Terminal] = {}
         self._shown: dict[str, str] = {}
 
-    def type(self, step: Step) -> None:
+    def type(self, step: TypedCommand) -> None:
         """Type the command, and compare what it prints with what the document shows."""
         killed, removed = KILL.fullmatch(step.command), REMOVE.fullmatch(step.command)
         redis = REDIS_CLI.fullmatch(step.command)
@@ -146,7 +146,7 @@ class Session:
         own = map(str, loopback_ports(load_config(self.config)))
         return dict(zip(map(str, loopback_ports(built_in_config())), own, strict=True))
 
-    def _ask_as_redis_does(self, port: str, rest: str, step: Step) -> None:
+    def _ask_as_redis_does(self, port: str, rest: str, step: TypedCommand) -> None:
         if shutil.which("redis-cli") is None:
             pytest.skip("needs Debian's redis-tools: apt-get install redis-tools")
         # On a terminal it writes for people; here it would not.
@@ -161,7 +161,7 @@ class Session:
             terminal.end(signal.SIGTERM)
             assert not any("Traceback" in line for line in terminal.lines), terminal.lines
 
-    def _run(self, step: Step) -> None:
+    def _run(self, step: TypedCommand) -> None:
         arguments = arguments_of(step.command)
         assert arguments, step.command
         if arguments[0] == "server":
@@ -189,7 +189,7 @@ class Session:
         assert wait_until(is_ready, seconds=WAIT_SECONDS_MAX), terminal.lines
         return terminal
 
-    def _note_process(self, uid: str, step: Step) -> None:
+    def _note_process(self, uid: str, step: TypedCommand) -> None:
         """Remember whose process id the document shows, and look whether it prints its own."""
         for shown in PROCESS.findall("\n".join(step.output)):
             terminal = self.terminals[uid]
@@ -295,7 +295,7 @@ def test_a_program_prints_what_the_document_shows(document: str, session: Sessio
     text = "\n".join(block.text for block in blocks_in(document))
     kind = "dictionary" if "--state dictionary" in text else "register"
     for uid in "ABC":
-        session.type(Step(command=f"multipaxos server {uid} --data state --state {kind}"))
+        session.type(TypedCommand(command=f"multipaxos server {uid} --data state --state {kind}"))
 
     play(document, session, "live")
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 from tests.endurance import faults
+from tests.endurance.cluster import SecuredCluster
 from tests.endurance.load import COUNTERS, Load
-from tests.endurance.patient import Patient
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX
 from tests.live.test_upgrade import BEFORE_QUOTA, program_of
 from typing_extensions import override
@@ -17,7 +17,7 @@ from multipaxos.instruments.cli.processes import wait_until
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
 
-class Distant(Patient):
+class Distant(SecuredCluster):
     """Three distant servers, each with a trace of its own."""
 
     @override

@@ -410,7 +410,7 @@ def test_phase_2a_any_value_if_no_proposal_was_reported() -> None:
     assert cluster.under_way(Accept) == [Accept(proposal_id=proposal_id, value="x")] * 2
 
 
-def test_phase_2a_the_accept_may_go_to_other_acceptors_than_those_who_promised() -> None:
+def test_phase_2a_the_accept_may_go_to_acceptors_that_did_not_promise() -> None:
     """
     A and B promised, A and C accept: the two sets need not be the same.
 

@@ -66,7 +66,7 @@ def test_a_value_is_chosen_before_anybody_has_learned_it() -> None:
     assert [cluster.learned(uid) for uid in "ABC"] == [None, None, None]
 
 
-def test_who_needs_to_know_lets_a_proposal_be_issued() -> None:
+def test_a_learner_finds_out_by_having_a_proposal_issued() -> None:
     """
     A learner that missed the reports finds out by a new proposal, even one without a wish.
 

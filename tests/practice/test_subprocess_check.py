@@ -36,8 +36,8 @@ def test_a_solution_cannot_write_connect_or_sleep() -> None:
 
     _, printed = check_apart("quorum", f"import socket, time\n{''.join(tried)}")
 
-    deeds = ("write files", "use the network", "sleep")
-    assert printed.splitlines() == [f"a solution may not {deed}" for deed in deeds]
+    actions = ("write files", "use the network", "sleep")
+    assert printed.splitlines() == [f"a solution may not {action}" for action in actions]
 
 
 def test_a_solution_sees_no_environment_and_prints_to_its_reader(

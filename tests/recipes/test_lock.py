@@ -372,7 +372,9 @@ def test_an_heir_that_has_died_delays_the_next_by_its_own_lease(stage: Stage) ->
 
 
 @pytest.mark.parametrize("pause_seconds", [1.5, 5])
-def test_an_heir_that_hears_late_takes_the_lock_anew(stage: Stage, pause_seconds: float) -> None:
+def test_an_heir_that_hears_late_acquires_the_lock_again(
+    stage: Stage, pause_seconds: float
+) -> None:
     """The lease that came with the lock is by then well advanced, or over."""
     heir = heir_of_a_brief_holder(stage, lease_seconds=4)
     stage.programs[-1].paused_until = stage.now + pause_seconds

@@ -132,7 +132,7 @@ def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
 def test_an_unusable_changed_file_raises_an_alarm(tmp_path: Path) -> None:
     """The server keeps running, but would fail to restart."""
     server = founded(tmp_path)
-    server.troubles = ("cluster_key_file: line 2 of keys is no key",)
+    server.problems = ("cluster_key_file: line 2 of keys is no key",)
 
     assert alarms(server) == {
         "MultipaxosFilesRefused": (

@@ -54,7 +54,7 @@ def test_a_link_saves_itself_and_not_the_state(tmp_path: Path) -> None:
     assert len(state.snapshot.value) == 50
 
 
-def test_the_snapshot_is_written_anew_when_the_links_outweigh_it(tmp_path: Path) -> None:
+def test_the_snapshot_is_rewritten_when_the_links_outweigh_it(tmp_path: Path) -> None:
     """Otherwise the start would take longer and longer."""
     links = [put(f"k{n % 4}", str(n) * 15_000, sequence=n + 1) for n in range(90)]
 

@@ -1014,7 +1014,7 @@ def test_a_log_that_was_removed_or_cut_is_noticed(sqlite_disk: Disk, size: int |
         sqlite_disk.open().load()
 
 
-def test_a_commit_whose_sync_failed_is_written_anew_before_it_is_trusted(
+def test_a_commit_whose_sync_failed_is_rewritten_before_it_is_trusted(
     sqlite_disk: Disk,
 ) -> None:
     """It is readable after a restart, so it must also survive a later power cut."""

@@ -58,7 +58,7 @@ class Watched:
     password = None
     faulty = None
     certificate: Any = None
-    troubles: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
 
     def __init__(
         self, servers: int = 1, *, master: bool = False, directory: Path = Path("/")
@@ -120,7 +120,7 @@ class Watched:
 
     def refused_files(self) -> tuple[str, ...]:
         """Return what the test wants."""
-        return self.troubles
+        return self.problems
 
     def _serve(self, address: Address, factory: Any, _without_tls: bytes) -> "Watched":
         """Keep *factory*, and listen in its name."""

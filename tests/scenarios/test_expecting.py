@@ -44,7 +44,7 @@ def play(*commands: str) -> Stage:
         "trusting nobody",
     ],
 )
-def test_what_is_so_is_passed_in_silence(claim: str) -> None:
+def test_a_true_expectation_passes_silently(claim: str) -> None:
     """An expectation leaves no line in the story, and changes nothing."""
     told = play(*CHOSEN)
 
@@ -74,7 +74,7 @@ def test_what_is_so_is_passed_in_silence(claim: str) -> None:
         ("promised", "'' is not a server"),
     ],
 )
-def test_what_is_not_so_gets_a_sentence(claim: str, sentence: str) -> None:
+def test_a_false_expectation_is_reported(claim: str, sentence: str) -> None:
     """It says what is true instead."""
     with pytest.raises(BadCommandError) as error:
         play(*CHOSEN, f"expect {claim}")

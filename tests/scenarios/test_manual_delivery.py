@@ -38,7 +38,7 @@ def test_a_message_is_taken_by_its_number() -> None:
     assert kinds(stage, "delivered") == [("delivered", second), ("delivered", second)]
 
 
-def test_a_number_that_is_not_in_flight_gets_a_sentence() -> None:
+def test_a_number_that_is_not_in_flight_is_refused() -> None:
     """Whoever wrote it is told which ones are."""
     stage = play("propose A x")
 
@@ -216,7 +216,7 @@ def test_quorums_that_need_not_meet_are_refused_before_anything_happens() -> Non
         ("stall A 1s at reading 0", "the number of a reading is a whole number"),
     ],
 )
-def test_a_bad_command_gets_a_sentence(command: str, sentence: str) -> None:
+def test_a_bad_command_is_refused(command: str, sentence: str) -> None:
     """It says what is wrong and how it is written; nothing happens."""
     with pytest.raises(BadCommandError, match=sentence):
         play(command)

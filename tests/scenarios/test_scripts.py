@@ -60,9 +60,7 @@ def play(directory: Path, script: str) -> str:
         ("heal\nmaster", "'master' must come before all events"),
     ],
 )
-def test_a_bad_line_gets_a_sentence_with_file_and_line(
-    tmp_path: Path, line: str, sentence: str
-) -> None:
+def test_an_error_names_the_file_and_line(tmp_path: Path, line: str, sentence: str) -> None:
     """The person who wrote the script is told where and what."""
     number = 2 + line.count("\n")
 
@@ -132,7 +130,7 @@ def test_servers_without_memory_found_their_chain_in_a_script(tmp_path: Path) ->
     assert "*** link 0 is chosen" in trace
 
 
-def test_what_one_server_is_told_by_a_full_disk_and_a_slow_clock(tmp_path: Path) -> None:
+def test_commands_fill_a_disk_and_slow_a_clock(tmp_path: Path) -> None:
     """The remaining commands do what they say."""
     trace = play(
         tmp_path,

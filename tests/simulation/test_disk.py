@@ -22,7 +22,7 @@ def test_a_new_disk_has_no_state() -> None:
     assert storage.history(10) == []
 
 
-def test_what_was_saved_is_there_for_the_next_process() -> None:
+def test_saved_state_survives_a_restart() -> None:
     """State and history outlive the process that wrote them."""
     disk = SimulatedDisk()
     storage = disk.open()
@@ -175,7 +175,7 @@ def test_a_torn_write_is_followed_by_sound_ones() -> None:
     assert disk.open().load() == SECOND
 
 
-def test_what_was_synced_survives_every_power_failure() -> None:
+def test_synced_state_survives_every_power_failure() -> None:
     """A save that returned has nothing in the cache."""
     disk = SimulatedDisk()
     storage = disk.open()

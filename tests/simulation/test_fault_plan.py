@@ -66,7 +66,7 @@ def test_a_plan_is_described_before_the_run(level: str) -> None:
         assert f"{plan.network.loss:.1%} lost" in words
 
 
-def test_what_is_printed_is_what_happens() -> None:
+def test_printed_chances_are_exact() -> None:
     """A chance has no more digits than are shown."""
     for seed in SEEDS:
         for chance in draw_fault_plan(seed, "cruel").chances.values():

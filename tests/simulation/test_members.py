@@ -96,9 +96,9 @@ def test_an_older_copy_of_a_disk_is_found_out_while_the_others_are_there(master:
 
 
 @pytest.mark.parametrize(
-    "trouble", [{}, {"full": True}, {"fails": True}, {"cut": Cut.BEFORE_SAVE}], ids=str
+    "fault", [{}, {"full": True}, {"fails": True}, {"cut": Cut.BEFORE_SAVE}], ids=str
 )
-def test_a_faulty_disk_is_not_replaced_by_a_copy(trouble: dict[str, object]) -> None:
+def test_a_faulty_disk_is_not_replaced_by_a_copy(fault: dict[str, object]) -> None:
     """Its file is lost, and nothing comes in its place."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
@@ -108,9 +108,9 @@ def test_a_faulty_disk_is_not_replaced_by_a_copy(trouble: dict[str, object]) -> 
         cluster.submit("A", ("SET", f"v{number}"))
         cluster.run_for(1.0)
     cluster.crash("A")
-    vars(cluster.servers["A"].disk).update(trouble)
+    vars(cluster.servers["A"].disk).update(fault)
 
-    assert copies.put_back("A") is not bool(trouble)
+    assert copies.put_back("A") is not bool(fault)
 
 
 @pytest.mark.parametrize("inherited", [False, True], ids=["new", "of an older version"])

@@ -61,7 +61,7 @@ def fault_of(kind: FaultKind, **details: Any) -> Fault:
 
 
 def cluster_with(*faults: Fault, clock_error: float = 0.0) -> tuple[SimulatedCluster, Nemesis]:
-    """Return a cluster at link 1 whose mischief has begun."""
+    """Return a cluster at link 1 whose nemesis has begun."""
     cluster = SimulatedCluster(founded=True)
     nemesis = Nemesis(cluster, faults, clock_error=clock_error)
     cluster.start()

@@ -84,7 +84,7 @@ def test_a_successor_that_is_down_changes_nothing() -> None:
     assert not traced(cluster, "lease ended")
 
 
-def test_a_lost_question_is_repeated() -> None:
+def test_a_lost_hand_over_message_is_retransmitted() -> None:
     """One lost datagram does not fail the command."""
     cluster, master = running_with_master()
     successor, _ = others(cluster, master)

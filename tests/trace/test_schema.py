@@ -58,7 +58,7 @@ def one_of_each(events: list[TraceEvent]) -> Iterator[TraceEvent]:
             yield each
 
 
-def test_what_an_engine_writes_passes(events: list[TraceEvent]) -> None:
+def test_a_trace_from_an_engine_is_valid(events: list[TraceEvent]) -> None:
     """The check yields what it has checked, unchanged and in order."""
     assert list(check_trace(iter(events))) == events
     assert len(events) > 50

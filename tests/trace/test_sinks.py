@@ -400,7 +400,7 @@ def test_file_has_every_repetition(tmp_path: Path) -> None:
     assert len(list(read_trace(path))) == 6
 
 
-def test_what_is_remembered_for_repetitions_is_bounded() -> None:
+def test_the_memory_of_repeated_lines_is_bounded() -> None:
     """Ever new lines are all printed, and not all remembered."""
     stream = io.StringIO()
     observer = TraceObserver("A", lambda: 0.0, [ConsoleSink(stream, on_closed=lambda _: None)])

@@ -8,14 +8,10 @@ from typing import Any, TypeAlias, TypeVar
 import hiredis
 
 from multipaxos.client.blocking import INCOMPLETE, RECEIVE_BYTES, reason_of
-from multipaxos.client.errors import (
-    ClosedError,
-    NoReplyError,
-    NotReachableError,
-    ProtocolError,
-)
+from multipaxos.client.errors import ClosedError, NoReplyError, NotReachableError, ProtocolError
 from multipaxos.client.following import follow_async
 from multipaxos.client.steps import (
+    ClientStep,
     Close,
     Elsewhere,
     Endpoint,
@@ -24,7 +20,6 @@ from multipaxos.client.steps import (
     Pause,
     Receive,
     Send,
-    Step,
     Steps,
 )
 from multipaxos.system.forking import let_go, tell_after_fork
@@ -88,7 +83,7 @@ class AsyncShell:
             if connected is not None:
                 let_go(connected.fileno())
 
-    async def _perform(self, step: Step) -> Any:  # noqa: PLR0911 - a case for each step
+    async def _perform(self, step: ClientStep) -> Any:  # noqa: PLR0911 - a case for each step
         match step:
             case Open(server=server, deadline=deadline):
                 return await self._open(server, deadline)

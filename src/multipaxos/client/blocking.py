@@ -10,14 +10,10 @@ from typing import Any, TypeAlias, TypeVar
 
 import hiredis
 
-from multipaxos.client.errors import (
-    ClosedError,
-    NoReplyError,
-    NotReachableError,
-    ProtocolError,
-)
+from multipaxos.client.errors import ClosedError, NoReplyError, NotReachableError, ProtocolError
 from multipaxos.client.following import follow
 from multipaxos.client.steps import (
+    ClientStep,
     Close,
     Elsewhere,
     Endpoint,
@@ -26,7 +22,6 @@ from multipaxos.client.steps import (
     Pause,
     Receive,
     Send,
-    Step,
     Steps,
 )
 from multipaxos.client.tls_errors import why_refused
@@ -102,7 +97,7 @@ class BlockingShell:
         # Closing the copy of a socket leaves the parent's connection open; a shutdown would end it.
         self._discard()
 
-    def _perform(self, step: Step) -> Any:  # noqa: PLR0911 - a case for each step
+    def _perform(self, step: ClientStep) -> Any:  # noqa: PLR0911 - a case for each step
         match step:
             case Open(server=server, deadline=deadline):
                 return self._open(server, deadline)

@@ -74,12 +74,12 @@ class Pause:
 class Elsewhere:
     """Perform *steps* over a separate connection, and return their result."""
 
-    steps: Generator["Step", Any, Any]
+    steps: Generator["ClientStep", Any, Any]
 
 
-Step: TypeAlias = Open | IsOpen | Send | Receive | Close | Pause | Elsewhere
+ClientStep: TypeAlias = Open | IsOpen | Send | Receive | Close | Pause | Elsewhere
 
-Steps: TypeAlias = Generator[Step, Any, A]
+Steps: TypeAlias = Generator[ClientStep, Any, A]
 """Steps that return a value; each ``yield`` gives the step's answer, or raises its error."""
 
 
@@ -104,7 +104,7 @@ def cut_short(steps: Steps[A], *, deadline: float, seconds: Callable[[], float])
     return None
 
 
-def _until(deadline: float, step: Step, seconds: Callable[[], float]) -> Step:
+def _until(deadline: float, step: ClientStep, seconds: Callable[[], float]) -> ClientStep:
     match step:
         case Open() | Send() | Receive():
             return replace(step, deadline=min(step.deadline, deadline))

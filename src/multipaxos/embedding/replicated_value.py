@@ -153,9 +153,9 @@ class ReplicatedValue(AsyncMethods):
             trouble = why_unreachable(self.options.config, self.options.uid)
             if trouble is not None:
                 warnings.warn(f"server {self.options.uid}: {trouble}", stacklevel=2)
-            exposure = why_exposed(self.options)
-            if exposure is not None:
-                _log.warning("server %s: %s", self.options.uid, exposure)
+            warning = why_exposed(self.options)
+            if warning is not None:
+                _log.warning("server %s: %s", self.options.uid, warning)
             server.change_log.listen(self, self._changed)
             self.server = server
             server.start()

@@ -64,7 +64,7 @@ def _bytes_of(content: Result) -> int:
 
 
 def characters_of(result: Result) -> int:
-    """Return about how many characters *result* has, or would have had."""
+    """Estimate how many characters *result* has, or would have had."""
     match result:
         case str():
             return len(result)

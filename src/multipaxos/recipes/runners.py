@@ -24,8 +24,8 @@ from multipaxos.recipes.steps import (
     ListKeys,
     NextChange,
     OpenWatch,
+    RecipeStep,
     Sleep,
-    Step,
     Steps,
     Watch,
 )
@@ -140,14 +140,14 @@ class ThreadJob:
         with suppress(_Stopped):
             self.run()
 
-    def _perform_unless_stopped(self, step: Step) -> Any:
+    def _perform_unless_stopped(self, step: RecipeStep) -> Any:
         try:
             return None if self._is_stopped.is_set() else self._perform(step)
         finally:
             if self._is_stopped.is_set():
                 raise _Stopped
 
-    def _perform(self, step: Step) -> Any:  # noqa: PLR0911 - a case for each step
+    def _perform(self, step: RecipeStep) -> Any:  # noqa: PLR0911 - a case for each step
         match step:
             case Execute():
                 return self._runner.execute(step)
@@ -233,7 +233,7 @@ class AsyncRunner(Runner):
                 return change
         return None
 
-    async def _perform(self, watches: list[Any], step: Step) -> Any:  # noqa: PLR0911 - as above
+    async def _perform(self, watches: list[Any], step: RecipeStep) -> Any:  # noqa: PLR0911 - as above
         match step:
             case Execute(command=command):
                 return await self.store.execute(*command, **self._timeout_of(step))

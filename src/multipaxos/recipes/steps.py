@@ -89,9 +89,9 @@ class Sleep:
     seconds: float
 
 
-Step: TypeAlias = Execute | ListKeys | Watch | OpenWatch | CloseWatch | NextChange | Sleep
+RecipeStep: TypeAlias = Execute | ListKeys | Watch | OpenWatch | CloseWatch | NextChange | Sleep
 
-Steps: TypeAlias = Generator[Step, Any, A]
+Steps: TypeAlias = Generator[RecipeStep, Any, A]
 """
 Steps that return a value; each ``yield`` gives the step's answer, or raises its error.
 

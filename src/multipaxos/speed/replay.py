@@ -113,7 +113,7 @@ class Replaying(SpeedHooks):
 
 
 def characters_of(link: Link) -> int:
-    """Return about how many characters *link* takes in a message; its values make it long."""
+    """Estimate how many characters *link* takes in a message; its values make it long."""
     if not isinstance(link, Updates):
         return 160
     arguments = chain.from_iterable(update.command for update in link.updates)

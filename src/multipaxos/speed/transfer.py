@@ -218,7 +218,7 @@ class IncomingSnapshot:
         return True
 
     def _changes(self, entries: Map[str, State]) -> list[_Entry]:
-        """Mark *entries* as named, and return those that differ from the old state."""
+        """Note that *entries* have arrived, and return those that differ from the old state."""
         before = list(map(self._unnamed.pop, entries, repeat(_ABSENT)))
         return [
             (key, item)

@@ -139,7 +139,7 @@ def test_a_lease_is_counted_from_the_bid(told: Callable[[str], Told]) -> None:
     )
 
 
-def test_a_promise_says_what_it_binds_to(told: Callable[[str], Told]) -> None:
+def test_a_promise_is_explained_with_what_it_rules_out(told: Callable[[str], Told]) -> None:
     """The first promise, a higher one with a report, and a repeated one."""
     run = told(
         "propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\nfire A retransmit\npropose "

@@ -77,7 +77,7 @@ def test_the_master_needs_no_promise(told: Callable[[str], Told]) -> None:
     assert explanation.decisions[-1].plain()["proposal"] == "1.A"
 
 
-def test_what_a_trace_does_not_show_is_unknown(told: Callable[[str], Told]) -> None:
+def test_facts_missing_from_a_trace_are_unknown(told: Callable[[str], Told]) -> None:
     """Of the trace of B alone: A asked it to accept; whose promises A had nobody can tell."""
     events, _ = told("propose A x\ndeliver A->B Prepare, B->A Promise, A->B Accept\n")
     header = TraceEvent(

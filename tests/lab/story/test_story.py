@@ -37,7 +37,7 @@ def test_a_frame_says_one_thing_in_a_few_words(frames: list[Mapping[str, Any]]) 
         assert len(frame["words"].split()) <= WORDS_MAX, frame["name"]
 
 
-def test_who_and_what_is_named_is_in_the_picture(frames: list[Mapping[str, Any]]) -> None:
+def test_everything_that_a_caption_names_is_in_the_picture(frames: list[Mapping[str, Any]]) -> None:
     """Servers, values and numbers."""
     for frame in frames:
         shown = in_scenes(frame)
@@ -104,7 +104,7 @@ def test_the_lab_shows_the_chapters_title_and_plain_words(chapter: Chapter) -> N
 
 
 @pytest.mark.parametrize("chapter", chapters(), ids=NAMES)
-def test_what_is_said_to_be_chosen_is_chosen_in_that_very_frame(chapter: Chapter) -> None:
+def test_a_value_is_called_chosen_in_the_frame_that_chooses_it(chapter: Chapter) -> None:
     """Not before, and not later: so say the judges, who see every disk."""
     story = told(chapter.number)
     shown = [frame for frame in story["frames"] if frame["name"].partition(".")[2].isdigit()]

@@ -204,8 +204,8 @@ class Cluster(ABC):
         try:
             self._route(node, message)
         except ValueError as error:
-            deed = f"sent {shown(message.body)} to {shown(message.dest)}: {error}"
-            raise node.process.fault(PROTOCOL, deed) from error
+            what = f"sent {shown(message.body)} to {shown(message.dest)}: {error}"
+            raise node.process.fault(PROTOCOL, what) from error
 
     def _route(self, node: Node, message: Message) -> None:
         if message.dest == ATTACK:

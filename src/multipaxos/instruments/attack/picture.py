@@ -13,10 +13,10 @@ from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,
     BannerKind,
+    DiagramStep,
     Life,
     Note,
     Scene,
-    Step,
     Tip,
 )
 from multipaxos.trace import printable
@@ -74,7 +74,7 @@ def clients_view(scene: Scene) -> Scene:
     return replace(scene, steps=tuple(filter(_is_seen_outside, scene.steps)))
 
 
-def _is_seen_outside(row: Step) -> bool:
+def _is_seen_outside(row: DiagramStep) -> bool:
     if isinstance(row, Arrow):
         return row.by_client
     return isinstance(row, Banner) or row.kind in ("paused", "resumed")
@@ -117,7 +117,7 @@ class _Painter:
     """
 
     def __init__(self, run: Run, *, stepwise: bool) -> None:
-        self.rows: list[Step] = []
+        self.rows: list[DiagramStep] = []
         self._stepwise = stepwise
         self._place, self._at = 0, 0.0
         self._lives = dict.fromkeys(run.setup.names, Life.UP)

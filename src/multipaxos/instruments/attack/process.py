@@ -121,10 +121,10 @@ class Process:
         """Forget what it has printed and logged so far."""
         self._log_read, self._run_bytes = self.log_bytes, 0
 
-    def fault(self, rule: str, deed: str) -> Violation:
-        """Return the violation of *rule* by this node's *deed*, with its last lines of log."""
+    def fault(self, rule: str, did: str) -> Violation:
+        """Return the violation of *rule* by what this node *did*, with its last lines of log."""
         log = self._log_between(0, self.log_bytes)[-LAST_LINES:]
-        return Violation(rule, f"{self.name} {deed}.", log=log)
+        return Violation(rule, f"{self.name} {did}.", log=log)
 
     def watch(self, timeout_seconds: float, *, is_overdue: bool) -> None:
         """Kill it if it takes or logs too much. Another thread calls this at every tick."""

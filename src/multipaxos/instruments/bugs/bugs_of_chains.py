@@ -45,7 +45,7 @@ from multipaxos.instruments.bugs.reads import (
 from multipaxos.instruments.bugs.requests import (
     ForgetsTheNewestClient,
     IgnoresRequestIDs,
-    NotesAgeAnew,
+    TakesAgeFromNewestTry,
 )
 from multipaxos.instruments.bugs.saving import SavesAfterSending, SavesHalf
 from multipaxos.instruments.invariants.names import (
@@ -298,7 +298,7 @@ BUGS_OF_CHAINS = (
     ),
     bug(
         "age-of-newest-try",
-        NotesAgeAnew,
+        TakesAgeFromNewestTry,
         breaks=(APPLIED_ONCE, LINEARIZABLE),
         plan={"state": "dictionary", "sessions": 2, "clients": 20, "rate": 10.0},
         bounds={"links": 3, "writes": 2, "retries": 1, "sessions": 1, "crashes": 1},

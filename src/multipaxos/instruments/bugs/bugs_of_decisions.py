@@ -14,7 +14,7 @@ from multipaxos.instruments.bugs.proposers import (
     ChangesItsMind,
     CountsPromisesTwice,
     ForgetsItsNumbers,
-    KeepsItsWish,
+    KeepsItsOwnValue,
     SkipsPhaseOne,
 )
 from multipaxos.instruments.bugs.quorums import EitherMembership, HalfIsEnough, PromisesOfTooFew
@@ -54,7 +54,7 @@ BUGS_OF_DECISIONS = (
     ),
     bug(
         "own-value",
-        KeepsItsWish,
+        KeepsItsOwnValue,
         breaks=(VALUE_IS_SAFE, AGREEMENT),
         plan={"faults": "rough", "rate": 4.0},
         shortest={VALUE_IS_SAFE: (6, 328), AGREEMENT: (8, 2_007)},

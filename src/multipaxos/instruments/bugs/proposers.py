@@ -93,7 +93,7 @@ class ForgetsItsNumbers(PaxosInstance):
         return self.nack(message.proposal_id) if own else super().receive_accept(message)
 
 
-class KeepsItsWish(PaxosInstance):
+class KeepsItsOwnValue(PaxosInstance):
     """
     Sends its own value, whatever was accepted.
 

@@ -46,7 +46,7 @@ class IgnoresRequestIDs(BaseReplicatedValue):
         super().resolve(resolution)
 
 
-class NotesAgeAnew(BaseReplicatedValue):
+class TakesAgeFromNewestTry(BaseReplicatedValue):
     """
     Takes a request's age from its newest attempt.
 

@@ -113,14 +113,14 @@ class _Children:
             return "down"
         return "paused" if uid in self._paused else "up"
 
-    def strike(self, deed: str, uid: str) -> None:
+    def strike(self, action: str, uid: str) -> None:
         process = self._processes[uid]
-        if deed == "restart":
+        if action == "restart":
             self._start(uid)
-        elif deed == "pause":
+        elif action == "pause":
             self._paused.add(uid)
             process.stop()
-        elif deed == "resume":
+        elif action == "resume":
             self._paused.discard(uid)
             process.go_on()
         else:

@@ -6,10 +6,10 @@ from multipaxos.cli.entry import BadInputError
 
 
 @click.command(short_help="Write a part of Paxos yourself, and test it under attack.")
-@click.argument("deed", metavar="[start|check|grade]", required=False)
+@click.argument("action", metavar="[start|check|grade]", required=False)
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option("--csv", "as_csv", is_flag=True, help="Print grades for a spreadsheet.")
-def practice(deed: str | None, names: tuple[str, ...], as_csv: bool) -> None:
+def practice(action: str | None, names: tuple[str, ...], as_csv: bool) -> None:
     """
     List the exercises, and your progress in the current folder.
 
@@ -26,6 +26,6 @@ def practice(deed: str | None, names: tuple[str, ...], as_csv: bool) -> None:
     """
     from multipaxos.instruments.cli.practice_run import run_practice
 
-    if as_csv and deed != "grade":
+    if as_csv and action != "grade":
         raise BadInputError("--csv is only for grades: use it with 'practice grade FOLDER'.")
-    run_practice(deed, names, as_csv=as_csv)
+    run_practice(action, names, as_csv=as_csv)

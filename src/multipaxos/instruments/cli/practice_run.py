@@ -42,13 +42,13 @@ STYLES = {
 }
 
 
-def run_practice(deed: str | None, names: tuple[str, ...], *, as_csv: bool) -> None:
+def run_practice(action: str | None, names: tuple[str, ...], *, as_csv: bool) -> None:
     """Do what the words after ``practice`` ask for."""
     try:
         known = exercises()
     except ExerciseError as error:
         raise BadInputError(str(error)) from error
-    match deed, names:
+    match action, names:
         case None, ():
             _list(known)
         case "start", (name,):
@@ -58,7 +58,7 @@ def run_practice(deed: str | None, names: tuple[str, ...], *, as_csv: bool) -> N
         case "grade", (folder, *wanted):
             _grade(known, Path(folder), [_known(known, name) for name in wanted], as_csv=as_csv)
         case _:
-            raise BadInputError(USAGE.format(typed=printable(" ".join([deed or "", *names]))))
+            raise BadInputError(USAGE.format(typed=printable(" ".join([action or "", *names]))))
 
 
 def _known(exercises: Exercises, typed: str) -> str:

@@ -4,7 +4,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from multipaxos.instruments.diagram.index import SYNC
-from multipaxos.instruments.diagram.steps import Arrow, Banner, BannerKind, Note, Scene, Step, Tip
+from multipaxos.instruments.diagram.steps import (
+    Arrow,
+    Banner,
+    BannerKind,
+    DiagramStep,
+    Note,
+    Scene,
+    Tip,
+)
 from multipaxos.trace.words.values import phrase
 
 REPEATED_MIN = 4
@@ -35,7 +43,7 @@ def select(
     return replace(scene, steps=tuple(steps))
 
 
-def _about(steps: Sequence[Step], link: int) -> Iterator[Step]:
+def _about(steps: Sequence[DiagramStep], link: int) -> Iterator[DiagramStep]:
     places = [step.place for step in steps if step.instance == link]
     if not places:
         return
@@ -65,8 +73,8 @@ def collapse(scene: Scene) -> Scene:
     These are routine steps, and repetitions with no progress in between. In a stepwise scene, such
     as an exploration, messages that never arrive are omitted.
     """
-    shown: list[Step] = []
-    skipped: list[Step] = []
+    shown: list[DiagramStep] = []
+    skipped: list[DiagramStep] = []
     above: set[object] = set()
     for step in scene.steps:
         if scene.stepwise and isinstance(step, Arrow) and step.tip is Tip.UNDER_WAY:
@@ -85,7 +93,7 @@ def collapse(scene: Scene) -> Scene:
     return replace(scene, steps=tuple(shown))
 
 
-def _appearance(step: Step) -> object:
+def _appearance(step: DiagramStep) -> object:
     match step:
         case Arrow():
             return (step.start, step.end, step.words, step.tip)
@@ -97,7 +105,7 @@ def _appearance(step: Step) -> object:
             return step.words
 
 
-def _summarized(skipped: Sequence[Step], *, is_untimed: bool) -> Iterable[Step]:
+def _summarized(skipped: Sequence[DiagramStep], *, is_untimed: bool) -> Iterable[DiagramStep]:
     arrows = [step for step in skipped if isinstance(step, Arrow) and step.tip is not Tip.LEAVES]
     if len(arrows) < REPEATED_MIN:
         return skipped

@@ -17,10 +17,10 @@ from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,
     BannerKind,
+    DiagramStep,
     Life,
     Note,
     Scene,
-    Step,
     Tip,
 )
 from multipaxos.trace.events import TraceEvent
@@ -75,7 +75,7 @@ class _Stager:
         self._over: set[tuple[str, int | None]] = set()
         self._changed_in: int | None = None
 
-    def steps(self, place: int, event: TraceEvent) -> Iterator[Step]:
+    def steps(self, place: int, event: TraceEvent) -> Iterator[DiagramStep]:
         """Yield the steps for the *event* at *place*; events must be passed in order."""
         self._begin(place, event)
         match event.kind:
@@ -112,7 +112,7 @@ class _Stager:
 
     # -- messages ----------------------------------------------------------------------------------
 
-    def _message(self, place: int, sent: Transmission, *, leaves: bool) -> Iterator[Step]:
+    def _message(self, place: int, sent: Transmission, *, leaves: bool) -> Iterator[DiagramStep]:
         message, instance = sent.message, sent.instance
         routine = self._routine_of_message(sent)
         if routine and sent.ended is None and self.index.sees_all:
@@ -214,7 +214,7 @@ class _Stager:
             words = f"{since}{text(event.fields['text'])}"
             yield Banner(**self._placed(place), words=words, kind=BannerKind.MEMBERS)
 
-    def _note(self, place: int, event: TraceEvent) -> Iterator[Step]:
+    def _note(self, place: int, event: TraceEvent) -> Iterator[DiagramStep]:
         fields = event.fields
         words = note_words(event.kind, event.server, fields, self.index.origin)
         routine = self._routine_of_note(event)

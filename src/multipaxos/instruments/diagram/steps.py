@@ -103,7 +103,7 @@ class Banner(_Placed):
     kind: BannerKind
 
 
-Step: TypeAlias = Arrow | Note | Banner
+DiagramStep: TypeAlias = Arrow | Note | Banner
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,7 @@ class Scene:
 
     servers: tuple[str, ...]
     clients: tuple[str, ...]
-    steps: tuple[Step, ...]
+    steps: tuple[DiagramStep, ...]
     origin: float
     untimed: bool
     stepwise: bool

@@ -11,10 +11,10 @@ from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,
     BannerKind,
+    DiagramStep,
     Life,
     Note,
     Scene,
-    Step,
     Tip,
 )
 from multipaxos.trace.colours import GREEN, RED, VIOLET, uid_style
@@ -245,7 +245,7 @@ def _columns(scene: Scene) -> dict[str, int]:
     return columns | {uid: first + place * GAP_MIN for place, uid in enumerate(scene.servers)}
 
 
-def _heights(steps: Iterable[Step]) -> list[int]:
+def _heights(steps: Iterable[DiagramStep]) -> list[int]:
     heights: list[int] = []
     height, before = TOP, None
     for step in steps:

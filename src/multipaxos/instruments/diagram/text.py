@@ -13,10 +13,10 @@ from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,
     BannerKind,
+    DiagramStep,
     Life,
     Note,
     Scene,
-    Step,
     Tip,
 )
 from multipaxos.trace.colours import AMBER, GREEN, RED, VIOLET, uid_style
@@ -55,7 +55,7 @@ BANNER_STYLES = {
     BannerKind.LINK: "dim",
     BannerKind.SKIPPED: "dim",
 }
-LEGEND: Sequence[tuple[Callable[[Step], bool], str]] = (
+LEGEND: Sequence[tuple[Callable[[DiagramStep], bool], str]] = (
     (lambda step: isinstance(step, Arrow | Note) and step.saved, "# saved first"),
     (lambda step: isinstance(step, Arrow) and step.refused, "! refused"),
     (lambda step: isinstance(step, Arrow) and step.tip is Tip.LOST, "x lost"),
@@ -155,7 +155,7 @@ class _Pen:
         row.write(0, words, "dim")
         self._rows.append(row)
 
-    def _row(self, step: Step) -> Row:
+    def _row(self, step: DiagramStep) -> Row:
         row = Row(self.layout.width)
         for name, column in self.layout.columns.items():
             life = step.lives.get(name, Life.UP)
@@ -247,7 +247,7 @@ class _Pen:
             row.write(left - 2 - len(cells_of(shown)), f" {shown} ", style)
 
 
-def _is_link(step: Step) -> bool:
+def _is_link(step: DiagramStep) -> bool:
     return isinstance(step, Banner) and step.kind is BannerKind.LINK
 
 

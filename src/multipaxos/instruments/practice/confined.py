@@ -131,9 +131,9 @@ def _gate() -> Callable[[str, tuple[Any, ...]], None]:
             if isinstance(path, str | bytes):
                 _check_file(Path(os.fsdecode(path)).resolve(), flags, readable)
             return
-        for beginning, deed in REFUSED.items():
+        for beginning, action in REFUSED.items():
             if event.startswith(beginning):
-                raise PermissionError(f"a solution may not {deed}")
+                raise PermissionError(f"a solution may not {action}")
 
     return audit
 

@@ -125,7 +125,7 @@ class Solution:
             said = f"{self.filename} is not valid Python: {error.msg}{where}"
             raise SolutionError(said, error.lineno) from error
         except (Exception, SystemExit, OutOfTimeError) as error:
-            raise SolutionError(*self._say(error, f"{what} {_deed(error)}")) from error
+            raise SolutionError(*self._say(error, f"{what} {_what_happened(error)}")) from error
 
     def _say(self, error: BaseException, text: str) -> tuple[str, int | None]:
         """Return *text* with the line of *error* in it, and that line."""
@@ -139,7 +139,7 @@ class Solution:
         return lines[-1] if lines else None
 
 
-def _deed(error: BaseException) -> str:
+def _what_happened(error: BaseException) -> str:
     match error:
         case SystemExit():
             return "ends the program"

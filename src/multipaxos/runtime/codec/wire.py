@@ -42,7 +42,7 @@ Founders: TypeAlias = Annotated[tuple[tuple[Uid, Name], ...], Meta(max_length=SE
 
 Result: TypeAlias = Any
 """``true``, ``"text"``, ``7``, ``["a",null]``, ``{"error":"ERR …"}``; the rest is checked later."""
-Session: TypeAlias = tuple[Client, Integer, Integer, Result]
+SessionRow: TypeAlias = tuple[Client, Integer, Integer, Result]
 """``["client",7,12,true]``: the client's newest request, its link and its result."""
 
 
@@ -139,7 +139,7 @@ class Snapshot(Part, omit_defaults=True):
     """
 
     value: Any
-    sessions: tuple[Session, ...]
+    sessions: tuple[SessionRow, ...]
     forgotten_before: Integer
     master: NewMaster | None
     charter: Charter | None = None

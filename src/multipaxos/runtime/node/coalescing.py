@@ -51,7 +51,7 @@ class Coalescer(Generic[K]):
         groups = [(commands, False)] if len(commands) == 1 else self._groups(commands)
         for group, are_reads in groups:
             client, number = (
-                self._free_ids.pop() if self._free_ids else (f"joint-{secrets.token_hex(8)}", 0)
+                self._free_ids.pop() if self._free_ids else (f"coalesced-{secrets.token_hex(8)}", 0)
             )
             request_id, each = RequestID(client, number + 1), tuple(group.values())
             self._under_way[request_id] = group, set()

@@ -53,7 +53,7 @@ class Questions:
 
 
 def port_in(envelope: Envelope) -> int | None:
-    """Return the sender's port, if the incoming *envelope* has a question that tells it."""
+    """Return the sender's port, if the incoming *envelope* is a WhereAreYou that carries it."""
     message = envelope.message
     told = isinstance(message, WhereAreYou) and re.search(r"\..+\.([0-9a-f]{4})\Z", message.birth)
     return int(told[1], 16) if told else None

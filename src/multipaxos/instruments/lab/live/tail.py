@@ -17,7 +17,7 @@ class TraceTail:
     """
 
     def __init__(self, path: Path) -> None:
-        """Begin at the file's beginning; it need not exist yet."""
+        """Read *path* from its start; it need not exist yet."""
         self.path = path
         self.read = 0
 

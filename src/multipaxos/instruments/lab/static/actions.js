@@ -2,7 +2,7 @@
 
 import { captionsOf } from "./captions.js";
 import { RunModel } from "./run-model.js";
-import { runDeedWords } from "./run-words.js";
+import { runCommandsCaption } from "./run-words.js";
 import { timebarPlaces } from "./timebar-places.js";
 
 /** The commands that let a run go on by itself for a while. */
@@ -132,7 +132,7 @@ export function createActions(store, api) {
         if (isAtEnd) return goOn(payload);
         const forkedAt = payload.forked_at ?? at;
         const shown = payload.manual ? payload.events.length : forkedAt;
-        return openRun(payload, name || runDeedWords(run.payload, commands), { beside: true, at: shown, parent: branch, forkedAt });
+        return openRun(payload, name || runCommandsCaption(run.payload, commands), { beside: true, at: shown, parent: branch, forkedAt });
       },
     );
   };

@@ -12,12 +12,12 @@ let shown = null;
 let wanted = 0; // the step that was asked for last, which may not be shown yet
 let asked = 0;
 
-async function show(wish) {
+async function show(request) {
   const mine = ++asked;
   try {
-    const view = await ask("attack", wish);
+    const view = await ask("attack", request);
     if (mine !== asked) return;
-    if (wish.fork) beforeForks.push({ run: shown.run, step: shown.step });
+    if (request.fork) beforeForks.push({ run: shown.run, step: shown.step });
     shown = view;
     wanted = view.step;
     draw(view);

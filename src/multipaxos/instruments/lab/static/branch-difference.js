@@ -1,6 +1,6 @@
 // Where two runs part: the first event that is not the same in both.
 
-import { runDeedWords } from "./run-words.js";
+import { runCommandsCaption } from "./run-words.js";
 
 const BRANCH_DIFFERENCES = new WeakMap();
 
@@ -36,7 +36,7 @@ export function branchTitles(one, other) {
   const [mine, theirs] = [one, other].map(({ run }) => branchCommands(run));
   const parts = mine.findIndex((command, index) => command !== theirs[index]);
   const at = parts < 0 ? mine.length : parts;
-  const say = (branch, command) => runDeedWords(branch.run.payload, [command]);
+  const say = (branch, command) => runCommandsCaption(branch.run.payload, [command]);
   const here = theirs.includes(mine[at]) || !mine[at] ? null : say(one, mine[at]);
   const there = mine.includes(theirs[at]) || !theirs[at] ? null : say(other, theirs[at]);
   if (here === null && there === null) return names;

@@ -4,7 +4,7 @@ import { createActions } from "./actions.js";
 import { createApi } from "./api.js";
 import { createBranchSummary, createBranchView } from "./branch-view.js";
 import { captionsOf } from "./captions.js";
-import { createHandsView } from "./hands-view.js";
+import { createManualView } from "./manual-view.js";
 import { createHelpView } from "./help-view.js";
 import { createKeys, keysTable } from "./keys.js";
 import { createLampsView } from "./lamps-view.js";
@@ -115,7 +115,7 @@ function labStart() {
   labView(createTimebarView, "timebar", store, actions);
   labView(createLampsView, "lamps", store, actions);
   labView(createRingView, "ring", store, actions);
-  labView(createHandsView, "hands", store, actions);
+  labView(createManualView, "manual", store, actions);
   labView(createWhyView, "panel-why", store, actions);
   labView(createRunPanelView, "panel-run", store, actions);
   labView(createScenariosView, "panel-scenarios", store, actions);

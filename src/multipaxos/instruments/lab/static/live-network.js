@@ -2,8 +2,8 @@
 
 import { domCut, domNode, domSay } from "./dom.js";
 
-/** Make the controls; *wish* asks for a change. `show(servers, faults)` draws how it is. */
-export function createLiveNetwork(wish) {
+/** Make the controls; *send* asks for a change. `show(servers, faults)` draws how it is. */
+export function createLiveNetwork(send) {
   const loss = liveSlider("loss", { max: "0.9", step: "0.05", "aria-label": "Share of messages lost" }, (value) => `${Math.round(100 * value)} %`);
   const delay = liveSlider("delay", { max: "1", step: "0.01", "aria-label": "Seconds that each message takes more" }, (value) => `${Math.round(1000 * value)} ms`);
   const cuts = domNode("div", { class: "live-cuts", "data-live": "cuts" });
@@ -12,7 +12,7 @@ export function createLiveNetwork(wish) {
   const tell = async () => {
     asked += 1;
     const blocked = boxes().filter((box) => box.checked).map((box) => JSON.parse(box.dataset.pair));
-    await wish({ action: "network", blocked, loss: Number(loss.input.value), delay_seconds: Number(delay.input.value) });
+    await send({ action: "network", blocked, loss: Number(loss.input.value), delay_seconds: Number(delay.input.value) });
     asked -= 1;
   };
   const heal = () => {

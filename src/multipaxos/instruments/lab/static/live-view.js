@@ -12,7 +12,7 @@ const LIVE_FOLLOW_SECONDS = 3;
 const LIVE_FOLLOW_LOOKS = 3; // polls of the cluster per picture
 const LIVE_FREEZE_SECONDS = [1, 5, 30];
 const LIVE_STORY = "The picture shows another run, not this cluster, until “follow” is ticked.";
-const LIVE_DEEDS = [["kill", "kill -9"], ["restart", "start"], ["pause", "pause"], ["resume", "go on"]];
+const LIVE_ACTIONS = [["kill", "kill -9"], ["restart", "start"], ["pause", "pause"], ["resume", "go on"]];
 const LIVE_POSSIBLE = { up: ["kill", "pause"], paused: ["kill", "resume"], down: ["restart"] };
 const LIVE_DEPTH = { trace: 1, "timer set": 1, "timer fired": 1, "timer cancelled": 1, saved: 1, answered: 1, started: 0 };
 
@@ -28,7 +28,7 @@ export function createLiveView(element, store, actions) {
 
 function liveStart(element, store, actions) {
   const live = { next: 0, events: [], servers: {}, faults: null, follows: false, followed: null, looks: 0 };
-  const parts = liveParts(actions, live, (wish) => liveDo(wish, actions, parts, look));
+  const parts = liveParts(actions, live, (request) => liveDo(request, actions, parts, look));
   element.append(...parts.all);
   let asking = false;
   const look = async () => {
@@ -58,10 +58,10 @@ function liveTake(live, told) {
   live.events.splice(0, live.events.length - 20 * LIVE_LINES_MAX);
 }
 
-async function liveDo(wish, actions, parts, look) {
+async function liveDo(request, actions, parts, look) {
   parts.said.textContent = "...";
   try {
-    parts.said.textContent = (await actions.api.liveFault(wish)).text;
+    parts.said.textContent = (await actions.api.liveFault(request)).text;
   } catch (error) {
     parts.said.textContent = error.message;
   }
@@ -70,24 +70,24 @@ async function liveDo(wish, actions, parts, look) {
 
 // ---------------------------------------------------------------------------------------- its parts
 
-function liveParts(actions, live, wish) {
+function liveParts(actions, live, send) {
   const servers = domNode("div", { class: "live-servers", "data-live": "servers" });
   const said = domNode("p", { class: "live-said", role: "status", "data-live": "said" });
   const lines = domNode("ol", { class: "live-lines", "aria-label": "What happens, the newest first", "data-live": "lines" });
   const story = domNode("p", { class: "live-hint", "data-live": "story", text: LIVE_STORY });
-  const network = createLiveNetwork(wish);
+  const network = createLiveNetwork(send);
   const all = [
     domNode("div", { class: "live-head" }, domNode("h2", { text: "A running cluster" }), liveFollowSwitch(live)),
-    story, servers, livePropose(live, wish), said, network.form,
+    story, servers, livePropose(live, send), said, network.form,
     domNode("div", { class: "live-freeze" },
       domNode("span", { text: "Freeze the last" }),
       ...LIVE_FREEZE_SECONDS.map((seconds) => liveFreezeButton(seconds, live, actions, said))),
     lines,
   ];
-  return { all, story, servers, said, lines, network, wish };
+  return { all, story, servers, said, lines, network, send };
 }
 
-function livePropose(live, wish) {
+function livePropose(live, send) {
   const server = domNode("select", { "aria-label": "Server to be asked", "data-live": "ask" });
   const value = domNode("input", { type: "text", maxlength: "1000", placeholder: "value", "aria-label": "Value to set", "data-live": "value" });
   const form = domNode("form", { class: "live-row" },
@@ -95,7 +95,7 @@ function livePropose(live, wish) {
     domNode("button", { type: "submit", class: "tool", text: "set" }));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    wish({ action: "propose", server: server.value, value: value.value });
+    send({ action: "propose", server: server.value, value: value.value });
   });
   form.fill = () => liveOptions(server, Object.keys(live.servers));
   return form;
@@ -167,7 +167,7 @@ function liveDrawServers(live, parts) {
   const known = liveKnown(live.events);
   const names = Object.keys(live.servers);
   if (parts.servers.childElementCount !== names.length) {
-    parts.servers.replaceChildren(...names.map((name) => liveCard(name, parts.wish)));
+    parts.servers.replaceChildren(...names.map((name) => liveCard(name, parts.send)));
   }
   names.forEach((name, place) => {
     const card = parts.servers.children[place];
@@ -176,17 +176,17 @@ function liveDrawServers(live, parts) {
     domSay(card.querySelector("[data-live=state]"), state);
     domSay(card.querySelector("[data-live=about]"), liveAbout(known.get(name), state));
     for (const button of card.querySelectorAll("button")) {
-      button.disabled = !LIVE_POSSIBLE[state].includes(button.dataset.deed);
+      button.disabled = !LIVE_POSSIBLE[state].includes(button.dataset.action);
     }
   });
 }
 
-function liveCard(name, wish) {
+function liveCard(name, send) {
   return domNode("section", { class: "live-card", "data-server": name, "aria-label": `Server ${name}` },
     domNode("h3", {}, domNode("span", { text: domCut(name, 24) }), domNode("span", { class: "live-state", "data-live": "state" })),
     domNode("p", { "data-live": "about" }),
-    domNode("div", { class: "live-deeds" }, ...LIVE_DEEDS.map(([deed, words]) =>
-      domNode("button", { type: "button", class: "tool", text: words, "data-deed": deed, onclick: () => wish({ action: deed, server: name }) }))));
+    domNode("div", { class: "live-actions" }, ...LIVE_ACTIONS.map(([action, words]) =>
+      domNode("button", { type: "button", class: "tool", text: words, "data-action": action, onclick: () => send({ action: action, server: name }) }))));
 }
 
 /** Each server's link, and whether it thinks it is master, according to the latest events. */

@@ -146,16 +146,16 @@ function ringBadge(now, uid, server) {
     domSvg("text", { class: "ring-name", x, y: y + 7, "text-anchor": "middle", text: domCut(uid, 3) }),
   ];
   const { own, foreign } = server;
-  if (own) parts.push(ringGlass("ring-own", x, y, 25, own, now, "trusts its own lease"));
-  else if (foreign && foreign.until > now) parts.push(ringGlass("ring-foreign", x, y, 25, foreign, now, `respects the lease of ${foreign.master}`));
+  if (own) parts.push(ringCountdown("ring-own", x, y, 25, own, now, "trusts its own lease"));
+  else if (foreign && foreign.until > now) parts.push(ringCountdown("ring-foreign", x, y, 25, foreign, now, `respects the lease of ${foreign.master}`));
   Object.entries(server.timers)
     .sort(([, one], [, other]) => one.until - other.until)
     .slice(0, RING_TIMERS_MAX)
-    .forEach(([name, glass], place) => parts.push(ringGlass("ring-timer", x, y, 30 + 3.4 * place, glass, now, name)));
+    .forEach(([name, timer], place) => parts.push(ringCountdown("ring-timer", x, y, 30 + 3.4 * place, timer, now, name)));
   return parts;
 }
 
-function ringGlass(kind, x, y, radius, { from, until }, now, words) {
+function ringCountdown(kind, x, y, radius, { from, until }, now, words) {
   const share = until > from ? (until - now) / (until - from) : 0;
   return domSvg("path", { class: kind, d: ringArc(x, y, radius, share) },
     domSvg("title", { text: `${domCut(words, 60)}: ${Math.max(0, until - now).toFixed(3)} s left` }));

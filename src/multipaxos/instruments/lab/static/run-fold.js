@@ -104,9 +104,9 @@ function runTimers(server, event) {
 
 /** Rescale the remaining time of each lease timer when the clock's rate changes. */
 function runClockRate(server, event) {
-  const turn = (glass) =>
-    glass && { ...glass, until: event.time + ((glass.until - event.time) * server.clock) / (event.rate || 1) };
-  const timers = Object.fromEntries(Object.entries(server.timers).map(([name, glass]) => [name, turn(glass)]));
+  const turn = (timer) =>
+    timer && { ...timer, until: event.time + ((timer.until - event.time) * server.clock) / (event.rate || 1) };
+  const timers = Object.fromEntries(Object.entries(server.timers).map(([name, timer]) => [name, turn(timer)]));
   return { clock: event.rate, timers, own: turn(server.own), foreign: turn(server.foreign) };
 }
 

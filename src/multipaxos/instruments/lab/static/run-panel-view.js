@@ -3,7 +3,7 @@
 import { domNode } from "./dom.js";
 import { runCompareTable } from "./run-compare.js";
 import { createRunExplore } from "./run-explore.js";
-import { runScriptParts, runScriptWishes, runScriptWith } from "./run-script.js";
+import { runScriptParts, runScriptChoices, runScriptWith } from "./run-script.js";
 import { createRunSwitches } from "./run-switches.js";
 
 const RUN_SANDBOX = "# A cluster of your own\nmaster\nseed 1\nfaults calm 5s\nclients 2 2 5s\nadvance 6s\n";
@@ -20,8 +20,8 @@ export function createRunPanelView(element, store, actions) {
   element.append(about, domNode("div", { class: "run-buttons" }, ...buttons), remarks, table, switches, domNode("h3", { text: "Script" }), text);
   let catalogue = null;
   let names = new Set();
-  const rewrite = (wishes) => {
-    text.value = runScriptWith(runScriptParts(text.value, names), wishes);
+  const rewrite = (choices) => {
+    text.value = runScriptWith(runScriptParts(text.value, names), choices);
     redraw();
   };
   const redraw = () => {
@@ -29,7 +29,7 @@ export function createRunPanelView(element, store, actions) {
     const { settings } = runScriptParts(text.value, names);
     const controls = () => [...switches.querySelectorAll("input, select")];
     const focused = controls().indexOf(document.activeElement);
-    switches.replaceChildren(...createRunSwitches(catalogue, runScriptWishes(settings), rewrite));
+    switches.replaceChildren(...createRunSwitches(catalogue, runScriptChoices(settings), rewrite));
     controls()[focused]?.focus({ preventScroll: true });
   };
   let known = null;
@@ -57,7 +57,7 @@ export function createRunPanelView(element, store, actions) {
   api.catalogue().then((told) => {
     catalogue = told;
     names = new Set(told.commands.filter((command) => command.is_setting).map((command) => command.name));
-    switches.after(createRunExplore(store, actions, () => runScriptWishes(runScriptParts(text.value, names).settings).bug));
+    switches.after(createRunExplore(store, actions, () => runScriptChoices(runScriptParts(text.value, names).settings).bug));
     redraw();
   }, (error) => actions.notice(error.message));
 }

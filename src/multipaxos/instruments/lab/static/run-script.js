@@ -28,7 +28,7 @@ function runMoreSettings(lines, place, settingNames) {
 }
 
 /** Return what the settings come to. */
-export function runScriptWishes(settings) {
+export function runScriptChoices(settings) {
   const of = (name) => settings.filter(([each]) => each === name).map(([, words]) => words);
   return {
     servers: of("servers").at(-1)?.split(/\s+/).length ?? 3,
@@ -42,23 +42,23 @@ export function runScriptWishes(settings) {
 }
 
 /**
- * Write *parts* again with these *wishes* in place of the settings that they stand for. What the script
+ * Write *parts* again with these *choices* in place of the settings that they stand for. What the script
  * expects, and what it tells, is left out: both are about what came of the old settings.
  */
-export function runScriptWith({ top, settings, rest }, wishes) {
+export function runScriptWith({ top, settings, rest }, choices) {
   const replaced = new Set(["servers", "seed", "master", "with", "without", "bug", "automatic", "faults"]);
-  const before = runScriptWishes(settings);
+  const before = runScriptChoices(settings);
   const names = settings.filter(([name]) => name === "servers").at(-1)?.[1];
-  const servers = wishes.servers === before.servers && names ? names : RUN_SERVERS.slice(0, wishes.servers).split("").join(" ");
+  const servers = choices.servers === before.servers && names ? names : RUN_SERVERS.slice(0, choices.servers).split("").join(" ");
   const faults = settings.filter(([name]) => name === "faults").at(-1)?.[1].split(" ")[1] ?? "5s";
   const lines = [
-    ...(wishes.servers === 3 && !names ? [] : [`servers ${servers}`]),
-    ...(wishes.seed ? [`seed ${wishes.seed}`] : []),
-    ...(wishes.master ? ["master"] : []),
-    ...(wishes.with.size ? [`with ${[...wishes.with].join(" ")}`] : []),
-    ...(wishes.without.size ? [`without ${[...wishes.without].join(" ")}`] : []),
-    ...(wishes.bug ? [`bug ${wishes.bug}`] : []),
-    ...(wishes.network === "automatic" ? ["automatic"] : wishes.network === "held" ? [] : [`faults ${wishes.network} ${faults}`]),
+    ...(choices.servers === 3 && !names ? [] : [`servers ${servers}`]),
+    ...(choices.seed ? [`seed ${choices.seed}`] : []),
+    ...(choices.master ? ["master"] : []),
+    ...(choices.with.size ? [`with ${[...choices.with].join(" ")}`] : []),
+    ...(choices.without.size ? [`without ${[...choices.without].join(" ")}`] : []),
+    ...(choices.bug ? [`bug ${choices.bug}`] : []),
+    ...(choices.network === "automatic" ? ["automatic"] : choices.network === "held" ? [] : [`faults ${choices.network} ${faults}`]),
     ...settings.filter(([name]) => !replaced.has(name)).map(([name, words]) => `${name} ${words}`.trim()),
   ];
   const kept = rest.filter((line) => !/^\s*(expect\s|#)/.test(line));

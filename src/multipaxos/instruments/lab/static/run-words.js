@@ -84,7 +84,7 @@ export function runMessageForms({ events }, message) {
 }
 
 /** Say *commands* as a person would, with the messages of the run in *payload* for their numbers. */
-export function runDeedWords({ messages }, commands) {
+export function runCommandsCaption({ messages }, commands) {
   const named = (whole, id) => {
     const message = messages.find((one) => one.id === Number(id));
     return message ? `${message.kind} ${message.sender}→${message.receiver}` : whole;

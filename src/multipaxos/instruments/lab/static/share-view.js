@@ -194,7 +194,7 @@ function shareSave(blob, name, tell) {
   tell(`Saved as ${name}.`);
 }
 
-function shareFileName(title, joint) {
+function shareFileName(title, separator) {
   const words = title.toLowerCase().match(/[a-z0-9]+/g) ?? [];
-  return words.join(joint).slice(0, 60) || "run";
+  return words.join(separator).slice(0, 60) || "run";
 }

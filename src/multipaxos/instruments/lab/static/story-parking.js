@@ -2,7 +2,7 @@
 
 import { storyPlaces } from "./story-places.js";
 import { storyMessageWidth } from "./story-shapes.js";
-import { storyTalk } from "./story-words.js";
+import { storyMessageWords } from "./story-words.js";
 
 const STORY_COLUMNS = { one: [205], two: [94, 276], width: 176 }; // of messages between two stacked servers
 
@@ -10,9 +10,9 @@ const STORY_COLUMNS = { one: [205], two: [94, 276], width: 176 }; // of messages
 export function storyAddressed(message, places, look) {
   const { from, to } = message;
   const isOnward = places.names.indexOf(to) > places.names.indexOf(from);
-  const talk = storyTalk(message, look);
-  if (look.isTouched) return [isOnward || places.isTall ? `${from}→${to}` : `${to}←${from}`, ...talk];
-  return places.isTall ? [...talk, isOnward ? "↓" : "↑"] : isOnward ? [...talk, "→"] : ["←", ...talk];
+  const label = storyMessageWords(message, look);
+  if (look.isTouched) return [isOnward || places.isTall ? `${from}→${to}` : `${to}←${from}`, ...label];
+  return places.isTall ? [...label, isOnward ? "↓" : "↑"] : isOnward ? [...label, "→"] : ["←", ...label];
 }
 
 /** Above a row of servers, each message takes the lowest free lane, midway between its two ends. */

@@ -1,7 +1,7 @@
 // What messages say, and what a picture shows, in words.
 
 /** What a message says while the story has no numbers yet: machines that sell tickets. */
-const STORY_SHOP_TALK = {
+const STORY_SHOP_WORDS = {
   Prepare: () => ["May I sell it?"],
   Promise: ({ had }) => (had ? ["Only to", { value: had[1] }] : ["Yes"]),
   Accept: ({ value }) => ["Keep it for", { value }],
@@ -10,12 +10,12 @@ const STORY_SHOP_TALK = {
 };
 
 /** What a message says until the story has given it a name. */
-const STORY_PLAIN_TALK = {
+const STORY_PLAIN_WORDS = {
   Prepare: ({ number }) => [`Follow ${number}?`],
   Promise: ({ had }) => (had ? ["Yes. I have", { value: had[1] }, had[0]] : ["Yes"]),
 };
 
-const STORY_TALK = {
+const STORY_WORDS = {
   Prepare: ({ number }) => [`Prepare ${number}`],
   Promise: ({ had, number }) => (had ? ["Promise, had", { value: had[1] }, had[0]] : [`Promise ${number}`]),
   Accept: ({ value, number }) => ["Accept", { value }, number],
@@ -30,14 +30,14 @@ const STORY_TALK = {
 };
 
 /** Return the parts of what *message* says: texts, and values as `{ value }`. */
-export function storyTalk(message, { view, isPlain }) {
-  const early = view === "tickets" ? STORY_SHOP_TALK : isPlain ? STORY_PLAIN_TALK : {};
-  return (early[message.kind] ?? STORY_TALK[message.kind])?.(message) ?? [message.kind];
+export function storyMessageWords(message, { view, isPlain }) {
+  const early = view === "tickets" ? STORY_SHOP_WORDS : isPlain ? STORY_PLAIN_WORDS : {};
+  return (early[message.kind] ?? STORY_WORDS[message.kind])?.(message) ?? [message.kind];
 }
 
 /** Say *message* for a screen reader. */
 export function storySaid(message, look) {
-  const words = storyTalk(message, look).map((part) => part.value ?? part);
+  const words = storyMessageWords(message, look).map((part) => part.value ?? part);
   return `${message.from} to ${message.to}: ${words.join(" ")}${message.held ? ", held back" : ""}.`;
 }
 

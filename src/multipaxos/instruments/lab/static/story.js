@@ -7,7 +7,7 @@ import { shareLinkRead } from "./share-link.js";
 import { createStoryChapters } from "./story-chapters.js";
 import { storyMajorities, storySlider } from "./story-drag.js";
 import { createStoryFrames, storyNameRead } from "./story-frames.js";
-import { StoryHand } from "./story-hand.js";
+import { StoryMoves } from "./story-moves.js";
 import { createStoryKeys } from "./story-keys.js";
 import { createStoryMenu } from "./story-menu.js";
 import { StoryScreen } from "./story-screen.js";
@@ -28,7 +28,7 @@ class Story {
     this.api = createApi();
     this.frames = createStoryFrames(this.api);
     this.screen = new StoryScreen();
-    this.hand = new StoryHand(this);
+    this.moves = new StoryMoves(this);
     this.frame = null;
     this.chapter = null;
     this.answered = null;
@@ -53,7 +53,7 @@ class Story {
     const answered = isOn || this.answered?.to === frame.name ? this.answered : null;
     const focused = document.activeElement;
     Object.assign(this, { chapter, frame, answered: null });
-    this.hand.reset();
+    this.moves.reset();
     document.title = `${chapter.title} · The secret life of Paxos`;
     domSay(storyPart("title"), `${chapter.number} · ${chapter.title}`);
     storySayFrame(frame, answered);
@@ -65,14 +65,14 @@ class Story {
 
   /** Draw the picture, in motion if it *moves*, and what can be pressed or dragged below it. */
   showParts(moves) {
-    const { chapter, frame, screen, hand } = this;
+    const { chapter, frame, screen, moves } = this;
     if (frame.drag === "majorities") return storyControls(storyMajorities(screen));
     if (frame.slider) return storyControls(storySlider(frame.slider, (stop, place) => this.showStop(stop, place)));
     const answer = (one) => {
       this.answered = one;
       this.go(one.to);
     };
-    storyControls(frame.dare ? hand.controls() : storyAnswers(frame, answer));
+    storyControls(frame.dare ? moves.controls() : storyAnswers(frame, answer));
     const since = chapter.frames.find(({ name }) => name === frame.since)?.beats.at(-1).scene;
     const kin = frame.dare ? [] : chapter.frames.filter(({ run }) => run === frame.run);
     return screen.show({ ...frame, since, kin, look: { ...frame.look, isTouched: Boolean(frame.dare) } }, moves);
@@ -80,7 +80,7 @@ class Story {
 
   /** Show the run at one *stop* of the frame's slider. */
   showStop(stop, place) {
-    this.hand.stop = place;
+    this.moves.stop = place;
     this.screen.show({ ...stop, kin: this.frame.slider.stops, look: this.frame.look });
     this.linkLab(stop.script);
   }
@@ -92,18 +92,18 @@ class Story {
 
   /** Set the buttons, and how far the story is. */
   lead() {
-    const { chapter, frame, titles, hand } = this;
-    const isAway = hand.isPlaying && !frame.dare;
+    const { chapter, frame, titles, moves } = this;
+    const isAway = moves.isPlaying && !frame.dare;
     const isWrong = !STORY_MAIN.test(frame.name) && STORY_MAIN.test(frame.next);
     const [back, next] = [storyPart("back"), storyPart("next")];
-    back.disabled = !hand.isPlaying && this.before() === null;
-    domSay(back, hand.isPlaying ? "Undo" : "←");
-    back.ariaLabel = hand.isPlaying ? null : "Back";
+    back.disabled = !moves.isPlaying && this.before() === null;
+    domSay(back, moves.isPlaying ? "Undo" : "←");
+    back.ariaLabel = moves.isPlaying ? null : "Back";
     next.hidden = !isAway && (frame.question !== undefined || this.after() === null);
     domSay(next, isAway ? "Back to the story" : isWrong ? "Take it back" : "Next");
     document.body.classList.toggle("is-away", isAway);
-    domSay(storyPart("hint"), hand.hint());
-    if (!frame.slider && !hand.isPlaying) this.linkLab();
+    domSay(storyPart("hint"), moves.hint());
+    if (!frame.slider && !moves.isPlaying) this.linkLab();
     const story = chapter.frames.filter(({ name }) => STORY_MAIN.test(name));
     const here = story.findIndex(({ name }) => name === frame.name.replace(/[a-h].*/, ""));
     const bars = titles.map((_, index) => {
@@ -127,12 +127,12 @@ class Story {
   }
 
   forward() {
-    if (this.hand.isPlaying && !this.frame.dare) this.show();
+    if (this.moves.isPlaying && !this.frame.dare) this.show();
     else this.go(this.after());
   }
 
   back() {
-    if (this.hand.isPlaying) this.hand.undo();
+    if (this.moves.isPlaying) this.moves.undo();
     else this.go(this.before());
   }
 
@@ -156,13 +156,13 @@ function storyStart() {
   const ways = {
     forward: () => story.frame && story.forward(),
     back: () => story.frame && story.back(),
-    leave: () => story.hand.isPlaying && story.show(),
+    leave: () => story.moves.isPlaying && story.show(),
   };
   storyPart("next").addEventListener("click", ways.forward);
   storyPart("back").addEventListener("click", ways.back);
   createStoryKeys(ways);
   createStoryChapters(storyPart("chapter"), storyPart("chapters"), story);
-  createStoryMenu(story.screen, (move) => story.hand.make(move));
+  createStoryMenu(story.screen, (move) => story.moves.make(move));
   addEventListener("hashchange", () => story.open());
   // The first picture does not wait for Python, which loads while the reader reads.
   return story.open().then(() => navigator.connection?.saveData || story.api.start());

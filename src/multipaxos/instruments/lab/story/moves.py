@@ -23,11 +23,11 @@ Offers: TypeAlias = dict[str, list[list[str]]]
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """A move: its *verb*, its button's *label*, the *deed* in a sentence, and its *commands*."""
+    """A move: its *verb*, its button's *label*, its *caption* once made, and its *commands*."""
 
     verb: str
     label: str
-    deed: str
+    caption: str
     commands: tuple[str, ...]
 
 
@@ -70,8 +70,8 @@ def _of_server(run: Playing, scene: Scene, uid: str) -> Iterator[Move]:
         yield Move("restart", "Restart it", f"You restarted {uid}.", (restart,))
         # No protocol survives the loss of most disks, so the reader may wipe one.
         if len(scene["servers"]) >= SERVERS_TO_SPARE_A_DISK and not run.onlooker.past.wiped:
-            deed = f"You restarted {uid} with an empty disk."
-            yield Move("wipe", "Restart it with an empty disk", deed, (f"wipe {uid}", restart))
+            caption = f"You restarted {uid} with an empty disk."
+            yield Move("wipe", "Restart it with an empty disk", caption, (f"wipe {uid}", restart))
         return
     yield Move("crash", "Crash it", f"You crashed {uid}.", (f"crash {uid}",))
     if status == "asleep":
@@ -89,18 +89,18 @@ def _of_customers(run: Playing, scene: Scene, uid: str) -> Iterator[Move]:
     taken |= {order["value"] for order in scene["orders"]}
     value = next((value for value in VALUES if value not in taken), None)
     if value is not None:
-        deed = f"Customer {value} orders from {uid}."
-        yield Move("order", f"Order a ticket for {value}", deed, (f"propose {uid} {value}",))
+        caption = f"Customer {value} orders from {uid}."
+        yield Move("order", f"Order a ticket for {value}", caption, (f"propose {uid} {value}",))
     is_reading = any(one["value"] == "read" and "told" not in one for one in scene["orders"])
     if "has_slots" in scene and not is_reading:
-        deed = f"You asked {uid} who bought last."
-        yield Move("read", "Ask who bought last", deed, (f"read {uid}",))
+        caption = f"You asked {uid} who bought last."
+        yield Move("read", "Ask who bought last", caption, (f"read {uid}",))
     for order in scene["orders"]:
         value = order["value"][0]
         if order.get("orphaned") and value in VALUES:
             again = (f"propose {uid} {value} as {order['id']}",)
-            deed = f"Customer {value} sends the same order to {uid}."
-            yield Move(f"resend {value}", f"Send the order of {value} again", deed, again)
+            caption = f"Customer {value} sends the same order to {uid}."
+            yield Move(f"resend {value}", f"Send the order of {value} again", caption, again)
 
 
 def _of_timers(run: Playing, scene: Scene, uid: str) -> Iterator[Move]:

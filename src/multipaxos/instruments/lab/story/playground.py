@@ -51,7 +51,7 @@ class Playground:
         for name in names[:-1]:
             self._make(name)
         before, events = self._look(), self._run.events
-        deed = self._make(names[-1])
+        caption = self._make(names[-1])
         after = self._look()
         change = Change(
             before, after, self._run.stage.events[events:], self._run.onlooker.past.choices
@@ -62,7 +62,7 @@ class Playground:
         # Messages in flight would cover the stars of a won dare.
         last = Beat(moved=(), lost=(), scene=after | {"under_way": []} if is_won else after)
         return {
-            "deed": deed,
+            "caption": caption,
             "words": outcome(change, dare=dare, has_run=has_run, is_shop=is_shop),
             "is_won": is_won,
             "since": self._drawn(Beat(moved=(), lost=(), scene=before)).scene,
@@ -71,10 +71,10 @@ class Playground:
         }
 
     def _make(self, name: str) -> str:
-        """Make a move, and return its deed."""
+        """Make a move, and return its caption."""
         self._beats.clear()
-        deed, commands = self._meaning(name.removesuffix(AND_RUN))
-        self._run.caption(deed)
+        caption, commands = self._meaning(name.removesuffix(AND_RUN))
+        self._run.caption(caption)
         if name.startswith("hold "):
             self._held.add(int(name.removesuffix(AND_RUN).partition("#")[2]))
         if name.startswith(("read ", "order ")) and not self._run.onlooker.one_ticket:
@@ -83,7 +83,7 @@ class Playground:
             self._do(command)
         if name.endswith(RUN):
             self._run_on()
-        return deed
+        return caption
 
     def _meaning(self, name: str) -> tuple[str, Sequence[str]]:
         solution = "; ".join(self._frame.pointed("solution"))
@@ -94,7 +94,7 @@ class Playground:
         move = moves(self._run, self._look()).get(name)
         if move is None:
             raise StoryError("That move is not possible in this picture.")
-        return move.deed, move.commands
+        return move.caption, move.commands
 
     def _do(self, command: str) -> None:
         beat = self._run.beat(command)

@@ -67,7 +67,7 @@ class Playing:
         settings = (*self._settings, *settings)
         run = Playing(self._chapter, settings, one_ticket=self.onlooker.one_ticket)
         for frame in frames:
-            run.play(replace(frame, commands=list(deeds_of(frame))))
+            run.play(replace(frame, commands=list(actions_of(frame))))
         return run
 
     def supposing(self, frame: Frame) -> "Playing":
@@ -81,15 +81,15 @@ class Playing:
 
     def play(self, frame: Frame) -> tuple[Beat, ...]:
         """Carry out what *frame* says, and return its beats, at least one. Raises StoryError."""
-        deeds = deeds_of(frame)
+        actions = actions_of(frame)
         is_brief = not self.frames or IN_SHORT in frame.points
         self.frames.append(frame)
-        self.turn += bool(deeds)
-        if deeds:
+        self.turn += bool(actions)
+        if actions:
             self.caption(frame.words)
         beats = []
         for line in frame.commands[len(settings_of(frame)) :]:
-            if line in (deeds[-1:] if is_brief else deeds[:1]):
+            if line in (actions[-1:] if is_brief else actions[:1]):
                 # Customers who were already served leave the picture.
                 self.onlooker.forget_answers()
             beats.append(self._beat(line))
@@ -156,7 +156,7 @@ def settings_of(frame: Frame) -> tuple[Line, ...]:
     return tuple(takewhile(lambda line: line.command.split()[0] in SETTINGS, frame.commands))
 
 
-def deeds_of(frame: Frame) -> tuple[Line, ...]:
+def actions_of(frame: Frame) -> tuple[Line, ...]:
     """Return the commands of *frame* that do something: no settings, and no expectations."""
     others = SETTINGS | Stage.silent
     return tuple(line for line in frame.commands if line.command.split()[0] not in others)

@@ -167,7 +167,7 @@ def _names(number: int, shots: Sequence[Shot]) -> list[str]:
 
 
 def _way(shots: Sequence[Shot], names: Sequence[str], place: int) -> dict[str, Any]:
-    """Return the name of the frame at *place*, and where it leads: on, back, and by an answer."""
+    """Return the name of the frame at *place*, and its links: next, previous, and by answer."""
     story = [name for name, shot in zip(names, shots, strict=True) if not shot.side]
     name, shot = names[place], shots[place]
     if shot.side:

@@ -155,15 +155,15 @@ class Leasing(BaseReplicatedValue):
 
 def _duration_case(event: str, situation: str, hint: str, lease: float = LEASE_SECONDS) -> Case:
     """Return the case that the time which *event* sets is of some use."""
-    deed = "trusts its lease" if event == "asked" else "refuses rivals"
-    answer = f"{deed} for {lease / 2:g} to {2 * lease:g} s"
+    action = "trusts its lease" if event == "asked" else "refuses rivals"
+    answer = f"{action} for {lease / 2:g} to {2 * lease:g} s"
 
     def ask(solution: Solution) -> str:
         server = _tell(solution, event, lease)
         seconds = server.trusted_seconds if event == "asked" else server.refused_seconds
         if seconds is None:
-            return f"never {deed}"
-        return answer if lease / 2 <= seconds <= 2 * lease else f"{deed} for {seconds:.4g} s"
+            return f"never {action}"
+        return answer if lease / 2 <= seconds <= 2 * lease else f"{action} for {seconds:.4g} s"
 
     return Case(situation=situation, ask=ask, answer=answer, hint=hint)
 

@@ -168,7 +168,7 @@ def _without_gap(
     sessions: Mapping[str, Session], request: RequestID, link: int
 ) -> dict[str, Session]:
     """
-    Return *sessions* as the skeleton promises them: the requests before *request* were applied.
+    Return *sessions* without a gap before *request*, as the skeleton promises.
 
     Real clients skip numbers, for reads and for requests that they gave up.
     """

@@ -61,13 +61,13 @@ class Apply(Message):
     command: Command
 
 
-Step: TypeAlias = Call | Compile | Apply
+ScriptStep: TypeAlias = Call | Compile | Apply
 
 
 class Task(Message):
     """*steps* that run atomically if the *conditions* hold, and reply in a version of *resp*."""
 
-    steps: list[Step]
+    steps: list[ScriptStep]
     conditions: list[Command]
     resp: int
 

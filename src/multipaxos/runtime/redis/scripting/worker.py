@@ -17,7 +17,7 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Batch,
     Call,
     Done,
-    Step,
+    ScriptStep,
     Stop,
     Task,
 )
@@ -72,7 +72,7 @@ class Worker:
             return None
         return [self._run_step(step, sources, task.resp) for step in task.steps]
 
-    def _run_step(self, step: Step, sources: Mapping[str, bytes], version: int) -> bytes:
+    def _run_step(self, step: ScriptStep, sources: Mapping[str, bytes], version: int) -> bytes:
         if isinstance(step, Apply):
             result = self._workspace.apply(step.command)
             is_status = step.command[0] in TELLING_STATUS

@@ -3,7 +3,7 @@
 import { runStanding } from "./run-members.js";
 
 /** Return why *run* cannot be changed at all; empty if it can. */
-export function handsWhyNot(run, api) {
+export function manualWhyNot(run, api) {
   if (!run) return "There is no run yet.";
   if (api.offline) return "This page was saved as a file: it has no server that could play another run.";
   if (run.payload.source !== "script") return "This run comes from a trace: it happened, and cannot be changed.";
@@ -11,7 +11,7 @@ export function handsWhyNot(run, api) {
 }
 
 /** Return the commands for *message*, as [words, command, why not]; nothing passes on the wires of *blocked*. */
-export function handsOfMessage(message, blocked) {
+export function manualOfMessage(message, blocked) {
   const number = `#${message.id}`;
   const isCut = blocked.some(([sender, receiver]) => sender === message.sender && receiver === message.receiver);
   const whyNot = isCut ? `a wall keeps ${message.sender} from reaching ${message.receiver}: heal the network first` : "";
@@ -22,7 +22,7 @@ export function handsOfMessage(message, blocked) {
 }
 
 /** Return the commands for server *uid*, as [words, commands, why not]; *members* are those of this instant. */
-export function handsOfServer(uid, server, members) {
+export function manualOfServer(uid, server, members) {
   const isMember = runStanding(members, uid) !== "outside";
   const isRunning = server.status === "up" || server.status === "paused";
   const running = isRunning ? "" : `${uid} is ${server.status}`;
@@ -42,13 +42,13 @@ export function handsOfServer(uid, server, members) {
 }
 
 /** Return the timers of *uid* that can be fired now. */
-export function handsTimersOf(run, at, uid, server) {
+export function manualTimersOf(run, at, uid, server) {
   const running = Object.keys(server.timers);
   return at >= run.events.length ? (run.payload.end.timers[uid] ?? running) : running;
 }
 
 /** Return whether a person delivers the messages of *run* after *at* events: `hold` and `flow` change that. */
-export function handsIsManual(run, at) {
+export function manualIsHeld(run, at) {
   const { marks, manual } = run.payload;
   const isTurn = ({ command }) => command === "hold" || command === "flow";
   const before = marks.findLast((mark) => mark.events <= at && isTurn(mark));

@@ -11,7 +11,7 @@ const STORY_GOALS = {
 };
 
 /** State: the `moves` so far, the `stop` of the frame's slider, and whether the protocol waits after each move. */
-export class StoryHand {
+export class StoryMoves {
   constructor(story) {
     this.story = story;
     this.hasMoved = false;
@@ -58,7 +58,7 @@ export class StoryHand {
   show(answer, inMotion) {
     const { frame, screen } = this.story;
     const isWon = answer.is_won && !this.moves.includes("solve");
-    storySay({ said: isWon ? "You did it!" : answer.deed, verdict: isWon ? "is-right" : "", words: answer.words });
+    storySay({ said: isWon ? "You did it!" : answer.caption, verdict: isWon ? "is-right" : "", words: answer.words });
     const hadFocus = storyPart("answers").contains(document.activeElement);
     storyControls(this.controls());
     if (hadFocus) storyPart("answers").focus();

@@ -1,4 +1,4 @@
-"""The cluster that is tried: secured as the manual says, with all that an operator does to it."""
+"""The cluster under test: secured as the manual says, with all that an operator does to it."""
 
 import json
 from collections.abc import Mapping
@@ -24,11 +24,11 @@ ca_file = "ca.crt"
 """
 
 
-class Patient(LiveCluster):
+class SecuredCluster(LiveCluster):
     """
-    Three servers that seal their messages, take clients over TLS only, and can be given faults.
+    Three servers that encrypt their messages, take clients over TLS only, and can be given faults.
 
-    Whoever makes one must call :meth:`end`.
+    The caller must call :meth:`end`.
     """
 
     def __init__(
