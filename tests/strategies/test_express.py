@@ -53,6 +53,8 @@ def copied(thing: object) -> dict[str, Any]:
         if isinstance(value, PARTS):
             copies[name] = copy(value)
             vars(copies[name]).update(copied(value))
+        elif name == "_early_voters":
+            copies[name] = {link: dict(voters) for link, voters in value.items()}
         elif isinstance(value, MUTABLE):
             copies[name] = copy(value)
         elif name not in OWN:

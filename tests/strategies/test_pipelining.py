@@ -225,6 +225,37 @@ def test_the_window_stays_closed_between_close_servers() -> None:
     assert "AcceptEarly" not in messages(cluster)
 
 
+@pytest.mark.parametrize("delay, opens", [(0.002, False), (0.02, True)])
+def test_a_longer_route_opens_the_window_but_busy_servers_do_not(
+    delay: float, *, opens: bool
+) -> None:
+    """Under lasting load, no probe on loopback comes back within a millisecond."""
+    cluster, master = distant(0.0004)
+    cluster.network.weather = NetworkModel(delay_seconds_min=delay, delay_seconds_max=delay)
+    cluster.run_for(10)
+
+    stream(cluster, master, 10, every=0.002)
+
+    assert ("AcceptEarly" in messages(cluster)) == opens
+
+
+def test_a_slow_first_answer_is_checked_at_once() -> None:
+    """On loopback it takes over a millisecond, while the peer still applies the election."""
+    cluster, master = distant(0.0004)
+    driver = cluster.servers[master].driver
+    assert driver is not None
+    replica = vars(driver.replica)
+    replica["_round_trips"].clear()
+    heading: dict[str, Any] = {"cluster": "", "chain_id": driver.replica.chain_id, "sender": "B"}
+    late = Probed(sent_at=driver.clock.seconds() - 0.002)
+
+    driver.receive(Envelope(**heading, receiver=master, instance=0, message=late))
+    was_open = replica["has_open_window"]
+    cluster.run_for(0.0005)
+
+    assert (was_open, replica["has_open_window"]) == (True, False)
+
+
 def test_updates_gather_while_the_work_for_a_link_outweighs_the_distance() -> None:
     """Here the time goes into a network that has become slow. One quick link ends the waiting."""
     cluster, master = distant()

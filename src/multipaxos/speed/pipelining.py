@@ -50,8 +50,12 @@ WINDOW_LINKS_MAX = 32
 """The most links in flight."""
 WINDOW_CHARACTERS_MAX = 2 * 2**20
 """No updates are added to links in flight of this size, because a renewal waits behind them."""
-PROBES_KEPT = 60
-"""A peer's round trip is the shortest of this many, since a busy server answers late."""
+PROBES_KEPT = 16
+"""A peer's round trip is the shortest so far, until this many probes in a row take longer ..."""
+BUSY_SECONDS = 0.01
+"""... by this much. A smaller delay is put down to load: a busy server answers late."""
+FIRST_PROBES = 5
+"""In doubt, a new master sends this many in a row: the first one waits behind its election."""
 
 PACE = Timer("pace")
 
@@ -410,9 +414,14 @@ class Pipelining(SpeedHooks):
         """Note the peer's round trip, unless the probe is from before a reboot."""
         uid, seconds = envelope.sender, self.now - message.sent_at
         if seconds >= 0 and uid in self.peers and self.master == self.uid:
-            self._round_trips[uid] = (*self._round_trips.get(uid, ()), seconds)[-PROBES_KEPT:]
+            recent = self._round_trips.get(uid, (seconds,))
+            if seconds < min(recent) + BUSY_SECONDS:
+                seconds = min(seconds, *recent)
+            self._round_trips[uid] = (*recent, seconds)[-PROBES_KEPT:]
             self._probed_at[uid] = self.now
             self._adjust_window()
+            if len(recent) < FIRST_PROBES and DISTANT_SECONDS <= seconds < BUSY_SECONDS:
+                self.send(uid, Probe(sent_at=self.now))
 
     def _forget_silent_peers(self) -> None:
         since = self.now - 2 * self.settings.lease_seconds
