@@ -120,7 +120,9 @@ def test_a_child_of_a_loop_uses_a_loop_of_its_own(cluster: LiveCluster) -> None:
 
 
 EMBEDDED = """
-import asyncio, os, signal
+import asyncio, os, signal, time
+late = []
+os.register_at_fork(after_in_child=lambda: time.sleep(sum(late)))
 from multipaxos import MultipaxosError, ReplicatedValue, connect_async
 
 async def use(value):
@@ -138,11 +140,11 @@ async def main():
         asyncio.run(use(value))
         unwind(0)
     os.waitpid(child, 0)
-    from_child, to_parent = os.pipe()
+    late.append(0.5)
     if (child := os.fork()) == 0:
-        os.write(to_parent, b"running")
-        signal.pause()
-    os.read(from_child, 1)  # The child holds the parent's files until it has first run.
+        os.closerange(1, 3)  # A failed test does not wait for it.
+        time.sleep(60)
+        os._exit(0)
     await value.set("y")
     await value.stop()
     await value.start()
@@ -157,7 +159,7 @@ asyncio.run(main())
 
 
 def test_an_embedded_server_stays_with_the_parent(tmp_path: Path) -> None:
-    """A child that lives on keeps neither its addresses nor its state from it."""
+    """A child keeps neither its addresses nor its state from it, even if it starts late."""
     write_config(tmp_path / "alone.toml", Config(cluster="alone", servers=loopback_servers("A")))
 
     assert run(EMBEDDED, directory=tmp_path) == [

@@ -39,7 +39,7 @@ from multipaxos.runtime.redis.commands.request_reader import limits_for
 from multipaxos.runtime.server import FINISHING_LOOKS, FINISHING_SECONDS_MAX, Server
 from multipaxos.runtime.storage import default_directory
 from multipaxos.system.clock import wall_milliseconds
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import Children, tell_after_fork
 from multipaxos.text_file import user_path
 from multipaxos.trace import FileSink, Sink
 
@@ -48,6 +48,10 @@ _log = logging.getLogger("multipaxos")
 TIMEOUT_SECONDS = 5.0
 PAUSE_SECONDS_MAX = 0.1
 """A request that finds the server busy is retried after a random part of this time."""
+CHILDREN_SECONDS_MAX = 5.0
+"""How long a stop waits for forked processes to let go of the server's sockets ..."""
+CHILDREN_LOOKS = 100
+"""... and how often it checks on them in that time."""
 
 
 class ReplicatedValue(AsyncMethods):
@@ -127,6 +131,7 @@ class ReplicatedValue(AsyncMethods):
         self._open: dict[RequestID, Callable[[Outcome], None]] = {}
         self._undelivered: deque[Change] = deque()
         self._parent_server: Server | None = None
+        self._children: Children | None = None
         tell_after_fork(self)
 
     # -- running -----------------------------------------------------------------------------------
@@ -149,6 +154,7 @@ class ReplicatedValue(AsyncMethods):
             tell=lambda notice: _log.warning("server %s: %s", self.options.uid, notice),
         )
         try:
+            self._children = self._children or Children()
             server.listen()
             trouble = why_unreachable(self.options.config, self.options.uid)
             if trouble is not None:
@@ -162,6 +168,7 @@ class ReplicatedValue(AsyncMethods):
         except BaseException:
             self.server = None
             server.stop()
+            self._forget_children()
             raise
         opened = event_loop.promise()
         server.when_open(lambda: opened.keep(None))
@@ -203,6 +210,16 @@ class ReplicatedValue(AsyncMethods):
                 self._end("it was stopped")
         # The reactor closes the sockets in its next turn; wait so that a restart can bind them.
         await event_loop.sleep(0)
+        for _ in range(CHILDREN_LOOKS):
+            if self.server is None and self._children and not self._children.have_let_go():
+                await event_loop.sleep(CHILDREN_SECONDS_MAX / CHILDREN_LOOKS)
+        if self.server is None:
+            self._forget_children()
+
+    def _forget_children(self) -> None:
+        children, self._children = self._children, None
+        if children is not None:
+            children.close()
 
     def after_fork(self) -> None:
         """Leave the server to the parent: two under one uid would break each other's promises."""
@@ -211,6 +228,7 @@ class ReplicatedValue(AsyncMethods):
             # Keep a reference: a forked process must not close a database that it did not open.
             self._parent_server, self.server, self._event_loop = self.server, None, None
             self._stop_reason = "it runs in the process that this one was forked from"
+        self._forget_children()
         self._free_names.clear()
         self._open.clear()
         self._undelivered.clear()

@@ -8,6 +8,7 @@ before anything else runs there.
 
 import os
 from contextlib import suppress
+from io import FileIO
 from typing import Protocol
 from weakref import WeakSet
 
@@ -39,6 +40,30 @@ def let_go(descriptor: int) -> None:
     with suppress(OSError):  # Already closed.
         os.dup2(nothing, descriptor, inheritable=False)
     os.close(nothing)
+
+
+class Children:
+    """
+    Tells whether all processes that were forked since its creation have let go of their sockets.
+
+    A child holds them until it first runs, which may be long after the fork. It also inherits one
+    end of a pipe, and closes that last.
+    """
+
+    def __init__(self) -> None:
+        ours, theirs = os.pipe()
+        os.set_blocking(ours, False)
+        self._ours, self._theirs = FileIO(ours), FileIO(theirs, "w")
+
+    def have_let_go(self) -> bool:
+        """Tell whether no child holds the pipe. Children that are forked from now on are ignored."""
+        self._theirs.close()
+        return self._ours.read(1) is not None
+
+    def close(self) -> None:
+        """Close this process's copy of the pipe."""
+        self._theirs.close()
+        self._ours.close()
 
 
 def _reset_all() -> None:

@@ -327,10 +327,11 @@ class _RealLogFile(_OpenFile):
 
 
 class _RealLockFile(_OpenFile):
-    """An open file with an advisory lock, held until the last copy of its descriptor is closed."""
+    """An open file with an advisory lock, held until the process that took it closes it."""
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor)
+        self._owner = os.getpid()
         tell_after_fork(self)
 
     def after_fork(self) -> None:
@@ -347,6 +348,10 @@ class _RealLockFile(_OpenFile):
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
+        if os.getpid() == self._owner:
+            # A child that has not run yet still has a copy, which would keep the lock.
+            with suppress(OSError):
+                fcntl.flock(descriptor, fcntl.LOCK_UN)
         os.close(descriptor)
 
 
