@@ -125,6 +125,8 @@ def running_source(*modules: str) -> Iterator[None]:
             stdin=subprocess.PIPE,
             pass_fds=[listening.fileno()],
         )
+        # If the source fails, as when a dependency is missing, nobody may wait for it.
+        listening.close()
         try:
             yield
         finally:
