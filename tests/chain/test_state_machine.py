@@ -167,7 +167,7 @@ def is_refused(outcome: tuple[State, Result], what: str) -> bool:
         state == "old"
         and isinstance(result, Failure)
         and result.text.startswith(
-            f"ERR the state machine returns a {what} that cannot be kept: a "
+            f"ERR the state machine returns a {what} that cannot be kept: its type is "
         )
     )
 
@@ -330,7 +330,7 @@ def test_an_unstorable_initial_state_is_refused(monkeypatch: pytest.MonkeyPatch)
     """Before anything runs."""
     monkeypatch.setattr(Divider, "initial", lambda _: {1})
 
-    with pytest.raises(ValueError, match="the first state of a divider cannot be saved"):
+    with pytest.raises(ValueError, match="the first state of divider cannot be saved"):
         GuardedMachine(Divider()).initial()
 
 
@@ -394,7 +394,7 @@ def test_the_first_state_of_a_keyed_machine_is_a_map(monkeypatch: pytest.MonkeyP
     """Before anything runs."""
     monkeypatch.setattr(Shelves, "initial", lambda _: ())
 
-    with pytest.raises(ValueError, match="a shelves is keyed, so its first state must be a Map"):
+    with pytest.raises(ValueError, match="shelves is keyed, so its first state must be a Map"):
         GuardedMachine(Shelves()).initial()
 
 

@@ -151,5 +151,5 @@ class Broken(CounterByTen):
 
 def test_an_upgraded_state_must_be_valid() -> None:
     """It is saved and sent like any other."""
-    with pytest.raises(ValueError, match="the upgraded state of a counter cannot be saved"):
+    with pytest.raises(ValueError, match="the upgraded state of counter cannot be saved"):
         GuardedMachine(Broken()).upgraded(3)

@@ -118,7 +118,7 @@ def test_explore_uses_an_added_strategy() -> None:
 @pytest.mark.parametrize(
     "name, sentence",
     [
-        ("Hoarder", "The explorer cannot tell a object from others: servers may keep text"),
+        ("Hoarder", "The explorer cannot compare objects of type object: servers may keep"),
         ("Hoarder", "(attribute '"),
         ("Gambling", "The explorer supports randomness only in timer delays"),
     ],

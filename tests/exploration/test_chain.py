@@ -339,9 +339,9 @@ def test_a_message_may_hold_any_comparable_value() -> None:
 
 def test_an_unknown_kind_of_object_is_not_shared() -> None:
     """Rather than share what may change, the model refuses."""
-    with pytest.raises(TypeError, match="cannot copy a object"):
+    with pytest.raises(TypeError, match="cannot copy objects of type object"):
         copy_of(object())
-    with pytest.raises(TypeError, match="cannot tell a object"):
+    with pytest.raises(TypeError, match="cannot compare objects of type object"):
         WHOLE.of(object())
 
 

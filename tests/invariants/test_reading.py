@@ -190,7 +190,7 @@ def test_our_own_edn_is_read_back() -> None:
         ),
         (
             "{:process 0, :type :invoke, :f :lunch, :value 7}",
-            "0/0 is not a command of a dictionary",
+            "0/0 is not a command of the dictionary",
         ),
         (
             "{:process 0, :type :invoke, :f :mget}\n{:process 0, :type :ok, :f :mget, :value {}}",

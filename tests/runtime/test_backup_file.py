@@ -205,8 +205,8 @@ def test_an_older_version_of_the_state_is_converted(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "machine, words",
     [
-        (Register(), "it holds a dictionary, and this server was started with a register"),
-        (FirstDictionary(), "it holds version 2 of a dictionary, and this program has only"),
+        (Register(), "state machine dictionary, and this server was started with register"),
+        (FirstDictionary(), "version 2 of the state machine dictionary, and this program has"),
     ],
 )
 def test_a_backup_for_an_incompatible_state_machine_is_refused(

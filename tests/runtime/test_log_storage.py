@@ -382,7 +382,7 @@ def test_changing_sessions_max_does_not_alter_the_saved_state() -> None:
 
 def test_the_links_of_another_machine_are_not_replayed() -> None:
     """The error names the machine, not a failure in its links."""
-    with pytest.raises(StorageError, match="holds the state of a dictionary, not of a register"):
+    with pytest.raises(StorageError, match="holds the state machine dictionary, not register"):
         loaded(holding(Written().text), machine=Register())
 
 

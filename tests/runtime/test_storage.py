@@ -585,7 +585,7 @@ def test_a_state_that_cannot_be_read_is_not_called_damaged(disk: Disk) -> None:
     "changes, sentence",
     [
         ({"cluster": "test"}, "is the state of server A of cluster main, not of A of test"),
-        ({"machine": Dictionary()}, "holds the state of a register, not of a dictionary"),
+        ({"machine": Dictionary()}, "holds the state machine register, not dictionary"),
     ],
 )
 def test_the_state_of_another_cluster_or_machine_is_refused(

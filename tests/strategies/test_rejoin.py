@@ -383,7 +383,8 @@ def test_a_server_with_another_state_machine_halts(catches_up: bool) -> None:
         outbox = tell(hand, "B", at=7, founding=FOUNDED)
 
     assert outbox.halt == (
-        "This chain keeps a register, this server was started with a dictionary: start it with the "
+        "This chain has the state machine register, but this server was started with dictionary: "
+        "start it with the "
         "chain's kind, --state-machine register."
     )
     assert hand.value.memoryless

@@ -56,7 +56,7 @@ def backup(targets: Targets, path: Path, force: bool, quiet: bool) -> None:
 def in_words(header: Header) -> str:
     """Summarize the backup with this *header*."""
     count = f"{header.entries:,} {'entry' if header.entries == 1 else 'entries'}"
-    return f"link {header.link} of cluster {header.cluster}, a {header.machine} with {count}"
+    return f"link {header.link} of cluster {header.cluster}, the {header.machine} with {count}"
 
 
 def plain(header: Header) -> Mapping[str, Any]:

@@ -56,9 +56,9 @@ class GuardedMachine(StateMachine):
         """Return the state before the first link; ValueError if it cannot be saved."""
         state = self.machine.initial()
         if not is_state(state):
-            raise ValueError(f"the first state of a {self.kind} cannot be saved")
+            raise ValueError(f"the first state of {self.kind} cannot be saved")
         if self.is_keyed and not isinstance(state, Map):
-            raise ValueError(f"a {self.kind} is keyed, so its first state must be a Map")
+            raise ValueError(f"{self.kind} is keyed, so its first state must be a Map")
         return state
 
     @override
@@ -66,7 +66,7 @@ class GuardedMachine(StateMachine):
         """Convert *state* to this version; ValueError if the result cannot be saved."""
         upgraded = self.machine.upgraded(state)
         if not is_state(upgraded):
-            raise ValueError(f"the upgraded state of a {self.kind} cannot be saved")
+            raise ValueError(f"the upgraded state of {self.kind} cannot be saved")
         return upgraded
 
     @override
@@ -147,7 +147,9 @@ def _guarded(ask: Callable[[], T], *, is_good: Callable[[object], bool], otherwi
 
 def _not_kept(what: str, value: object) -> Failure:
     kind = type(value).__name__
-    return Failure(f"ERR the state machine returns a {what} that cannot be kept: a {kind}")
+    return Failure(
+        f"ERR the state machine returns a {what} that cannot be kept: its type is {kind}"
+    )
 
 
 def _as_tuples(result: Any, *, depth: int = RESULT_DEPTH_MAX) -> Any:

@@ -33,7 +33,9 @@ def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Resul
         case bool() | int() | str() | None:
             return value
         case _:
-            raise ValueError(f"a {type(value).__name__} at this depth is not a valid result")
+            raise ValueError(
+                f"at this depth, the type {type(value).__name__} is not a valid result"
+            )
 
 
 def freeze(value: Any) -> State:

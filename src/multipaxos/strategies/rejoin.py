@@ -321,8 +321,8 @@ class Rejoining(BaseReplicatedValue):
         kind = founding.machine_kind
         if kind != self.machine.kind:
             self.halt(
-                f"This chain keeps a {kind}, this server was started with a {self.machine.kind}: "
-                f"start it with the chain's kind, --state-machine {kind}."
+                f"This chain has the state machine {kind}, but this server was started with "
+                f"{self.machine.kind}: start it with the chain's kind, --state-machine {kind}."
             )
         return kind != self.machine.kind
 

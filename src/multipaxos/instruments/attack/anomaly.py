@@ -37,7 +37,7 @@ class Call:
         """Return this call as *reply* would end it. Raises ValueError if that does not fit."""
         kind, expected = reply.get("type"), f"{self.request['type']}_ok"
         if kind not in (expected, "error"):
-            raise ValueError(f"the reply to a {self.request['type']} is {expected} or error")
+            raise ValueError(f"the reply to {self.request['type']} is {expected} or error")
         if kind == "error" and not isinstance(reply.get("code"), int):
             raise ValueError("an error needs a code, which is an integer")
         if kind == "read_ok" and "value" not in reply:

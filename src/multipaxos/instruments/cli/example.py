@@ -21,7 +21,7 @@ def example(directory: str) -> None:
     target = Path(os.path.expanduser(directory))  # noqa: PTH111 - Path's raises for an unknown user.
     if taken := [name for name in FILES if os.path.lexists(target / name)]:
         raise BadInputError(
-            f"{target} has a {taken[0]} already, so nothing was written. Name another directory."
+            f"{target} has {taken[0]} already, so nothing was written. Name another directory."
         )
     try:
         target.mkdir(parents=True, exist_ok=True)

@@ -83,11 +83,11 @@ def state_of(entries: Iterable[Line]) -> State:
 def _check_machine(header: Header, machine: StateMachine) -> None:
     if header.machine != machine.kind:
         raise BackupError(
-            f"it holds a {header.machine}, and this server was started with a {machine.kind}: "
-            "choose the right --state-machine"
+            f"it holds the state machine {header.machine}, and this server was started with "
+            f"{machine.kind}: choose the right --state-machine"
         )
     if header.version > machine.version:
         raise BackupError(
-            f"it holds version {header.version} of a {header.machine}, and this program has only "
-            f"version {machine.version}: use a newer one"
+            f"it holds version {header.version} of the state machine {header.machine}, and this "
+            f"program has only version {machine.version}: use a newer one"
         )

@@ -441,7 +441,7 @@ class FileStorage(ABC):
             )
         if found.machine_kind != ours.machine_kind:
             raise StorageError(
-                f"{self.path} holds the state of a {found.machine_kind}, not of a "
+                f"{self.path} holds the state machine {found.machine_kind}, not "
                 f"{ours.machine_kind}: a chain keeps the kind that it was founded with. Start the "
                 f"server with --state-machine {found.machine_kind}. Only a new cluster, without "
                 "these values, can have another kind: give it a separate directory with "

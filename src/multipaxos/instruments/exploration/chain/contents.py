@@ -142,7 +142,7 @@ def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
     if issubclass(kind, ATOMS) or kind.__hash__ not in (None, object.__hash__):
         # A hashable value, such as a string or a date, is its own key.
         return _itself
-    raise UncopiableError(f"the explorer cannot tell a {kind.__name__} from others: {COPIED}")
+    raise UncopiableError(f"the explorer cannot compare objects of type {kind.__name__}: {COPIED}")
 
 
 def _itself(value: Any, _contents: Contents) -> Hashable:

@@ -173,7 +173,7 @@ def _how_to_copy(kind: type) -> Callable[[Any], Any]:
         return _itself
     if issubclass(kind, BaseReplicatedValue | PaxosInstance):
         return _copy_of_attributes
-    raise UncopiableError(f"the explorer cannot copy a {kind.__name__}: {COPIED}")
+    raise UncopiableError(f"the explorer cannot copy objects of type {kind.__name__}: {COPIED}")
 
 
 def _copy_of_attributes(value: Any) -> Any:

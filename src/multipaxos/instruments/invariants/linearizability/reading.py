@@ -96,7 +96,7 @@ def read_history(
         refusal = Pipelining(machine).refusal(operation.command)
         if refusal is not None:
             raise BadHistoryError(
-                f"{operation.name} is not a command of a {machine.kind}: {refusal}"
+                f"{operation.name} is not a command of the {machine.kind}: {refusal}"
             )
     return history, Pipelining(machine)
 
