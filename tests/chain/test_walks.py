@@ -7,6 +7,7 @@ import pytest
 from immutables import Map
 
 from multipaxos.machines import find_machine, pipelines
+from multipaxos.machines.sizes import TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, in_order, is_walk, scans, walk
 
@@ -62,6 +63,13 @@ def test_a_stepwise_read_equals_a_read_at_once(command: Command) -> None:
     assert is_walk(DICTIONARY, command)
 
     assert read(command) == DICTIONARY.at(NOW).apply(STATE, command)[1]
+
+
+def test_the_results_of_many_stepwise_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A transaction may ask for all keys thousands of times."""
+    monkeypatch.setattr("multipaxos.machines.walks.REPLY_CHARACTERS_MAX", 1000)
+
+    assert read(pipelines.pack([("KEYS", "*")] * 1000, reads=True)) == TOO_LONG
 
 
 def test_a_scan_finds_every_key_that_existed_throughout() -> None:

@@ -41,6 +41,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "whose values have <machines.expiry.FINGERPRINTED_CHARACTERS_MAX> characters."
         ),
         (
+            "What one transaction [copies](quota.md#costly-commands): <machines.costs.COST_MAX> "
+            "bytes."
+        ),
+        (
             "Characters in a key: <machines.dictionary.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
             "pattern: <machines.strings.PATTERN_CHARACTERS_MAX>."
         ),
@@ -97,6 +101,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "s. The majority counts as missing after <runtime.node.majority.VAIN_LOOKS_MAX> "
             "unanswered "
             "probes, `retransmit_seconds` apart."
+        ),
+        (
+            "Long requests that still wait after their clients gave up: "
+            "<runtime.node.requests.ABANDONED_CHARACTERS_MAX> characters."
         ),
         "Time to finish requests at shutdown: <runtime.server.FINISHING_SECONDS_MAX> s.",
         (
@@ -245,7 +253,10 @@ INTERNAL = frozenset(
         "HEADER_BYTES_MAX",
         "IDLE_SECONDS_MAX",
         "ITEM_BYTES_MAX",
+        "ITEMS_MAX",
         "KEYS_MAX",
+        "DELAY_SECONDS_MAX",
+        "REPEATED_CHARACTERS_MAX",
         "KEY_FILE_BYTES_MAX",
         "LAST_LINES_MAX",
         "LEASE_SECONDS_MAX",

@@ -6,6 +6,8 @@ import pytest
 from tests.runtime.clients import Service, Transport, request, with_replica
 
 from multipaxos.chain.links import Chosen
+from multipaxos.machines.costs import COST_TOGETHER
+from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.redis.commands import resp, transactions
@@ -187,6 +189,55 @@ def test_unread_replies_count_until_they_are_read() -> None:
     connection.resumeProducing()
 
     assert service.port.budget.used_bytes == 0
+
+
+@pytest.mark.parametrize("is_shared, evicted", [(True, 0), (False, 2)])
+def test_the_values_behind_unread_replies_count_once(is_shared: bool, evicted: int) -> None:
+    """Slow readers keep values alive that the state has replaced since."""
+    service = Service()
+    service.port.budget.bytes_max = 25 * len(LARGE)
+    values = tuple(LARGE + str(number) for number in range(10))
+    connections = []
+
+    for _ in range(4):
+        connection, transport = service.connect()
+        connections.append(connection)
+        read_slowly(service, connection, transport)
+        connection.dataReceived(request("MGET", "k"))
+        service.answer(Chosen(link=5, result=values))
+        values = values if is_shared else tuple(f"{value}." for value in values)
+
+    assert service.port.budget.evicted == evicted
+    for connection in connections:
+        connection.connectionLost()
+    assert service.port.budget.used_bytes == 0
+
+
+def test_a_long_result_counts_no_more_once_it_is_read() -> None:
+    """Of a list with very many items, a sample is measured."""
+    service = Service()
+    connection, transport = service.connect()
+    connection.dataReceived(request("MGET", "k"))
+    connection.pauseProducing()
+
+    service.answer(Chosen(link=5, result=("x" * 92,) * 50_000))
+    assert service.port.budget.used_bytes == pytest.approx(5_000_000, rel=0.01)
+    connection.resumeProducing()
+    service.clock.advance(0)
+
+    assert transport.take().startswith(b"*50000")
+    assert service.port.budget.used_bytes == 0
+
+
+def test_a_pipeline_is_cut_where_its_commands_cost_much() -> None:
+    """The client must read the first replies before the next are computed."""
+    service = Service()
+    service.port.observer = None
+    connection, _ = service.connect()
+
+    connection.dataReceived(request("GETRANGE", "long", "0", "-1") * 100)
+
+    assert len(commands_of(*service.commands())) == COST_TOGETHER // 2**20
 
 
 @pytest.mark.parametrize(

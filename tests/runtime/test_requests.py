@@ -13,11 +13,19 @@ from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
+from multipaxos.machines.costs import COST_MAX, COST_TOGETHER
+from multipaxos.machines.pipelines import pack_conditional
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.requests import SHORT_OF_MEMORY, Requests
+from multipaxos.runtime.node.requests import (
+    SHORT_OF_MEMORY,
+    TOO_COSTLY,
+    TOO_MANY_ABANDONED,
+    Requests,
+)
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.system.memory import Headroom
 
@@ -80,6 +88,51 @@ def test_a_server_that_is_short_of_memory_refuses_only_what_may_grow_the_state()
 
     assert [each == SHORT_OF_MEMORY for each in told] == [True, False, False, False, True]
     assert isinstance(outcomes_of(requests, reactor, "SET a 1")[0], Chosen)
+
+
+def test_costly_requests_take_turns_and_cheap_ones_pass_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """So no link holds the results of them all. Each is answered in the end."""
+    requests, reactor = serving(is_plain=True)
+    outcomes_of(requests, reactor, f"SET k {'x' * (COST_TOGETHER // 16)}")
+    propose, offered = requests.driver.replica.propose_updates, []
+
+    def count(some: list[tuple[RequestID, Command, int | None]]) -> None:
+        offered.append([command[0] for _, command, _ in some])
+        propose(some)
+
+    monkeypatch.setattr(requests.driver.replica, "propose_updates", count)
+
+    told = outcomes_of(requests, reactor, *["GETRANGE k 0 -1"] * 40, "INCR n")
+
+    assert offered == [["INCR", *["GETRANGE"] * 16], ["GETRANGE"] * 16, ["GETRANGE"] * 8]
+    assert all(isinstance(outcome, Chosen) for outcome in told)
+
+
+def test_a_transaction_that_would_stall_the_cluster_is_refused() -> None:
+    """Its commands are short, but each copies a long value."""
+    requests, reactor = serving()
+    outcomes_of(requests, reactor, f"SET k {'x' * 2**21}")
+    transaction = pack_conditional([], [("APPEND", "k", "y")] * (COST_MAX // 2**21))
+
+    assert outcomes_of(requests, reactor, " ".join(transaction)) == [TOO_COSTLY]
+
+
+def test_long_requests_do_not_pile_up_in_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Their clients have given up. Short requests and retries are still taken."""
+    monkeypatch.setattr("multipaxos.runtime.node.requests.ABANDONED_CHARACTERS_MAX", 150_000)
+    requests, reactor = serving()
+    replica, told = requests.driver.replica, list[Outcome]()
+    monkeypatch.setattr(replica, "may_propose", lambda: False)
+
+    for client, size in zip("abcda", [100_000, 100_000, 100_000, 1, 100_000], strict=True):
+        requests.submit(RequestID(client, 1), ("SET", "k", "x" * size), told.append)
+        reactor.advance(0)
+        requests.forget(RequestID(client, 1), told.append)
+
+    assert told == [TOO_MANY_ABANDONED]
+    assert [request_id.client for request_id in replica.queue] == ["a", "b", "d"]
 
 
 def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> None:

@@ -22,6 +22,7 @@ SHORT_ESCAPES = b'"\\\b\f\n\r\t'
 """The characters that JSON escapes with one extra character."""
 LONG_ESCAPES = bytes(set(range(32)) - set(SHORT_ESCAPES))
 """Those that it escapes with five."""
+_UNESCAPED = bytes(set(range(256)) - {*SHORT_ESCAPES, *LONG_ESCAPES})
 ITEM_BYTES_MAX = 24
 """The most bytes that a number takes as JSON, or the punctuation around a text."""
 
@@ -34,9 +35,8 @@ def bytes_in_message(text: str) -> int:
     6
     """
     encoded = text.encode(errors="surrogatepass")
-    short = len(encoded) - len(encoded.translate(None, SHORT_ESCAPES))
-    long = len(encoded) - len(encoded.translate(None, LONG_ESCAPES))
-    return len(encoded) + short + 5 * long + 2
+    escaped = encoded.translate(None, _UNESCAPED)
+    return len(encoded) + len(escaped) + 4 * len(escaped.translate(None, SHORT_ESCAPES)) + 2
 
 
 def fits_message(content: Result, bytes_max: int) -> bool:

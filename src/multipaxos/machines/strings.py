@@ -129,7 +129,7 @@ def _append(held: _Held, suffix: str, *bound: str, is_first: bool = False) -> tu
     fault = _fault_of_size(whole, *bound)
     if fault is not None:
         return held, fault
-    return whole, len(whole.encode() if is_first else bytes_of(whole))
+    return whole, len(whole.encode()) if is_first else _bytes_in(whole)
 
 
 def _set_range(held: _Held, offset: str, part: str, *bound: str) -> tuple[_Held, Result]:
@@ -140,21 +140,27 @@ def _set_range(held: _Held, offset: str, part: str, *bound: str) -> tuple[_Held,
         return held, Failure("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
     whole = text_of(data[:begin].ljust(begin, b"\0") + new + data[begin + len(new) :])
     fault = _fault_of_size(whole, *bound)
-    return (whole, len(bytes_of(whole))) if fault is None else (held, fault)
+    return (whole, _bytes_in(whole)) if fault is None else (held, fault)
 
 
 def _get_range(held: _Held, first: str, last: str) -> tuple[_Held, Result]:
-    data = bytes_of(held or "")
+    text = held or ""
+    data = text if text.isascii() else bytes_of(text)
     begin, end = int(first), int(last)
     if begin > end and begin < 0:
         return held, ""
     # A negative index before the start means the first byte.
     begin, end = (max(0, place + len(data)) if place < 0 else place for place in (begin, end))
-    return held, text_of(data[begin : end + 1])
+    part = data[begin : end + 1]
+    return held, part if isinstance(part, str) else text_of(part)
 
 
 def _length(held: _Held) -> tuple[_Held, Result]:
-    return held, len(bytes_of(held or ""))
+    return held, _bytes_in(held or "")
+
+
+def _bytes_in(text: str) -> int:
+    return len(text if text.isascii() else bytes_of(text))
 
 
 def _fault_of_size(whole: str, *bound: str) -> Failure | None:
@@ -280,7 +286,7 @@ def _clear(state: Texts, arguments: Command) -> _Applied:
 def _memory(state: Texts, arguments: Command) -> _Applied:
     _, key, *_ = arguments
     held = state.get(key)
-    return state, None if held is None else len(bytes_of(key)) + len(bytes_of(held))
+    return state, None if held is None else _bytes_in(key) + _bytes_in(held)
 
 
 # ---------------------------------------------------------------------------------------- the table

@@ -50,6 +50,11 @@ def bytes_of(text: str) -> bytes:
     return data if _BEGINNING not in data else _CHARACTER.sub(_byte, data)
 
 
+def count_escaped(text: str) -> int:
+    """Return about how many characters of *text* stand for a byte that is not UTF-8."""
+    return 0 if text.isascii() else text.encode(errors="surrogatepass").count(_BEGINNING)
+
+
 def text_from(given: str) -> str:
     r"""
     Convert the Python string *given* to the chain's encoding.

@@ -14,6 +14,7 @@ from multipaxos.machines.dictionary import FirstDictionary
 from multipaxos.machines.expiry import Entries, text_at, with_values
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import READS, commands_of, inner
+from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG, characters_of
 from multipaxos.machines.state_machine import (
     Command,
     Failure,
@@ -119,10 +120,15 @@ def walk(  # noqa: PLR0911 - a case for each command
     If the command :func:`scans`, *order* must have at least all keys of the state.
     """
     if command[0] == READS:
-        results: tuple[Result, ...] = ()
+        results: list[Result] = []
+        room = REPLY_CHARACTERS_MAX
         for one in commands_of(command):
-            results += ((yield from walk(machine, state, one, time=time, order=order)),)
-        return results
+            if room < 0:
+                return TOO_LONG
+            results.append((yield from walk(machine, state, one, time=time, order=order)))
+            room -= characters_of(results[-1])
+            yield
+        return tuple(results)
     fault = machine.refusal(command)
     if fault is not None:
         return Failure(fault)

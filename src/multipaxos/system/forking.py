@@ -56,7 +56,7 @@ class Children:
         self._ours, self._theirs = FileIO(ours), FileIO(theirs, "w")
 
     def have_let_go(self) -> bool:
-        """Tell whether no child holds the pipe. Children that are forked from now on are ignored."""
+        """Tell whether no child holds the pipe. Those forked from now on are ignored."""
         self._theirs.close()
         return self._ours.read(1) is not None
 

@@ -9,7 +9,14 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.pipelines import inner, knows_fingerprints, with_durations, without_bounds
+from multipaxos.machines.costs import COST_MAX, COST_TOGETHER, COSTLY, FREE_COST, cost_of
+from multipaxos.machines.pipelines import (
+    READS,
+    inner,
+    knows_fingerprints,
+    with_durations,
+    without_bounds,
+)
 from multipaxos.machines.quota import may_grow, padding_of, size_of
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.walks import MAY_WALK
@@ -33,10 +40,20 @@ The other servers then work on them while this one reads the rest.
 """
 ROOM_SECONDS = 0.002
 """How often requests that wait for room in the protocol's queue are offered again."""
+LONG_CHARACTERS = 64 * 1024
+ABANDONED_CHARACTERS_MAX = 64 * 2**20
+"""The limit on long requests that stay queued after their clients gave up, as in an outage."""
+
+_MAY_COST = COSTLY | {READS}
 
 ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
 SHORT_OF_MEMORY = Refused(
     reason="this server's memory has no room for a larger state: delete keys, or give it more"
+)
+TOO_MANY_ABANDONED = Refused(reason="busy: too many long requests wait already")
+TOO_COSTLY = Refused(
+    reason=f"these commands would copy more than {COST_MAX // 2**30} GiB, or visit too many keys, "
+    "while all other clients wait: send fewer at a time"
 )
 
 
@@ -45,8 +62,9 @@ class Requests:
     Hands what arrives in one turn of the reactor to the protocol, as one event.
 
     State: the callbacks that wait for each request; the requests gathered for the next event, and
-    those held back; the sources of coalesced requests; whether :meth:`hand_over` is scheduled; and
-    the traced requests that have not returned.
+    those held back; the costly requests that wait for their turn, and those under way; the long
+    ones that were abandoned; the sources of coalesced requests; whether :meth:`hand_over` is
+    scheduled; and the traced requests that have not returned.
     """
 
     driver: Driver
@@ -79,6 +97,9 @@ class Requests:
         self._waiting: dict[RequestID, list[Callable[[Outcome], None]]] = {}
         self._gathered: list[_Request] = []
         self._held: list[_Request] = []
+        self._costly: dict[RequestID, _Request] = {}
+        self._costs: dict[RequestID, int] = {}
+        self._abandoned: dict[RequestID, int] = {}
         self._is_plain = is_plain
         self._coalescer = Coalescer(inner(replica.newest_machine), self._tell_each)
         self._sources: list[Coalescer[Any]] = [] if is_plain else [self._coalescer]
@@ -112,7 +133,14 @@ class Requests:
             self._trace_call(request_id, command)
             self.long_reads.begin(request_id, command, partial(self._tell, request_id))
             return
-        if self.driver.is_busy and (found := self.read_at_once({request_id: command})):
+        if self._abandoned and self._is_one_too_many(request_id, command):
+            self._tell(request_id, TOO_MANY_ABANDONED)
+            return
+        if (
+            self.driver.is_busy
+            and (command[0] not in _MAY_COST or self.cost_of(command) <= FREE_COST)
+            and (found := self.read_at_once({request_id: command}))
+        ):
             outcome = Chosen(link=self._replica.instance - 1, result=found[request_id])
             self._tell(request_id, outcome)
             return
@@ -125,6 +153,14 @@ class Requests:
         self._plan(0)
         if len(self._gathered) + len(self._coalescer.waits) >= GATHERED_MAX:
             self.hand_over()
+
+    def _is_one_too_many(self, request_id: RequestID, command: Command) -> bool:
+        """Tell whether *command* is long, while too many long ones wait without a client."""
+        return (
+            self._abandoned.pop(request_id, None) is None
+            and sum(map(len, command)) > LONG_CHARACTERS
+            and sum(self._abandoned.values()) > ABANDONED_CHARACTERS_MAX
+        )
 
     def release(self) -> None:
         """Offer the held requests again, after those that were gathered so far."""
@@ -157,6 +193,7 @@ class Requests:
                 gathered.append(coalesced)
             if source.waits:
                 self._plan(ROOM_SECONDS)
+        gathered = self._in_turn(gathered)
         if self.is_held is not None:
             offered, gathered = gathered, []
             for request in offered:
@@ -164,6 +201,41 @@ class Requests:
         gathered = self._understood(list(self._that_fit(gathered, room)))
         if gathered:
             self.driver.run(replica.propose_updates, gathered)
+
+    def cost_of(self, command: Command) -> int:
+        """Return what *command* would cost now; for a user's own machine, nobody knows."""
+        replica = self._replica
+        return cost_of(command, replica.snapshot.value) if replica.newest_machine.is_built_in else 0
+
+    def _in_turn(self, requests: list[_Request]) -> list[_Request]:
+        """
+        Return the cheap *requests*, and the costly ones whose turn it is.
+
+        Every server applies a link at once, and holds all its results. A few hundred short commands
+        on a long value would take minutes and gigabytes.
+        """
+        ready = []
+        for request in requests:
+            if request[0] in self._costs or self.cost_of(request[1]) <= FREE_COST:
+                ready.append(request)
+            else:
+                self._costly[request[0]] = request
+        room = COST_TOGETHER - sum(self._costs.values()) if self._costly else 0
+        while self._costly and room > 0:
+            request = request_id, command, _ = self._costly.pop(next(iter(self._costly)))
+            cost = self.cost_of(command)
+            if cost > COST_MAX:
+                self.answer(Answer(request_id=request_id, outcome=TOO_COSTLY))
+            else:
+                self._costs[request_id] = cost
+                room -= cost
+                ready.append(request)
+        return ready
+
+    def _note_end(self, request_id: RequestID) -> None:
+        self._abandoned.pop(request_id, None)
+        if self._costs.pop(request_id, None) is not None and self._costly:
+            self._plan(0)
 
     def _that_fit(self, requests: Iterable[_Request], room: int) -> Iterator[_Request]:
         """Yield *requests*, but refuse writes once the state has no *room* left in memory."""
@@ -190,6 +262,8 @@ class Requests:
 
     def answer(self, answer: Answer) -> None:
         """Pass an *answer* of the protocol on to those who wait for it."""
+        if self._costs or self._abandoned:
+            self._note_end(answer.request_id)
         self._trace_return(answer.request_id, answer.outcome)
         for source in self._sources:
             if source.answer(answer.request_id, answer.outcome):
@@ -197,19 +271,26 @@ class Requests:
         self._tell(answer.request_id, answer.outcome)
 
     def forget(self, request_id: RequestID, on_outcome: Callable[[Outcome], None]) -> None:
-        """Do not call *on_outcome* for the request, which goes on all the same."""
+        """Do not call *on_outcome* for the request, which goes on if the protocol has it."""
         waiting = self._waiting.get(request_id, [])
         if on_outcome in waiting:
             waiting.remove(on_outcome)
         if not waiting:
             self._waiting.pop(request_id, None)
             self.long_reads.end(request_id)
+            # One that waits for its turn is unknown to the protocol. A retry brings it back.
+            self._costly.pop(request_id, None)
+            update = self._replica.queue.get(request_id)
+            if update is not None and update.characters > LONG_CHARACTERS:
+                self._abandoned[request_id] = update.characters
             self._trace_return(request_id, ABANDONED)
 
     def withdraw(self, request_id: RequestID) -> None:
         """Drop a request, unless the protocol has proposed it already."""
         self._gathered = [each for each in self._gathered if each[0] != request_id]
         self._held = [each for each in self._held if each[0] != request_id]
+        self._costly.pop(request_id, None)
+        self._note_end(request_id)
         if self._coalescer.leave(request_id, self.withdraw) is None:
             self._trace_return(request_id, ABANDONED)
             self.driver.run(self._replica.withdraw_update, request_id)

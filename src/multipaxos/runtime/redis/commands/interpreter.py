@@ -6,8 +6,9 @@ Connection and server commands follow Redis. The state machine defines its own c
 """
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
+from multipaxos.machines.costs import COST_TOGETHER, COSTLY
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
@@ -93,18 +94,22 @@ class Intake(RequestReader):
             return None
         return interpret(request, session=self.session, rules=self.rules)
 
-    def gather(self, first: Propose) -> list[Propose]:
+    def gather(self, first: Propose, cost_of: Callable[[Command], int]) -> list[Propose]:
         """
         Return *first* and the following commands that can go through the chain with it.
 
         These are pipelined commands without an id of their own. A read that scans all keys goes
-        alone, so that it delays nothing else.
+        alone, so that it delays nothing else. Fewer go together if their *cost_of* is high.
         """
         gathered = [first]
         if first.command[0] in WALKING:
             return gathered
-        room = PIPELINE_CHARACTERS_MAX - _characters(first)
+        room, cost = PIPELINE_CHARACTERS_MAX - _characters(first), 0
         while first.encoding is not None and len(gathered) < PIPELINE_COMMANDS_MAX and room > 0:
+            if gathered[-1].command[0] in COSTLY:
+                cost += cost_of(gathered[-1].command)
+                if cost >= COST_TOGETHER:
+                    break
             action = self.next_action()
             if (
                 not isinstance(action, Propose)

@@ -47,13 +47,18 @@ class LocalIoWorker(IoWorker):
     # ruff: enable[N802]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _HandOff:
-    """A *connection* that a *worker* serves, with the *encoding* of its replies."""
+    """
+    A *connection* that a *worker* serves, with the *encoding* of its replies.
+
+    A *long_result* waits until the connection is back, which sends it as the client reads.
+    """
 
     connection: ClientConnection
     encoding: resp.Encoding
     worker: IoWorker | RemoteIoWorker
+    long_result: Result = None
 
 
 class HandOffs:
@@ -155,7 +160,9 @@ class HandOffs:
         """End a hand-off."""
         hand_off = self._hand_offs.pop(number, None)
         if hand_off is not None:
-            hand_off.connection.take_back(unread=unread, unsent=unsent)
+            hand_off.connection.take_back(
+                unread=unread, unsent=unsent, long_result=hand_off.long_result
+            )
 
     def _withdraw(self, number: int) -> Command:
         command = self._coalescer.leave(number, self._server.withdraw)
@@ -183,7 +190,7 @@ class HandOffs:
 
     def _succeed(self, commands: dict[int, Command], results: Sequence[Result]) -> None:
         replies = [
-            resp.OK if result is True or hand_off is None else hand_off.encoding.result(result)
+            resp.OK if result is True or hand_off is None else _reply_of(hand_off, result)
             for hand_off, result in zip(map(self._hand_offs.get, commands), results, strict=True)
         ]
         self._reply(commands, replies, Chosen)
@@ -202,3 +209,12 @@ class HandOffs:
         for worker in self._workers:
             worker.reply(numbers, replies)
         self._on_served(commands.values(), kind, self._server.clock.seconds() - began)
+
+
+def _reply_of(hand_off: _HandOff, result: Result) -> resp.Reply:
+    """Return the reply that the worker sends; for a long *result* it is empty, and its last."""
+    if len(result) <= resp.PIECE_CHARACTERS if isinstance(result, str) else resp.is_short(result):
+        return hand_off.encoding.result(result)
+    hand_off.long_result = result
+    hand_off.worker.recall(hand_off.connection.intake.session.number)
+    return b""

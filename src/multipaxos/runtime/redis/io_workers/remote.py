@@ -22,9 +22,6 @@ from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.frames import FrameReader, header
 from multipaxos.runtime.redis.io_workers.worker import Owner
 
-RELAYED_BYTES = 64 * 1024
-"""The server sends a longer reply itself: that is cheaper than copying it to the worker."""
-
 
 def frame_of(*call: object) -> bytes:
     """Encode a *call*. Only a server and its child, which run the same Python, hold the stream."""
@@ -43,8 +40,7 @@ class RemoteIoWorker(Protocol):
     """
     Starts the process, and offers the methods of an :class:`IoWorker`.
 
-    State: whether the process is ready, or was closed; and the adopted connections, each with the
-    long reply that is held until it comes back.
+    State: whether the process is ready, or was closed; and the adopted connections.
     """
 
     def __init__(
@@ -59,7 +55,7 @@ class RemoteIoWorker(Protocol):
         self._owner = owner
         self._on_end = on_end
         self._reader = FrameReader()
-        self._adopted: dict[int, bytes] = {}
+        self._adopted: set[int] = set()
         self._is_ready = self._is_closed = False
         calls, their_calls = socket.socketpair()
         self._sockets, their_sockets = socket.socketpair(type=socket.SOCK_SEQPACKET)
@@ -90,7 +86,7 @@ class RemoteIoWorker(Protocol):
             socket.send_fds(self._sockets, [b"."], [connection.fileno()])
         except OSError:
             return False
-        self._adopted[number] = b""
+        self._adopted.add(number)
         self._call("receive_socket", number)
         return True
 
@@ -98,9 +94,6 @@ class RemoteIoWorker(Protocol):
         """Pass on the replies for this worker's connections."""
         adopted = self._adopted
         own = {n: reply for n, reply in zip(numbers, replies, strict=True) if n in adopted}
-        for number in [n for n, reply in own.items() if len(reply) > RELAYED_BYTES]:
-            adopted[number], own[number] = own[number], b""
-            self.recall(number)
         if own:
             self._call("reply", list(own), list(own.values()))
 
@@ -110,7 +103,7 @@ class RemoteIoWorker(Protocol):
 
     def drop(self, number: int) -> None:
         """Have a connection forgotten."""
-        del self._adopted[number]
+        self._adopted.remove(number)
         self._call("drop", number)
 
     def close(self) -> None:
@@ -129,7 +122,8 @@ class RemoteIoWorker(Protocol):
                 case ("ask", some):
                     commands.update(some)
                 case ("take_back", number, unread, unsent):
-                    self._owner.take_back(number, unread, unsent + self._adopted.pop(number, b""))
+                    self._adopted.discard(number)
+                    self._owner.take_back(number, unread, unsent)
                 case ("hung_up", number):
                     self._owner.hung_up(number)
                 case ("ready",):

@@ -15,8 +15,8 @@ from multipaxos.runtime.redis.commands.request_reader import PIECE_BYTES, read_a
 
 SOCKETS_TOGETHER = 128
 """A worker reads this many sockets in one turn, so that votes and timers do not wait for long."""
-KEYS_MAX = 16
-"""An MGET of more keys goes back to the owner, which can send a long reply in pieces."""
+LEFT_TO_OWNER = MAY_WALK | {"GETRANGE", "FINGERPRINT"}
+"""Reads that may cost much, so that a whole turn's must not be answered at once."""
 
 
 class Owner(Protocol):
@@ -90,7 +90,7 @@ class IoWorker:
                 received = b""
             request = read_alone(received)
             command = None if request is None else plain_command(request, rules)
-            if command is None or command[0] in MAY_WALK or _may_be_long(command):
+            if command is None or command[0] in LEFT_TO_OWNER:
                 self._give_back(client, unread=received)
             else:
                 client.is_waiting = True
@@ -146,7 +146,3 @@ class IoWorker:
     def _give_back(self, client: _Client, *, unread: bytes = b"", unsent: bytes = b"") -> None:
         self.drop(client.number)
         self._owner.take_back(client.number, unread, unsent)
-
-
-def _may_be_long(command: Command) -> bool:
-    return len(command) > KEYS_MAX + 1 and command[0] == "MGET"

@@ -11,6 +11,7 @@ from typing_extensions import override
 from zope.interface import implementer  # type: ignore[import-untyped]
 
 from multipaxos.configuration.address import Address
+from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.loop.reactor import DelayedCall, TcpTransport, is_drained
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -89,7 +90,7 @@ class ClientConnection(Protocol):
         self.tcp = cast("TcpTransport", self.transport)
         self.tcp.setTcpNoDelay(True)
         self.tcp.setTcpKeepAlive(True)
-        self.output = Output(self.tcp, self.port.slices, self._replied)
+        self.output = Output(self.tcp, self.port.slices, self._long_reply_ended)
         self.client = Client(
             port=self.port,
             intake=self.intake,
@@ -161,11 +162,17 @@ class ClientConnection(Protocol):
 
     # -- serving -----------------------------------------------------------------------------------
 
-    def _reply(self, reply: resp.Reply | resp.Pieces) -> None:
-        """Send the reply to a request that had to wait."""
+    def _reply(self, reply: resp.Reply | resp.Pieces, result: Result) -> None:
+        """Send the reply to a request that had to wait; a long one keeps its *result* alive."""
         self.output.send(reply)
-        if not self.output.is_writing and self.proposals.pending is None:
+        if self.output.is_writing:
+            self.port.budget.refer(self, result)
+        elif self.proposals.pending is None:
             self._replied()
+
+    def _long_reply_ended(self) -> None:
+        self.port.budget.refer(self, None)
+        self._replied()
 
     def _replied(self) -> None:
         self._begin_silence()
@@ -293,12 +300,14 @@ class ClientConnection(Protocol):
 
     # -- handing the socket to an I/O worker -------------------------------------------------------
 
-    def take_back(self, *, unread: bytes, unsent: bytes) -> None:
-        """Serve the client again, where an I/O worker left off."""
+    def take_back(self, *, unread: bytes, unsent: bytes, long_result: Result) -> None:
+        """Serve the client again, where an I/O worker left off, perhaps before a *long_result*."""
         self._end_hand_off()
         self._begin_silence()
         self.tcp.resumeProducing()
-        self.tcp.write(unsent)
+        self.output.send(unsent)
+        if long_result is not None:
+            self._reply(self.intake.session.encoding.pieces(long_result), long_result)
         self.intake.feed(unread)
         self.port.clock.callLater(0, self._serve)
 

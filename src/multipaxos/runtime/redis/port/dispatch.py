@@ -30,9 +30,11 @@ from multipaxos.runtime.redis.port.backups import (
 from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.evaluation import evaluate
 from multipaxos.runtime.redis.port.execution import execute, propose_beside_watch, watch_keys
+from multipaxos.runtime.redis.port.proposals import OnReply
 from multipaxos.runtime.redis.port.replies import (
     Question,
     reply_at_once,
+    stale_reply,
     welcome,
 )
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
@@ -50,7 +52,7 @@ class Dispatcher:
         self,
         client: Client,
         *,
-        on_reply: Callable[[resp.Reply | resp.Pieces], None],
+        on_reply: OnReply,
         on_push: Callable[[], None],
         close: Callable[[], None],
     ) -> None:
@@ -119,17 +121,17 @@ class Dispatcher:
             self._proposals.submit(LOOK, self._client.backups.begin)
 
     def _reply_to(self, question: Question) -> None:
-        steps = None
-        if isinstance(question, ReadStale) and question.command[0] in MAY_WALK:
-            steps = self._port.service.stale_steps(question.command)
-        if steps is None:
+        service = self._port.service
+        if not isinstance(question, ReadStale):
             self._output.send(reply_at_once(question, self._port, self._intake.session))
-        else:
+        elif question.command[0] in MAY_WALK and (steps := service.stale_steps(question.command)):
             self.end_reading = self._port.slices.begin(steps, self._read_ended)
+        else:
+            self._read_ended(service.read_stale(question.command))
 
-    def _read_ended(self, read: Chosen) -> None:
+    def _read_ended(self, read: Chosen | None) -> None:
         self.end_reading = None
-        self._on_reply(resp.link_and_pieces(read.link, read.result))
+        self._on_reply(stale_reply(read), None if read is None else read.result)
 
     def _greet(self, greeting: Greet) -> None:
         service = self._port.service
@@ -144,10 +146,10 @@ class Dispatcher:
         if self._intake.session.watched and first.encoding is not None:
             # The next request depends on this result, so do not read ahead.
             propose_beside_watch(self._client, first)
+        elif len(self._intake):
+            self._proposals.submit_together(self._intake.gather(first, self._port.service.cost_of))
         else:
-            self._proposals.submit_together(
-                self._intake.gather(first) if len(self._intake) else [first]
-            )
+            self._proposals.submit_together([first])
 
     def _watch(self, watch: Watch) -> None:
         service = self._port.service

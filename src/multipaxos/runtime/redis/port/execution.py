@@ -1,6 +1,6 @@
 """Takes WATCH and EXEC through the chain. :mod:`transactions` reads and queues the commands."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import cast
 
@@ -92,7 +92,8 @@ def execute(client: Client, transaction: Execute) -> None:
 
     def reply_with(result: Result) -> resp.Reply | resp.Pieces:
         if isinstance(result, tuple):
-            return _replies(actions, iter(result), port, session)
+            results = iter(result)
+            return _replies(actions, lambda one: _pieces_of(one, next(results)), port, session)
         return _aborted(session) if result is None else session.encoding.result(result)
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
@@ -118,19 +119,12 @@ def _execute_scripts(client: Client, actions: Sequence[Action], session: Connect
     """Have a transaction that holds scripts run by their worker, with its other commands."""
     job = job_of([each for each in actions if isinstance(each, Propose | Evaluate)], session)
 
-    def reply_to(outcome: Outcome) -> resp.Reply:
+    def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         error = error_of(outcome)
         if error is not None or job.replies is None:
             return error or _aborted(session)
         replies = iter(job.replies)
-        return resp.array(
-            [
-                next(replies)
-                if isinstance(action, Propose | Evaluate)
-                else reply_at_once(cast("Question", action), client.port, session)
-                for action in actions
-            ]
-        )
+        return _replies(actions, lambda _: [next(replies)], client.port, session)
 
     client.proposals.run(job, reply_to)
 
@@ -141,14 +135,20 @@ def _aborted(session: ConnectionState) -> resp.Reply:
 
 def _replies(
     actions: Sequence[Action],
-    results: Iterator[Result],
+    next_reply: Callable[[Propose | Evaluate], Iterable[bytes]],
     port: PortContext,
     session: ConnectionState,
 ) -> resp.Pieces:
     yield resp.array_header(len(actions))
     for action in actions:
-        if isinstance(action, Propose):
-            assert action.encoding is not None, "only requests without an id are queued"
-            yield from action.encoding.pieces(next(results))
+        if isinstance(action, Propose | Evaluate):
+            yield from next_reply(action)
         else:
-            yield reply_at_once(cast("Question", action), port, session)
+            reply = reply_at_once(cast("Question", action), port, session)
+            yield from [reply] if isinstance(reply, bytes) else reply
+
+
+def _pieces_of(action: Propose | Evaluate, result: Result) -> resp.Pieces:
+    assert isinstance(action, Propose), "a transaction with scripts is run by their worker"
+    assert action.encoding is not None, "only requests without an id are queued"
+    return action.encoding.pieces(result)

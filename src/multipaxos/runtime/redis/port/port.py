@@ -59,7 +59,7 @@ class ClientPort(PortContext, Factory):
     @override
     def closed(self, connection: ClientConnection) -> None:
         self.connections.discard(connection)
-        self.budget.hold(connection, 0)
+        self.budget.forget(connection)
         _release(connection)
 
     @override

@@ -19,6 +19,8 @@ from multipaxos.runtime.redis.scripting.lane import Job
 
 ReplyTo: TypeAlias = Callable[[Outcome], resp.Reply | resp.Pieces]
 """Builds the reply to a request from its outcome."""
+OnReply: TypeAlias = Callable[[resp.Reply | resp.Pieces, Result], None]
+"""Takes a reply, and the result that its pieces are made from."""
 
 SCRIPTS: Command = ("EVALSHA",)
 """How a job appears in the metrics."""
@@ -46,9 +48,7 @@ class Proposals:
     State: the *pending* request, if any; and the id of the newest request that had none.
     """
 
-    def __init__(
-        self, port: PortContext, on_reply: Callable[[resp.Reply | resp.Pieces], None]
-    ) -> None:
+    def __init__(self, port: PortContext, on_reply: OnReply) -> None:
         """Submit to the server of *port*; *on_reply* gets each reply."""
         self.pending: Asked | None = None
         self._port = port
@@ -131,10 +131,9 @@ class Proposals:
         assert asked is not None, "every answer has a request"
         if self._port.observer is not None:
             self._port.observer.returned(asked.request_id, asked.command, outcome)
-        if asked.reply_to is None:
-            self._on_reply(replies_to(asked.proposes, outcome))
-        else:
-            self._on_reply(asked.reply_to(outcome))
+        reply_to = asked.reply_to
+        reply = replies_to(asked.proposes, outcome) if reply_to is None else reply_to(outcome)
+        self._on_reply(reply, outcome.result if isinstance(outcome, Chosen) else None)
 
     def _withdraw(self, asked: Asked) -> None:
         if asked.job is not None:

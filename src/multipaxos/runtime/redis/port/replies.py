@@ -13,11 +13,10 @@ from typing import TypeAlias
 
 from immutables import Map
 
-from multipaxos.chain.links import Refused, Unknown
+from multipaxos.chain.links import Chosen, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.quota import MIB, size_of
-from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node import status
 from multipaxos.runtime.node.majority import CannotGoOnError
 from multipaxos.runtime.node.node import Node
@@ -64,13 +63,13 @@ Question: TypeAlias = (
 
 def reply_at_once(  # noqa: C901, PLR0911, PLR0912 - a case for each question
     question: Question, port: PortContext, session: ConnectionState
-) -> resp.Reply:
+) -> resp.Reply | resp.Pieces:
     """Return the reply to *question*, asked at *port*, in the encoding of *session*."""
     match question:
         case Say(reply=reply):
             return reply
         case ReadStale(command=command):
-            return _stale(command, port.service)
+            return stale_reply(port.service.read_stale(command))
         case TellStatus():
             return resp.bulk(port.service.status())
         case TellMembers(asks_around=asks_around):
@@ -105,11 +104,11 @@ def _clients(port: PortContext, numbers: frozenset[int] | None) -> str:
     )
 
 
-def _stale(command: Command, service: Node) -> resp.Reply:
-    read = service.read_stale(command)
+def stale_reply(read: Chosen | None) -> resp.Reply | resp.Pieces:
+    """Return the reply to a stale *read*, which is None at a server without memory."""
     if read is None:
         return resp.error("REFUSED this server has no memory yet")
-    return resp.link_and_result(read.link, read.result)
+    return resp.link_and_pieces(read.link, read.result)
 
 
 def _go_on_alone(chain_id: str, service: Node) -> resp.Reply:
