@@ -264,6 +264,7 @@ INTERNAL = frozenset(
         "LINK_CHARACTERS_MAX",
         "TAGGED_BYTES_MAX",
         "TAGGED_LINKS_MAX",
+        "SLOW_LINKS_MAX",
         "WINDOW_CHARACTERS_MAX",
         "WINDOW_LINKS_MAX",
         "LOCK_BYTES_MAX",

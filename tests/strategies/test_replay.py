@@ -401,7 +401,8 @@ def test_a_replayed_foreign_master_is_respected_for_a_full_lease() -> None:
 
 def test_one_lost_request_costs_one_question_and_one_answer() -> None:
     """The next request shows the loss, and the links that are missing come at once."""
-    cluster, master = running_with_master(weather=NONE)  # It keeps messages in order.
+    cluster, master = running_with_master()
+    cluster.network.weather = NONE  # It keeps messages in order.
     lost, other = others(cluster, master)
     cluster.run_for(0.2)
     began = cluster.time.now
