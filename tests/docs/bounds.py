@@ -209,7 +209,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A live cluster: <instruments.lab.live.stream.KEPT_MAX> events kept, "
             "<instruments.lab.live.cluster.TOLD_MAX> sent at a time; "
-            "<instruments.lab.live.requests.VALUE_LENGTH_MAX> characters in a proposed value."
+            "<instruments.lab.live.cluster.VALUE_LENGTH_MAX> characters in a proposed value."
         ),
         (
             "Injected faults: <runtime.peers.faults.DELAY_SECONDS_MAX> s of delay, "

@@ -109,7 +109,7 @@ class Forwarding(BaseReplicatedValue):
             self._forward_unsettled(tuple(self.queue.values()))
         elif isinstance(learned, NewMaster):
             # To send a long update may take until the next renewal, so only the timer repeats it.
-            self._forward_oldest(at_least=int(self._oldest_waiting is None))
+            self._forward_oldest(int(self._oldest_waiting is None))
         self._is_master_new = False
 
     def timeout_forward(self) -> None:

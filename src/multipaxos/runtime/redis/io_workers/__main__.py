@@ -14,7 +14,8 @@ from multipaxos.machines.pipelines import inner
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.peers.frames import FrameReader
 from multipaxos.runtime.redis.commands.actions import Rules
-from multipaxos.runtime.redis.io_workers.remote import RELAYED_BYTES, calls_in, frame_of
+from multipaxos.runtime.redis.commands.request_reader import PIECE_BYTES
+from multipaxos.runtime.redis.io_workers.remote import calls_in, frame_of
 from multipaxos.runtime.redis.io_workers.worker import IoWorker
 
 
@@ -55,7 +56,7 @@ class IoWorkerProcess(IoWorker):
             for descriptor, _ in poll.poll():
                 if descriptor == self.fileno():
                     self.serve()
-                elif received := self._calls.recv(RELAYED_BYTES):
+                elif received := self._calls.recv(PIECE_BYTES):
                     for name, *arguments in calls_in(reader, received):
                         getattr(self, name)(*arguments)
                 else:
