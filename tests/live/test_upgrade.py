@@ -4,6 +4,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -15,7 +16,7 @@ from tests.live.growing import Writer
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import ServerProcess, wait_until
-from multipaxos.recipes import Session
+from multipaxos.recipes import Lock, Session
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
@@ -108,10 +109,13 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
         cluster.wait_until_all_vote("A", "B", "C")
         assert clients["B"].set("large", large)
         session = Session(connect(cluster.addresses, timeout_seconds=60), lease_seconds=3600)
+        lock = Lock(session, key="job")
         assert all(session.hold(f"held/{number}") for number in range(20))
         for uid in "BC":
             session.renew()
             assert clients["B"].ttl("held/0") > 0
+            with lock, ThreadPoolExecutor() as other:
+                assert not other.submit(lock.acquire, timeout_seconds=0.1).result()
             for client in clients.values():
                 transact(client)
                 assert clients["C"].getdel("ending") == b"v"

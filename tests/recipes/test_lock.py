@@ -345,11 +345,27 @@ def test_a_turn_at_a_busy_lock_takes_two_writes_and_no_new_watch(
     for call in calls:
         stage.finish(call)
     names, tokens = zip(*turns, strict=True)
-    assert requests.count("TRANSACTION") <= 2 * 40 + 2
-    assert len(requests) <= 2.4 * 40
+    assert set(requests) == {"LOCK", "UNLOCK"}
+    assert len(requests) <= 2 * 40 + 2
     assert all(4 <= names[32:72].count(lock.name) <= 6 for lock in locks)
     assert list(tokens) == sorted(set(tokens))
     assert stage.call("GET", "job#line") == ""
+
+
+def test_a_later_turn_at_a_free_lock_takes_two_writes_too(stage: Stage) -> None:
+    """Only the first one reads."""
+    program = stage.program()
+    lock = AsyncLock(program, key="job")
+
+    async def turn() -> int:
+        async with lock as token:
+            return token
+
+    first = stage.run(program, turn)
+    with stage.counting() as requests:
+        assert stage.run(program, turn) > first
+
+    assert requests == ["LOCK", "UNLOCK"]
 
 
 def heir_of_a_brief_holder(stage: Stage, **options: Any) -> Call:

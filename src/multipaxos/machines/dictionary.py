@@ -18,6 +18,7 @@ from multipaxos.machines.expiry import (
     text_at,
 )
 from multipaxos.machines.holds import TIE, flushed
+from multipaxos.machines.lines import LOCK, UNLOCK, rings
 from multipaxos.machines.lock_scripts import EVALSHA, script_fault
 from multipaxos.machines.moments import apply_dated, dated, is_dated, with_duration
 from multipaxos.machines.state_machine import (
@@ -43,7 +44,7 @@ from multipaxos.machines.strings import (
 
 KEY_CHARACTERS_MAX = 4096
 
-NEW_IN_THIRD = frozenset({"FINGERPRINT", "GETPREFIX", "TIE"})
+NEW_IN_THIRD = frozenset({"FINGERPRINT", "GETPREFIX", "LOCK", "TIE", "UNLOCK"})
 """The commands that a chain gets only once all its members run the third version."""
 
 _TIMED: Mapping[str, ExpiryCommand] = {
@@ -51,7 +52,9 @@ _TIMED: Mapping[str, ExpiryCommand] = {
     "EVALSHA": EVALSHA,
     "FINGERPRINT": FINGERPRINT,
     "GETPREFIX": GETPREFIX,
+    "LOCK": LOCK,
     "TIE": TIE,
+    "UNLOCK": UNLOCK,
 }
 """Commands that set or read a key's time to live."""
 
@@ -243,7 +246,9 @@ class Dictionary(FirstDictionary):
         """Return the keys that *command* changed, each with its new value."""
         changed = super().changes(before, after, command)
         texts = [(key, text_at(0, before.get(key)), text_at(0, entry)) for key, entry in changed]
-        return tuple([(key, new) for key, old, new in texts if old != new])
+        found = tuple([(key, new) for key, old, new in texts if old != new])
+        is_unlock = command[0] == "UNLOCK" and found and self.refusal(command) is None
+        return found + rings(before, after, command) if is_unlock else found
 
 
 class SecondDictionary(Dictionary):

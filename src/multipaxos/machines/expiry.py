@@ -378,6 +378,8 @@ def expiry_fault(command: Command) -> str | None:  # noqa: PLR0911 - a case for 
             return None
         case ("SETEX" | "PSETEX", _, amount, _):
             return _span_fault(name, amount, unit)
+        case ("LOCK", *_, amount):
+            return _span_fault(name, amount, MILLISECOND)
         case ("EXPIRE" | "PEXPIRE", _, amount, *conditions):
             return _span_fault(name, amount, unit, least=-TIME_MAX) or _condition_fault(conditions)
         case ("EXPIREAT" | "PEXPIREAT", _, at, *_):

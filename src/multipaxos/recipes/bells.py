@@ -23,8 +23,8 @@ class Bell:
     watch: Any = None
     used_at: float = 0.0
 
-    def hear(self, key: str, start: str, *, from_link: int, end: Deadline) -> Steps[Change | None]:
-        """Return the change that gives the bell's *key* a text with this *start*, if one comes."""
+    def hear(self, key: str, heir: str, *, from_link: int, end: Deadline) -> Steps[Change | None]:
+        """Return the change that gives the bell's *key* the name of *heir*, if one comes."""
         if self.watch is None:
             self.watch = yield OpenWatch(key, from_link)
         while (seconds := end.seconds_left) > 0:
@@ -35,7 +35,7 @@ class Bell:
                 raise
             if change is None or change.missed:
                 break
-            if (change.value or "").startswith(start):
+            if change.value == heir:
                 return change
         watch, self.watch = self.watch, None
         yield CloseWatch(watch)
@@ -43,7 +43,11 @@ class Bell:
 
 
 class Bells:
-    """Lends bells to threads or tasks. State: the *idle* bells; whether a job looks after them."""
+    """
+    Lends bells to threads or tasks.
+
+    State: the *idle* bells; how many are *lent*; whether a job looks after them.
+    """
 
     def __init__(self, runner: Runner) -> None:
         """Begin without bells."""
@@ -54,20 +58,23 @@ class Bells:
     def after_fork(self) -> None:
         """Forget all bells: they belong to the parent."""
         self._idle: list[Bell] = []
+        self._lent = 0
         self._is_tended = False
         self._lock = threading.Lock()
 
     def borrow(self) -> Bell:
         """Return a bell that nobody else uses."""
         with self._lock:
+            self._lent += 1
             return self._idle.pop() if self._idle else Bell(self._runner.new_id())
 
     def put_back(self, bell: Bell) -> None:
         """Keep the watch of *bell* open for a while."""
-        if bell.watch is None:
-            return
         bell.used_at = self._runner.now()
         with self._lock:
+            self._lent -= 1
+            if bell.watch is None:
+                return
             self._idle.append(bell)
             was_tended, self._is_tended = self._is_tended, True
         if not was_tended:
@@ -82,7 +89,7 @@ class Bells:
             with self._lock:
                 unused = [bell for bell in self._idle if bell.used_at <= since]
                 self._idle = [bell for bell in self._idle if bell not in unused]
-                is_needed = self._is_tended = bool(self._idle)
+                is_needed = self._is_tended = bool(self._idle or self._lent)
             for bell in unused:
                 with suppress(MultipaxosError):
                     yield CloseWatch(bell.watch)

@@ -47,6 +47,7 @@ ANCHOR = "anchor"
 
 OnLost: TypeAlias = Callable[[str], object]
 OnDoubt: TypeAlias = Callable[[bool], object]
+Releasing: TypeAlias = Callable[["Hold"], Steps[bool]]
 
 _log = logging.getLogger("multipaxos.recipes")
 
@@ -56,10 +57,10 @@ class Hold:
     """
     A claim on *key*, valid while the key has *text*, and trusted *until* a local time.
 
-    *release* holds the commands that give it up, and *if_gone* those that run instead if the key
-    no longer has the text. *is_kept* is true if it is renewed in the background. *on_lost* is
-    called with the key if it is lost. *token* is its fencing token. *anchor* is the hold that its
-    key may be tied to; once it is known to be, *until* is infinite. See :mod:`.ties`.
+    *release* holds the commands that give it up. *is_kept* is true if it is renewed in the
+    background. *on_lost* is called with the key if it is lost. *token* is its fencing token.
+    *ticket_key* is the key of an heir's ticket, which stays until the release. *anchor* is the hold
+    that its key may be tied to; once it is known to be, *until* is infinite. See :mod:`.ties`.
     """
 
     key: str
@@ -69,7 +70,7 @@ class Hold:
     on_lost: OnLost | None = None
     until: float = -inf
     token: int = 0
-    if_gone: tuple[Command, ...] = ()
+    ticket_key: str = ""
     anchor: "Hold | None" = None
 
     @property
@@ -134,7 +135,7 @@ class Leases:
         self.now = clock or runner.now
         self.keeps_all = False
         self._on_doubt = on_doubt
-        self._milliseconds = str(ceil(lease_seconds * 1000))
+        self.milliseconds = str(ceil(lease_seconds * 1000))
         self._renewal_seconds = self.trusted_seconds / RENEWALS_PER_LEASE
         self.after_fork()
         tell_after_fork(self)
@@ -188,7 +189,7 @@ class Leases:
         The same transaction releases the *ticket*. Return its link and the results of *commands*,
         or None if the hold was not taken.
         """
-        taking = [("SET", hold.key, hold.text, "PX", self._milliseconds), *commands]
+        taking = [("SET", hold.key, hold.text, "PX", self.milliseconds), *commands]
         if ticket is not None:
             watched = {**watched, ticket.key: ticket.text}
             taking += ticket.release
@@ -197,7 +198,7 @@ class Leases:
             link, results = yield from transact(watched, *taking, deadline=deadline)
             if results is None:
                 return None
-            if self.now() >= self._renewal_time(hold):
+            if self.is_due(hold):
                 # The answer was slow, and the caller must not start with a lease that is ending.
                 yield from self._renew_unlisted(hold, deadline)
         except BaseException:
@@ -206,25 +207,11 @@ class Leases:
         if self.now() >= hold.until:
             self.abandon(hold)
             return None
-        self._add(hold)
+        self.add(hold)
         self._set_doubt(is_in_doubt=False)
         if ticket is not None:
             self._remove([ticket])
         return Reply(link, results[1 : 1 + len(commands)])
-
-    def inherit(self, hold: Hold, ticket: Hold) -> bool:
-        """
-        Trust *hold*, whose key has got the expiry of *ticket*, for as long as that was trusted.
-
-        Return False if the ticket was given up, or is due for renewal.
-        """
-        with self._lock:
-            if not self.is_held(ticket) or self.now() >= self._renewal_time(ticket):
-                return False
-            self._unlist(ticket)
-            hold.until, ticket.if_gone = ticket.until, ()
-        self._add(hold)
-        return True
 
     def _renew_unlisted(self, hold: Hold, deadline: Deadline) -> Steps[None]:
         asked_at = self.now()
@@ -232,7 +219,8 @@ class Leases:
             found = yield from self._apply([hold], self._renewal_of, deadline)
             hold.until = asked_at + self.trusted_seconds if found else -inf
 
-    def _add(self, hold: Hold) -> None:
+    def add(self, hold: Hold) -> None:
+        """Trust *hold*, which the chain has granted."""
         with self._lock:
             replaced = self._holds.get(hold.key)
             if replaced is not None:
@@ -284,7 +272,7 @@ class Leases:
             self._give_up([hold for hold in batch if hold not in renewed])
 
     def _renewal_of(self, hold: Hold) -> Sequence[Command]:
-        return [("PEXPIRE", hold.key, self._milliseconds, "GT")]  # GT leaves a tie as it is.
+        return [("PEXPIRE", hold.key, self.milliseconds, "GT")]  # GT leaves a tie as it is.
 
     def _renew_kept(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
         return self.renew(holds, deadline)
@@ -318,6 +306,10 @@ class Leases:
                 yield from self._renew_kept(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
             except MultipaxosError:
                 yield Sleep(min(RETRY_SECONDS, max(0.0, look_at - self.now())))
+
+    def is_due(self, hold: Hold) -> bool:
+        """Tell whether *hold* is due for renewal."""
+        return self.now() >= self._renewal_time(hold)
 
     def _is_kept(self, hold: Hold) -> bool:
         return hold.is_kept or self.keeps_all
@@ -359,7 +351,9 @@ class Leases:
 
     # -- releasing ---------------------------------------------------------------------------------
 
-    def release(self, *holds: Hold, deadline: Deadline = NO_DEADLINE) -> Steps[bool]:
+    def release(
+        self, *holds: Hold, deadline: Deadline = NO_DEADLINE, by: Releasing | None = None
+    ) -> Steps[bool]:
         """
         Release *holds*; return whether all were held until now.
 
@@ -368,21 +362,21 @@ class Leases:
         trusted = list(filter(self.is_held, holds))
         self.abandon(*set(holds).difference(trusted))
         try:
-            return (yield from self.release_now(trusted, deadline)) and len(trusted) == len(holds)
+            was_held = yield from self.release_now(trusted, deadline, by)
         except MultipaxosError as error:
             if not is_outage(error):
                 raise
-            return len(trusted) == len(holds)
+            was_held = True
+        return was_held and len(trusted) == len(holds)
 
-    def release_now(self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE) -> Steps[bool]:
-        """Release *holds*; return whether the chain had them all. Raises in an outage."""
-        return self.release_by(self._release_all(holds, deadline), *holds)
-
-    def release_by(self, steps: Steps[bool], *holds: Hold) -> Steps[bool]:
-        """Stop trusting *holds*, and release them by *steps*; if these raise, in the background."""
+    def release_now(
+        self, holds: Sequence[Hold], deadline: Deadline = NO_DEADLINE, by: Releasing | None = None
+    ) -> Steps[bool]:
+        """Release *holds*, if possible *by* a quicker way; return whether the chain had all."""
         self._remove(holds)
         try:
-            return (yield from steps)
+            is_done = by is not None and bool(holds) and (yield from by(*holds))
+            return is_done or (yield from self._release_all(holds, deadline))
         except BaseException:
             self.abandon(*holds)
             raise
@@ -409,8 +403,6 @@ class Leases:
             gone = [hold for hold in batch if hold not in found]
             flushed = [Hold(hold.key, text, ()) for hold in gone if (text := revoked(hold.text))]
             yield from self._apply(flushed, lambda hold: [("DEL", hold.key)], deadline)
-            if instead := [command for hold in gone for command in hold.if_gone]:
-                yield from transact({}, *instead, deadline=deadline)
             count += len(found)
         return count == len(holds)
 

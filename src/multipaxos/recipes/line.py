@@ -15,14 +15,11 @@ from functools import partial
 from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.lines import WAITING
 from multipaxos.recipes.leases import Hold, Leases
-from multipaxos.recipes.steps import Deadline, NextChange, Reply, Steps, Watch, execute, persist
+from multipaxos.recipes.steps import Deadline, NextChange, Steps, Watch, execute, persist
 
 A = TypeVar("A")
-
-WAITING = "waiting"
-"""The text of a ticket; its key is unique."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,38 +153,32 @@ class Line(Generic[A]):
         if not isinstance(found, Blocked) or (found.seen and self._deadline.is_over):
             return found
         is_next = not self._ahead
-        inherited = yield from self._enter()
-        if inherited is not None:
-            return inherited
+        entered = yield from self._enter()
+        if entered is not None:
+            return entered
         if self._ticket is None or (is_next and not self._ahead):
             return found
         return (yield from self._look_from_behind(link)) if self._ahead else Blocked()
 
-    def _enter(self) -> Steps[A | None]:
-        """Enter the line. A subclass may return what it was handed there."""
-        yield from self._append(self._new_ticket(self._leases.runner.new_id()))
-        return None
-
-    def _new_ticket(self, name: str) -> Hold:
-        key = ticket_key(self._key, name)
-        return Hold(key, WAITING, (("DEL", key),), is_kept=True)
-
-    def _append(self, ticket: Hold, *commands: Command) -> Steps[Reply | None]:
-        """Take *ticket*, and run *commands*. Drop the listed waiters that are no longer ahead."""
-        key, listing = self._line_key, self._listing
+    def _enter(self) -> Steps[A | Blocked | None]:
+        """Take a ticket, and drop the waiters that are gone. A subclass may get further."""
+        key, listing, name = self._line_key, self._listing, self._leases.runner.new_id()
+        own = ticket_key(self._key, name)
+        ticket = Hold(own, WAITING, (("DEL", own),), is_kept=True)
         gone = set(listing.split()).difference(self._ahead)
         # If another waiter has entered meanwhile, the next one trims the listing.
         trim = [("CAS", key, listing, "".join(f"{each} " for each in self._ahead))] if gone else []
-        enter = [*commands, *trim, ("APPEND", key, f"{self._id_of(ticket)} "), ("GET", key)]
+        enter = [*trim, ("APPEND", key, f"{name} "), ("GET", key)]
         reply = yield from self._leases.take(ticket, {}, *enter, deadline=self._deadline)
         if reply is not None:
             self._ticket, self._listing = ticket, reply.result[-1]
             self._ahead = [each for each in self._listing.split()[:-1] if each not in gone]
-        return reply
+        return None
 
     def _take_turn(self, ticket: Hold) -> Steps[A | Blocked]:
         # All before it are gone, so the line is empty after it unless somebody has entered since.
-        ticket.release = (("DEL", ticket.key), ("CAS", self._line_key, self._listing, ""))
+        emptying = ("CAS", self._line_key, self._listing, "")
+        ticket.release = tuple(dict.fromkeys((*ticket.release, emptying)))
         found = yield from self._attempt(ticket)
         if not isinstance(found, Blocked):
             self._ticket = None

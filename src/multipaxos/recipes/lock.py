@@ -22,6 +22,7 @@ from typing_extensions import override
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.holds import READERS
+from multipaxos.machines.lines import COUNTER
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked
@@ -36,7 +37,7 @@ from multipaxos.recipes.ownership import Fenced
 from multipaxos.recipes.recipe import Source
 from multipaxos.recipes.runners import awaiting, blocking
 from multipaxos.recipes.steps import Deadline, Steps, execute
-from multipaxos.recipes.succession import NAME_CHARACTERS_MAX, HeirLine, Succession
+from multipaxos.recipes.succession import HeirLine, Succession
 
 
 class LockLostError(MultipaxosError):
@@ -72,7 +73,7 @@ class BaseLock(Fenced):
         if not older_lease_seconds > 0:
             raise ValueError(f"older_lease_seconds must be above 0, not {older_lease_seconds!r}")
         self._older_lease_seconds = older_lease_seconds
-        self._token_key = f"{self.key}#token"
+        self._token_key = self.key + COUNTER
         self._succession = Succession(self.leases, self.key, on_lost=self.on_lost)
 
     @property
@@ -129,13 +130,15 @@ class BaseLock(Fenced):
 
     @override
     def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
-        if self.is_shared or len(self.key + self.name) > NAME_CHARACTERS_MAX:
+        if self.is_shared:
             return super()._wait_in_line(deadline)
         return HeirLine(self._succession, partial(self._attempt, deadline), deadline).wait()
 
     @override
     def _let_go(self, hold: Hold) -> Steps[bool]:
-        return super()._let_go(hold) if self.is_shared else self._succession.release(hold)
+        if self.is_shared:
+            return super()._let_go(hold)
+        return self.leases.release(hold, by=self._succession.pass_on)
 
     @override
     def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:

@@ -54,8 +54,7 @@ class SessionLeases(Leases):
             for hold in checked:
                 self._tied.move_to_end(hold)
         yield from self.renew([*checked, *holds], deadline)
-        # The ticket of an heir may become a lock at any time, and must keep its expiry for that.
-        loose = [h for h in holds if self.is_held(h) and h is not self._anchor and not h.if_gone]
+        loose = [hold for hold in holds if self.is_held(hold) and hold is not self._anchor]
         if len(loose) > NAMED_MAX:
             # Servers of an older release refuse this, and so may a full store.
             with suppress(CommandError, RefusedError):

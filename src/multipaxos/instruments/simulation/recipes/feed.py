@@ -11,7 +11,8 @@ from multipaxos.chain.links import Updates
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.expiry import text_at
-from multipaxos.machines.state_machine import State
+from multipaxos.machines.lines import rings
+from multipaxos.machines.state_machine import Command, State
 
 
 class Feed:
@@ -59,20 +60,21 @@ class Feed:
                 if any(update.command[0] == "FLUSHDB" for update in link.updates):
                     self.erased_at = self.cluster.time.now
                 for old, new in pairwise((*after.met, after.value)):
-                    self._record(number, old, new)
+                    self._record(number, old, new, [update.command for update in link.updates])
         self._next_link = model.length
         if len(self.changes) > count:
             for wake in tuple(self.listeners):
                 wake()
 
-    def _record(self, link: int, old: State, new: State) -> None:
+    def _record(self, link: int, old: State, new: State, commands: list[Command]) -> None:
         if old is not new:
             before, after = _texts_of(old), _texts_of(new)
-            self.changes += [
-                Change(link=link, index=0, key=key, value=after.get(key))
-                for key in sorted(before.keys() | after.keys())
-                if before.get(key) != after.get(key)
-            ]
+            keys = sorted(before.keys() | after.keys())
+            found: list[tuple[str | None, State]]
+            found = [(key, after.get(key)) for key in keys if before.get(key) != after.get(key)]
+            for command in commands:
+                found += rings(old, new, command) if command[0] == "UNLOCK" else ()
+            self.changes += [Change(link=link, index=0, key=key, value=text) for key, text in found]
 
 
 def _texts_of(state: Map[str, State]) -> dict[str, str | None]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from typing_extensions import override
@@ -10,7 +11,6 @@ from multipaxos.client.errors import ClientError, UnknownOutcomeError
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
 from multipaxos.instruments.simulation.recipes.workloads import Kit
-from multipaxos.machines.state_machine import Command
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncCounter,
@@ -21,7 +21,7 @@ from multipaxos.recipes import (
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.steps import Deadline, Steps, execute
-from multipaxos.recipes.succession import Succession
+from multipaxos.recipes.succession import HeirLine
 from multipaxos.recipes.ties import SessionLeases
 
 
@@ -101,20 +101,20 @@ class NoLine(AsyncLock):
         return Line(self.leases, self.runner.new_id(), attempt, deadline).wait()
 
 
-class HoldersLease(AsyncLock):
-    """An heir gets what is left of the last holder's lease, instead of its own."""
+class LeaseFromRing(AsyncLock):
+    """An heir counts its lease from when it hears its bell, instead of from when it entered."""
 
-    class Careless(Succession):
-        """Leaves the expiry of the lock's key as it is."""
+    class Careless(HeirLine):
+        """Starts the lease anew, without asking the chain."""
 
         @override
-        def _moving(self, ticket: str, text: str) -> list[Command]:
-            return [("DEL", ticket), ("SET", self.key, text, "KEEPTTL")]
+        def _inherit(self, hold: Hold, link: int) -> Steps[Hold | Blocked]:
+            hold.until = self._leases.now() + self._leases.trusted_seconds
+            return super()._inherit(hold, link)
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        """Hand over carelessly."""
-        super().__init__(*arguments, **options)
-        self._succession = self.Careless(self.leases, self.key, on_lost=self.on_lost)
+    @override
+    def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
+        return self.Careless(self._succession, partial(self._attempt, deadline), deadline).wait()
 
 
 class ForgottenAnchor(AsyncSession):
@@ -186,7 +186,7 @@ MISTAKES: Mapping[str, Mistake] = {
     "impatient-standby": Mistake(Kit(lock=ImpatientStandby), "lock", checker.PATIENCE),
     "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),
     "no-line": Mistake(Kit(lock=NoLine), "lock", checker.FAIRNESS),
-    "holders-lease": Mistake(Kit(lock=HoldersLease), "rush", checker.EXCLUSION),
+    "lease-from-ring": Mistake(Kit(lock=LeaseFromRing), "rush", checker.EXCLUSION),
     "flushed-lock": Mistake(Kit(lock=FlushedLock), "lock", checker.EXCLUSION),
     "forgotten-anchor": Mistake(Kit(session=ForgottenAnchor), "hoard", checker.EXCLUSION),
     "poll-without-renewal": Mistake(

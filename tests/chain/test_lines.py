@@ -1,0 +1,81 @@
+"""LOCK and UNLOCK: the line of a lock, as the dictionary keeps it."""
+
+from typing import Any
+
+import pytest
+from immutables import Map
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.expiry import TIED
+from multipaxos.machines.state_machine import Failure, apply_safely, changes_of
+
+NOW, LATER, END = 1000, 5000, 11_000
+MACHINE = Dictionary().at(NOW)
+FREE = '{"token": 7, "owner": null, "renewals": 0}'
+ANN, BOB = ('{"holder": "' + name + '", "hold": "1"}' for name in ("ann", "bob"))
+HELD = {"k": (ANN, LATER)}
+LOCK = ("LOCK", "k", "k#line", "k#line/b:1", BOB, "10")
+UNLOCK = ("UNLOCK", "k", "k#line", "k#line/a:1", ANN, FREE)
+
+
+def line(listing: str, *tickets: str) -> dict[str, Any]:
+    """Return a line with this *listing*, in which only some waiters have *tickets*."""
+    return {"k#line": listing} | {f"k#line/{name}": (f"waiting{BOB}", END) for name in tickets}
+
+
+@pytest.mark.parametrize(
+    "before, after, result",
+    [
+        ({"k": FREE}, {"k": (BOB, END)}, True),
+        ({"k": FREE} | line("dead "), {"k": (BOB, END)}, True),
+        ({"k": FREE} | line("x:1 ", "x:1"), line("x:1 b:1 ", "b:1"), None),
+        ({"k": FREE, "k#token": "9"}, line("b:1 ", "b:1"), None),
+        ({}, line("b:1 ", "b:1"), None),
+        ({"k": FREE.replace("null", '"older"')}, line("b:1 ", "b:1"), None),
+        (HELD, line("b:1 ", "b:1"), 0),
+        (HELD | line("dead x:1 dead ", "x:1"), line("x:1 b:1 ", "b:1"), 1),
+        (HELD | line("reader ", "reader"), line("reader b:1 ", "b:1"), None),
+    ],
+)
+def test_lock_takes_only_a_free_lock_that_nobody_waits_for(
+    before: dict[str, Any], after: dict[str, Any], result: object
+) -> None:
+    """Otherwise it enters the line, and tells whether a bell will ring."""
+    assert apply_safely(MACHINE, Map(before), LOCK) == (Map(before | after), result)
+
+
+@pytest.mark.parametrize(
+    "waiting, after",
+    [
+        ({}, {"k": FREE}),
+        (line("dead "), {"k": FREE, "k#line": ""}),
+        (line("dead b:1 x:1 ", "b:1", "x:1"), {"k": (BOB, END), "k#line": "x:1 "}),
+        (line("reader b:1 ", "reader", "b:1"), {"k": FREE}),
+        (line("b:1 ", "b:1") | {"k#token": "9"}, {"k": FREE}),
+        (line("b:1 ") | {"k#line/b:1": (f"waiting{BOB}", TIED, "anchor")}, {"k": FREE}),
+    ],
+)
+def test_unlock_gives_the_lock_to_a_first_heir_with_the_expiry_of_its_ticket(
+    waiting: dict[str, Any], after: dict[str, Any]
+) -> None:
+    """Its bell rings only then. The holder's own ticket is deleted."""
+    before = Map(HELD | waiting | {"k#line/a:1": ("waiting", LATER)})
+
+    assert apply_safely(MACHINE, before, UNLOCK) == (Map(waiting | after), True)
+    rings = [change for change in changes_of([UNLOCK], before, MACHINE) if change[0] == "k#bell/b"]
+    assert rings == ([] if after["k"] == FREE else [("k#bell/b", "b:1"), ("k#bell/b", None)])
+
+
+def test_unlock_leaves_the_lock_of_another_holder() -> None:
+    """The caller's lease may have ended long ago."""
+    state = Map({"k": (BOB, END)} | line("x:1 ", "x:1"))
+
+    assert apply_safely(MACHINE, state, UNLOCK) == (state, False)
+
+
+@pytest.mark.parametrize("milliseconds", ["0", "-1", "soon", "9" * 18])
+def test_lock_refuses_an_invalid_lease(milliseconds: str) -> None:
+    """Nothing is written."""
+    state, result = apply_safely(MACHINE, Map(), (*LOCK[:-1], milliseconds))
+
+    assert (state, type(result)) == (Map(), Failure)
