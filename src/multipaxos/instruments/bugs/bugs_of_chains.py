@@ -11,6 +11,7 @@ from multipaxos.instruments.bugs.early_votes import (
     ForgetsEarlyVotes,
     ForgetsEarlyVotesInCatchUp,
     KeepsVoidVotes,
+    TimesEarlyRenewalsLate,
 )
 from multipaxos.instruments.bugs.expiry import CountsSecondsTwice
 from multipaxos.instruments.bugs.leases import (
@@ -81,6 +82,7 @@ _WINDOWS: Mapping[str, int | float | str | tuple[str, ...]] = {
     "rate": 80.0,
     "clients": 6,
 }
+_WINDOW_OF_TWO = {"elected": 1, "links": 3, "writes": 1, "swaps": 1, "firings": 0}
 _QUICK = ("brevity", "group-commit")
 """These add many states, but no new way to win or lose a lease."""
 
@@ -339,10 +341,12 @@ BUGS_OF_CHAINS = (
     bug(
         "early-vote-forgotten",
         ForgetsEarlyVotes,
-        breaks=(VALUE_IS_SAFE, AGREEMENT, ONE_VALUE_PER_NUMBER),
+        breaks=(VALUE_IS_SAFE, AGREEMENT, ONE_VALUE_PER_NUMBER, RESOLVED_MEANS_CHOSEN),
         master=True,
         plan=_WINDOWS,
-        not_explored=_TOO_DEEP,
+        bounds=_WINDOW_OF_TWO,
+        unexplored=("group-commit",),
+        shortest={RESOLVED_MEANS_CHOSEN: (6, 590)},
     ),
     bug(
         "early-vote-skipped",
@@ -374,7 +378,19 @@ BUGS_OF_CHAINS = (
         breaks=(PROMISE_KEPT, AGREEMENT),
         master=True,
         plan=_WINDOWS,
-        not_explored=_TOO_DEEP,
+        bounds=_WINDOW_OF_TWO,
+        unexplored=("group-commit",),
+        shortest={PROMISE_KEPT: (8, 2_984)},
+    ),
+    bug(
+        "early-renewal-late",
+        TimesEarlyRenewalsLate,
+        breaks=(ONE_READER, LINEARIZABLE),
+        master=True,
+        plan=_WINDOWS,
+        bounds={**_WINDOW_OF_TWO, "links": 4, "writes": 0, "firings": 1},
+        unexplored=("group-commit",),
+        shortest={ONE_READER: (13, 86_237)},
     ),
     bug(
         "seconds-counted-twice",

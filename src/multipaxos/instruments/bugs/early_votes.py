@@ -123,3 +123,28 @@ class AcceptsLateRequestsDespitePromise(Pipelining):
         if self.paxos.state.accepted_id == LOWEST:
             self.paxos.state = replace(self.paxos.state, promised_id=LOWEST)
         super().receive_late(message)
+
+
+class TimesEarlyRenewalsLate(Pipelining):
+    """
+    Counts an early renewal from when it reaches its link.
+
+    Mistake: a round seems to begin when the master gets to its link. But the request left earlier,
+    and the others have counted the lease since they voted for it.
+
+    Rule: the holder counts from when it sent its request (Gray and Cheriton, Leases, 1989, 2).
+
+    Met: where pipelining is added below a lease that was written for one request at a time.
+    """
+
+    @override
+    def voted_early(self, link: Link) -> None:
+        """Leave out super() at the master, which would start to measure the lease."""
+        if self.master != self.uid:
+            super().voted_early(link)
+
+    @override
+    def start_round(self) -> None:
+        if self.window and self.window[0].link == self.instance:
+            super().voted_early(self.window[0].value)
+        super().start_round()

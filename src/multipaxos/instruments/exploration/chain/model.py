@@ -36,6 +36,7 @@ from multipaxos.instruments.exploration.chain.states import Local, Outcome, Tran
 from multipaxos.instruments.exploration.model import Model
 from multipaxos.instruments.invariants.leases import check_believers
 from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.speed.pipelining import Pipelining
 
 State: TypeAlias = tuple[int, ...]
 """The numbers of each server's local state, of the clocks' reading, and of the past."""
@@ -87,6 +88,10 @@ class ChainModel(Model[State, Action]):
         self._violations: dict[int, InvariantViolation] = {}
         self.checker = CachedChecker(bounds, self.servers, self.founding)
         self.sometimes = dict(self._expectations())
+        if issubclass(replica_class, Pipelining):
+            self.sometimes["a server votes early"] = lambda state: any(
+                disk.early_votes for disk in self._disks(state)
+            )
 
     def disk(self, server: int) -> DurableState:
         """Return the initial disk of *server*: a founded chain with link 1 in progress."""
