@@ -127,7 +127,7 @@ class AcceptsLateRequestsDespitePromise(Pipelining):
 
 class TimesEarlyRenewalsLate(Pipelining):
     """
-    Counts an early renewal from when it reaches its link.
+    Starts the lease of an early renewal late.
 
     Mistake: a round seems to begin when the master gets to its link. But the request left earlier,
     and the others have counted the lease since they voted for it.
