@@ -1,7 +1,10 @@
-"""The methods as pairs of command and answer, and what clients check before they ask."""
+"""The commands that the methods send, and what clients check before and after they ask."""
+
+from collections.abc import Callable
 
 import pytest
 from tests.client.cluster import A, B, C
+from typing_extensions import override
 
 from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import (
@@ -14,8 +17,8 @@ from multipaxos.chain.links import (
     Unknown,
     Update,
 )
-from multipaxos.client import calls
-from multipaxos.client.calls import Call
+from multipaxos.client.blocking_methods import BlockingMethods
+from multipaxos.client.calls import Argument, as_texts
 from multipaxos.client.errors import (
     AuthenticationError,
     BadArgumentError,
@@ -26,59 +29,86 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.client.member_list import MemberList
+from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.client.request_state import RequestState
-from multipaxos.client.servers import (
-    Progress,
-    Servers,
-    check_name,
-    check_timeout,
-    shown,
-)
+from multipaxos.client.servers import Progress, Servers, check_name, check_timeout, shown
 from multipaxos.client.wire import refusal_of, text_or_none
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Failure, Result
 
 
+class Canned(BlockingMethods):
+    """A store that gives every command the same *outcome*, and keeps the last *command*."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        self.outcome = outcome
+        self.command: tuple[Argument, ...] = ()
+
+    @override
+    def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
+        self.command = command
+        return refusal_of(as_texts(command)) or self.outcome
+
+    @override
+    async def _member_list(self) -> MemberList:
+        raise NotImplementedError
+
+    @override
+    async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
+        raise NotImplementedError
+
+
+Call = Callable[[Canned], object]
+
+
 @pytest.mark.parametrize(
     "call, command",
     [
-        (calls.set_value("v", nx=False, xx=False), "SET v"),
-        (calls.set_value("k", "v", nx=True, xx=False), "SET k v NX"),
-        (calls.set_value("k", "v", nx=False, xx=True), "SET k v XX"),
-        (calls.get(), "GET"),
-        (calls.get("k"), "GET k"),
-        (calls.compare_and_set("a", "b"), "CAS a b"),
-        (calls.compare_and_set(None, "b"), "CAS b"),
-        (calls.compare_and_set("k", "a", "b"), "CAS k a b"),
-        (calls.compare_and_set("k", None, "b"), "SET k b NX"),
-        (calls.delete("a", "b"), "DEL a b"),
-        (calls.exists("a", "b"), "EXISTS a b"),
-        (calls.increment("k", -3), "INCRBY k -3"),
-        (calls.append("k", "t"), "APPEND k t"),
-        (calls.set_many({"a": "1", "b": "2"}), "MSET a 1 b 2"),
-        (calls.get_many("a", "b"), "MGET a b"),
-        (calls.keys("a*"), "KEYS a*"),
-        (calls.scan("7", "a*"), "SCAN 7 MATCH a* COUNT 100"),
-        (calls.size(), "DBSIZE"),
+        (lambda store: store.set("v"), "SET v"),
+        (lambda store: store.set("k", "v", nx=True), "SET k v NX"),
+        (lambda store: store.set("k", "v", xx=True), "SET k v XX"),
+        (lambda store: store.get(), "GET"),
+        (lambda store: store.get("k"), "GET k"),
+        (lambda store: store.compare_and_set("a", "b"), "CAS a b"),
+        (lambda store: store.compare_and_set(None, "b"), "CAS b"),
+        (lambda store: store.compare_and_set("k", "a", "b"), "CAS k a b"),
+        (lambda store: store.compare_and_set("k", None, "b"), "SET k b NX"),
+        (lambda store: store.delete("a", "b"), "DEL a b"),
+        (lambda store: store.exists("a", "b"), "EXISTS a b"),
+        (lambda store: store.increment("k", -3), "INCRBY k -3"),
+        (lambda store: store.append("k", "t"), "APPEND k t"),
+        (lambda store: store.set_many({"a": "1", "b": "2"}), "MSET a 1 b 2"),
+        (lambda store: store.get_many("a", "b"), "MGET a b"),
+        (lambda store: store.keys("a*"), "KEYS a*"),
+        (lambda store: list(store.scan("a*")), "SCAN 0 MATCH a* COUNT 100"),
+        (lambda store: store.size(), "DBSIZE"),
     ],
 )
-def test_method_sends_its_command(call: Call[object], command: str) -> None:
+def test_method_sends_its_command(call: Call, command: str) -> None:
     """Each method maps to a Redis command, or to one in the same style."""
-    assert call.command == tuple(command.split())
+    store = Canned(Refused(reason="busy"))
+
+    with pytest.raises(RefusedError):
+        call(store)
+
+    assert store.command == tuple(command.split())
 
 
 def test_ambiguous_arguments_raise_a_type_error() -> None:
     """The error comes before anything is sent."""
+    store = Canned(Refused(reason="busy"))
+
     for mistake in (
-        lambda: calls.set_value(nx=False, xx=False),
-        lambda: calls.set_value("v", nx=True, xx=False),
-        lambda: calls.set_value("a", "b", "c", nx=False, xx=False),
-        lambda: calls.get("a", "b"),
-        lambda: calls.compare_and_set("a"),
-        lambda: calls.compare_and_set("a", "b", "c", "d"),
-        lambda: calls.increment("k", 1.5),  # type: ignore[arg-type]
-        lambda: calls.increment("k", True),
-        lambda: refusal_of(calls.compare_and_set("a", None).command),
+        store.set,
+        lambda: store.set("v", nx=True),
+        lambda: store.set("a", "b", "c"),
+        lambda: store.get("a", "b"),
+        lambda: store.compare_and_set("a"),
+        lambda: store.compare_and_set("a", "b", "c", "d"),
+        lambda: store.increment("k", 1.5),  # type: ignore[arg-type]
+        lambda: store.increment("k", True),
+        lambda: store.compare_and_set("a", None),
         lambda: refusal_of(("SET", 7)),  # type: ignore[arg-type]
     ):
         with pytest.raises(TypeError):
@@ -103,7 +133,7 @@ def test_outcome_without_a_result_is_an_error(
 ) -> None:
     """Each kind has its own error class, all under one base class."""
     with pytest.raises(error, match=text) as raised:
-        calls.get().answer(outcome)
+        Canned(outcome).get()
 
     assert isinstance(raised.value, MultipaxosError)
 
@@ -111,16 +141,16 @@ def test_outcome_without_a_result_is_an_error(
 @pytest.mark.parametrize(
     "call, result",
     [
-        (calls.set_value("v", nx=False, xx=False), None),
-        (calls.size(), True),
-        (calls.get_many("a"), "a"),
-        (calls.scan("0", "*"), ("0",)),
+        (lambda store: store.set("v"), None),
+        (lambda store: store.size(), True),
+        (lambda store: store.get_many("a"), "a"),
+        (lambda store: list(store.scan()), ("0",)),
     ],
 )
-def test_a_result_of_the_wrong_type_is_a_protocol_error(call: Call[object], result: Result) -> None:
+def test_a_result_of_the_wrong_type_is_a_protocol_error(call: Call, result: Result) -> None:
     """A server that answers a count with a text is no server of this version."""
     with pytest.raises(ProtocolError):
-        call.answer(Chosen(link=1, result=result))
+        call(Canned(Chosen(link=1, result=result)))
 
 
 def test_an_unknown_outcome_from_the_chain_is_final() -> None:

@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 
 import click
 
-from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.chain.links import Chosen
 from multipaxos.cli.entry import (
     EXIT_NOT_DONE,
     EXIT_USAGE,
@@ -20,7 +20,7 @@ from multipaxos.cli.parameters import check_text
 from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
 from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, CommandError, Value
-from multipaxos.client.calls import result_of
+from multipaxos.client.calls import chosen_in
 
 # ------------------------------------------------------------------------------------------- to ask
 
@@ -35,7 +35,7 @@ def ask(targets: Targets, *command: str) -> Chosen:
     """Execute *command*; return its link and its result."""
     check_texts(targets, *command)
     with wait_explained(targets), targets.value() as value, interruption_told():
-        return chosen_of(value.execute(*command))
+        return chosen_in(value.execute(*command))
 
 
 def ask_about(targets: Targets, key: str | None, *command: str, is_read: bool = False) -> Chosen:
@@ -52,14 +52,7 @@ def ask_about(targets: Targets, key: str | None, *command: str, is_read: bool = 
         keys_explained(value, key),
         interruption,
     ):
-        return chosen_of(value.execute(*command))
-
-
-def chosen_of(outcome: Outcome) -> Chosen:
-    """Return *outcome* if it has a result, or raise the matching OutcomeError."""
-    result_of(outcome)
-    assert isinstance(outcome, Chosen), "only a chosen update has a result"
-    return outcome
+        return chosen_in(value.execute(*command))
 
 
 @contextmanager

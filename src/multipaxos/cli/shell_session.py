@@ -9,7 +9,7 @@ from rich.text import Text
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, EXIT_USAGE, BadInputError
 from multipaxos.cli.failures import NoResultError, failure_of
 from multipaxos.cli.output import open_console
-from multipaxos.cli.requests import check_texts, chosen_of, keys_explained, tell
+from multipaxos.cli.requests import check_texts, keys_explained, tell
 from multipaxos.cli.results import result_lines
 from multipaxos.cli.shell_words import QuotingError, words_of
 from multipaxos.cli.status import print_statuses
@@ -18,6 +18,7 @@ from multipaxos.cli.targets import Targets
 from multipaxos.cli.usages import usage_hint
 from multipaxos.cli.watch import print_changes
 from multipaxos.client import ClientError, Value
+from multipaxos.client.calls import chosen_in
 from multipaxos.machines.values import result_to_plain
 
 OWN_USAGES: Mapping[str, str] = {
@@ -81,7 +82,7 @@ class ShellSession:
     def _execute(self, name: str, arguments: Sequence[str]) -> int:
         check_texts(self.targets, name, *arguments)
         try:
-            chosen = chosen_of(self.value.execute(name, *arguments))
+            chosen = chosen_in(self.value.execute(name, *arguments))
         except ClientError as error:
             raise self._explained(name, failure_of(error)) from error
         if self.targets.as_json:

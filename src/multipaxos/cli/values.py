@@ -24,8 +24,7 @@ from multipaxos.cli.requests import (
 from multipaxos.cli.results import plain_lines, result_lines
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.cli.usages import usage_hint
-from multipaxos.client import calls
-from multipaxos.client.calls import StaleValue
+from multipaxos.client.calls import StaleValue, compare_and_set_command
 from multipaxos.machines.values import result_to_plain
 
 
@@ -53,7 +52,7 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
             key = arguments[0] if len(arguments) > 1 else None
         case _:
             raise refuse_count("set", "VALUE, or KEY and VALUE", arguments)
-    chosen = ask_about(targets, key, *calls.set_value(*arguments, nx=nx, xx=xx).command)
+    chosen = ask_about(targets, key, "SET", *arguments, *["NX"] * nx, *["XX"] * xx)
     tell_done(targets, chosen, key, why_not="the key exists" if nx else "the key does not exist")
 
 
@@ -129,7 +128,7 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
         raise refuse_count(what, takes, arguments)
     key = arguments[0] if len(arguments) > count else None
     texts = (*arguments[:-1], None, arguments[-1]) if absent else arguments
-    chosen = ask_about(targets, key, *calls.compare_and_set(*texts).command)
+    chosen = ask_about(targets, key, *compare_and_set_command(*texts))
     tell_done(
         targets,
         chosen,
@@ -148,7 +147,7 @@ def delete(targets: Targets, keys: tuple[str, ...]) -> None:
     Exit code 0: none of the keys exists any more; the output says how many existed. Exit code 1: no
     server answered, the servers refused, or the outcome is unknown; the message says which.
     """
-    chosen = ask_about(targets, keys[0], *calls.delete(*keys).command)
+    chosen = ask_about(targets, keys[0], "DEL", *keys)
     count = len(dict.fromkeys(keys))
     said = f"deleted {chosen.result} of {count} {'key' if count == 1 else 'keys'}"
     tell(

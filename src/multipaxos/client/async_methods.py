@@ -6,19 +6,39 @@ The methods of a store, written once, as coroutines. All of them build on ``exec
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, AnyStr, TypeVar
+from math import inf
+from types import NoneType
+from typing import Any, AnyStr
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client import calls, reconfiguration
-from multipaxos.client.calls import Argument, Call, Snapshot, Text
+from multipaxos.client import reconfiguration
+from multipaxos.client.calls import (
+    Argument,
+    Snapshot,
+    Text,
+    as_texts,
+    checked,
+    checked_scan,
+    checked_text,
+    checked_texts,
+    chosen_in,
+    compare_and_set_command,
+    get_command,
+    milliseconds,
+    result_of,
+)
 from multipaxos.client.member_list import Member, MemberList, members_of, rules_of
 from multipaxos.client.reconfiguration import Reconfiguration
+from multipaxos.machines.expiry import NO_END, NO_KEY
 from multipaxos.machines.patterns import literal
-
-A = TypeVar("A")
+from multipaxos.machines.pipelines import pack_transaction
 
 DELETED_TOGETHER = 1000
 """This many keys of the greatest length fit into one request."""
+
+SCAN_COUNT = 100
+"""The approximate number of keys to fetch at a time."""
+SCAN_END = "0"
 
 
 class AsyncMethods(ABC):
@@ -44,8 +64,12 @@ class AsyncMethods(ABC):
     async def _execute(self, command: Sequence[Argument]) -> Outcome:
         return await self.execute(*command)
 
-    async def _call(self, call: Call[A]) -> A:
-        return call.answer(await self.execute(*call.command))
+    async def _result(self, command: Sequence[Argument], *kinds: type) -> Any:
+        """Return the result of *command*, which must be of one of these *kinds*."""
+        return checked(result_of(await self._execute(command)), *kinds)
+
+    async def _count(self, *command: Argument) -> int:
+        return int(await self._result(command, int))
 
     # -- one value, or one key ---------------------------------------------------------------------
 
@@ -69,9 +93,13 @@ class AsyncMethods(ABC):
         >>> dictionary.set("colour", "red", nx=True)
         False
         """
-        return await self._call(
-            calls.set_value(*arguments, nx=nx, xx=xx, expires_seconds=expires_seconds)
-        )
+        end = () if expires_seconds is None else ("PX", milliseconds(expires_seconds))
+        options = (*(["NX"] * nx), *(["XX"] * xx), *end)
+        if len(arguments) != 2 and (len(arguments) != 1 or options):  # noqa: PLR2004 - key and value
+            raise TypeError(
+                "set takes a value, or a key and a value; nx, xx and expires_seconds need a key"
+            )
+        return bool(await self._result(("SET", *arguments, *options), bool))
 
     async def get(self, *key: AnyStr) -> AnyStr | None:
         """
@@ -80,7 +108,7 @@ class AsyncMethods(ABC):
         >>> dictionary.get("shape") is None
         True
         """
-        found: AnyStr | None = await self._call(calls.get(*key))
+        found: AnyStr | None = await self._result(get_command("get", key), str, bytes, NoneType)
         return found
 
     async def compare_and_set(self, *arguments: Argument | None) -> bool:
@@ -94,7 +122,7 @@ class AsyncMethods(ABC):
         >>> dictionary.compare_and_set("turn", "bob", "ann")
         False
         """
-        return await self._call(calls.compare_and_set(*arguments))
+        return bool(await self._result(compare_and_set_command(*arguments), bool))
 
     # -- many keys --------------------------------------------------------------------------------
 
@@ -106,11 +134,11 @@ class AsyncMethods(ABC):
         >>> dictionary.delete("a", "b", "c")
         2
         """
-        return await self._call(calls.delete(*keys)) if keys else 0
+        return await self._count("DEL", *keys) if keys else 0
 
     async def exists(self, *keys: Text) -> int:
         """Return how many of *keys* exist; a repeated key counts each time."""
-        return await self._call(calls.exists(*keys)) if keys else 0
+        return await self._count("EXISTS", *keys) if keys else 0
 
     async def expire(self, key: Text, seconds: float | None) -> bool:
         """
@@ -123,11 +151,14 @@ class AsyncMethods(ABC):
         >>> dictionary.seconds_left("session")
         inf
         """
-        return await self._call(calls.expire(key, seconds))
+        if seconds is None:
+            return await self._count("PERSIST", key) > 0
+        return await self._count("PEXPIRE", key, milliseconds(seconds)) > 0
 
     async def seconds_left(self, key: Text) -> float | None:
         """Return the time to live of *key*: inf without an expiry, None if it does not exist."""
-        return await self._call(calls.seconds_left(key))
+        left = await self._count("PTTL", key)
+        return {NO_KEY: None, NO_END: inf}.get(left, left / 1000)
 
     async def increment(self, key: Text, amount: int = 1) -> int:
         """
@@ -143,20 +174,22 @@ class AsyncMethods(ABC):
         Traceback (most recent call last):
         multipaxos.client.errors.CommandError: value is not an integer or out of range
         """
-        return await self._call(calls.increment(key, amount))
+        if type(amount) is not int:
+            raise TypeError(f"amount must be a whole number, not {amount!r}")
+        return await self._count("INCRBY", key, str(amount))
 
     async def append(self, key: Text, text: Text) -> int:
         """Append *text* to the value of *key*; return the new length in bytes."""
-        return await self._call(calls.append(key, text))
+        return await self._count("APPEND", key, text)
 
     async def set_many(self, texts: Mapping[AnyStr, Argument]) -> None:
         """Set all these keys in one step: no reader sees only some of them set."""
         if texts:
-            await self._call(calls.set_many(texts))
+            await self._result(("MSET", *(part for item in texts.items() for part in item)), bool)
 
     async def get_many(self, *keys: AnyStr) -> list[AnyStr | None]:
         """Return the values of *keys* at one moment; None for each key that does not exist."""
-        return await self._call(calls.get_many(*keys)) if keys else []
+        return [*map(checked_text, await self._result(("MGET", *keys), tuple))] if keys else []
 
     async def get_prefix(self, prefix: AnyStr) -> Snapshot[AnyStr]:
         """
@@ -168,7 +201,11 @@ class AsyncMethods(ABC):
         >>> dictionary.get_prefix("db/")
         {'db/host': 'alpha', 'db/port': '5432'}
         """
-        return calls.snapshot_of(await self._execute(("GETPREFIX", prefix)))
+        chosen = chosen_in(await self._execute(("GETPREFIX", prefix)))
+        texts = checked_texts(chosen.result)
+        snapshot = Snapshot(zip(texts[::2], texts[1::2], strict=True))
+        snapshot.link = chosen.link
+        return snapshot
 
     async def delete_prefix(self, prefix: Text) -> int:
         """
@@ -180,10 +217,10 @@ class AsyncMethods(ABC):
         >>> dictionary.delete_prefix("job[1]/")
         2
         """
-        keys = await self._call(calls.keys(literal(*calls.as_texts([prefix])) + "*"))
+        keys = await self._result(("KEYS", literal(*as_texts([prefix])) + "*"), tuple)
         deleted = 0
         for first in range(0, len(keys), DELETED_TOGETHER):
-            deleted += await self._call(calls.delete(*keys[first : first + DELETED_TOGETHER]))
+            deleted += await self._count("DEL", *keys[first : first + DELETED_TOGETHER])
         return deleted
 
     async def transaction(
@@ -204,11 +241,13 @@ class AsyncMethods(ABC):
         >>> dictionary.transaction({"stock": "3"}, ("DECR", "stock")) is None
         True
         """
-        return await self._call(calls.transaction(watched, commands))
+        command = pack_transaction(watched, commands)  # type: ignore[arg-type]
+        results = await self._result(command, tuple, NoneType)
+        return None if results is None else list(results)
 
     async def keys(self, pattern: Text = "*") -> list[Any]:
         """Return the keys that match *pattern*: ``*``, ``?``, ``[abc]``, as in Redis."""
-        return await self._call(calls.keys(pattern))
+        return checked_texts(await self._result(("KEYS", pattern), tuple))
 
     async def scan(self, pattern: Text = "*") -> AsyncIterator[Any]:
         """
@@ -221,14 +260,15 @@ class AsyncMethods(ABC):
         ['user:1', 'user:2']
         """
         cursor = ""
-        while cursor != calls.SCAN_END:
-            cursor, found = await self._call(calls.scan(cursor or calls.SCAN_END, pattern))
+        while cursor != SCAN_END:
+            command = ("SCAN", cursor or SCAN_END, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
+            cursor, found = checked_scan(await self._result(command, tuple))
             for key in found:
                 yield key
 
     async def size(self) -> int:
         """Return the number of keys."""
-        return await self._call(calls.size())
+        return await self._count("DBSIZE")
 
     # -- anything ----------------------------------------------------------------------------------
 
@@ -244,7 +284,7 @@ class AsyncMethods(ABC):
         Traceback (most recent call last):
         multipaxos.client.errors.CommandError: value is not an integer or out of range
         """
-        return calls.result_of(await self._execute(command))
+        return result_of(await self._execute(command))
 
     # -- members and rules -------------------------------------------------------------------------
 

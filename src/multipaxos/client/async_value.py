@@ -1,8 +1,8 @@
 """The replicated value for asyncio, with the same methods as the blocking one."""
 
-import json
 import time
 from collections.abc import AsyncIterator, Callable, Generator, Mapping
+from functools import partial
 from typing import Any, Self, TypeVar
 
 from typing_extensions import override
@@ -23,7 +23,6 @@ from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps
 from multipaxos.client.value import TIMEOUT_SECONDS
 from multipaxos.client.watching import Change, Watching, link_before
-from multipaxos.client.wire import pack
 
 A = TypeVar("A")
 
@@ -118,20 +117,11 @@ class AsyncValue(AsyncMethods):
 
     async def stale_get(self, *key: Text) -> StaleValue:
         """Return the value that one server has, without asking others: it may be out of date."""
-        packed = pack("MULTIPAXOS", "STALE", *calls.as_texts(calls.stale_command(*key)))
-        return calls.stale_value(
-            *await self._run(lambda session, deadline: session.question(packed, deadline=deadline)),
-            key,
-        )
+        return await self._run(calls.stale_get, key)
 
     async def status(self) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        packed = pack("MULTIPAXOS", "STATUS")
-        _, reply = await self._run(
-            lambda session, deadline: session.question(packed, deadline=deadline)
-        )
-        found: dict[str, Any] = json.loads(calls.text_of(reply))
-        return found
+        return await self._run(calls.status)
 
     def watch(
         self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
@@ -160,7 +150,7 @@ class AsyncValue(AsyncMethods):
 
     async def meet(self) -> None:
         """Greet a server; raises NotReachableError if none answers, or another ClientError."""
-        await self._run(lambda session, deadline: session.meet(deadline=deadline))
+        await self._run(ClientSession.meet)
 
     async def close(self) -> None:
         """
@@ -184,13 +174,13 @@ class AsyncValue(AsyncMethods):
 
     @override
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        return await self._run(
-            lambda session, deadline: reconfigure_through(session, deadline, change, force=force)
-        )
+        return await self._run(partial(reconfigure_through, force=force), change)
 
-    async def _run(self, steps_of: Callable[[ClientSession, float], Steps[A]]) -> A:
+    async def _run(self, steps_of: Callable[..., Steps[A]], *arguments: object) -> A:
         deadline = self._pool.seconds() + self.timeout_seconds
-        return await run(self._pool, lambda session: steps_of(session, deadline))
+        return await run(
+            self._pool, lambda session: steps_of(session, *arguments, deadline=deadline)
+        )
 
 
 class AsyncWatch(AsyncIterator[Change]):

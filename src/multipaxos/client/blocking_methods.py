@@ -7,7 +7,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.calls import Argument, Call, Text
+from multipaxos.client.calls import Argument, Text
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.reconfiguration import Reconfiguration
 
@@ -55,8 +55,8 @@ class BlockingMethods(ABC):
     async def _execute(self, command: Sequence[Argument]) -> Outcome:
         return self.execute(*command)
 
-    async def _call(self, call: Call[A]) -> A:
-        return call.answer(self.execute(*call.command))
+    _result = AsyncMethods._result  # noqa: SLF001 - the methods below call them
+    _count = AsyncMethods._count  # noqa: SLF001
 
     def scan(self, pattern: Text = "*") -> Iterator[Any]:
         """Yield the keys that match *pattern*, fetched in batches."""

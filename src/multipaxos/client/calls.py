@@ -1,14 +1,11 @@
-"""
-The methods of a replicated value as pure data: the command to send, and how to read its result.
+"""The arguments and results of a store's methods: how they are converted and checked."""
 
-Blocking and asyncio values share them. If a method has a form with a key and one without, the
-number of arguments decides.
-"""
-
-from collections.abc import Callable, Mapping, Sequence
+import json
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import ceil, inf
-from typing import Any, AnyStr, Generic, TypeAlias, TypeVar
+from types import NoneType
+from typing import Any, AnyStr, TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.client.errors import (
@@ -20,24 +17,17 @@ from multipaxos.client.errors import (
     UnknownOutcomeError,
 )
 from multipaxos.client.servers import shown
-from multipaxos.client.steps import Endpoint
-from multipaxos.client.wire import outcome_of, text_or_none
-from multipaxos.machines.expiry import NO_END, NO_KEY
-from multipaxos.machines.pipelines import pack_transaction
+from multipaxos.client.session import ClientSession
+from multipaxos.client.steps import Steps
+from multipaxos.client.wire import outcome_of, pack, text_or_none
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure, Result
-
-A = TypeVar("A")
 
 Text: TypeAlias = str | bytes
 """An argument or result. A call with any bytes argument returns bytes."""
 
 Argument: TypeAlias = Text | int | float
 """An argument. A number is sent as its digits, so it comes back as a text."""
-
-SCAN_COUNT = 100
-"""The approximate number of keys to fetch at a time."""
-SCAN_END = "0"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,18 +43,6 @@ class Snapshot(dict[AnyStr, AnyStr]):
     """Keys with their values at one moment. *link* is the link in which they were read."""
 
     link: int
-
-
-@dataclass(frozen=True, slots=True)
-class Call(Generic[A]):
-    """A *command*, and how to *read* its result."""
-
-    command: tuple[Any, ...]
-    read: Callable[[Result], A]
-
-    def answer(self, outcome: Outcome) -> A:
-        """Return the result in *outcome*, or raise an OutcomeError if it has none."""
-        return self.read(result_of(outcome))
 
 
 def as_texts(command: Sequence[Argument]) -> Command:
@@ -98,218 +76,95 @@ def in_bytes(value: Any) -> Any:
     return tuple(map(in_bytes, value)) if isinstance(value, tuple) else value
 
 
-def result_of(outcome: Outcome) -> Result:
-    """Return the result of a Chosen; raise the matching error for any other outcome."""
+def chosen_in(outcome: Outcome) -> Chosen:
+    """Return *outcome* if it has a result; raise the matching error otherwise."""
     match outcome:
         case Chosen(result=result) if result == TOO_LARGE:
             raise UnknownOutcomeError(RESULT_LOST)
         case Chosen(result=Failure(text=text)):
             raise CommandError(text.removeprefix("ERR "))
-        case Chosen(result=result):
-            return result
+        case Chosen():
+            return outcome
         case Refused(reason=reason):
             raise _refusal(reason)
         case _:
             raise UnknownOutcomeError(outcome.reason)
 
 
-def set_value(
-    *arguments: Argument, nx: bool, xx: bool, expires_seconds: float | None = None
-) -> Call[bool]:
-    """Return the call that sets a key, or the value without one."""
-    end = () if expires_seconds is None else ("PX", _milliseconds(expires_seconds))
-    options = (*(["NX"] * nx), *(["XX"] * xx), *end)
-    if len(arguments) != 2 and (len(arguments) != 1 or options):  # noqa: PLR2004 - key and value
-        raise TypeError(
-            "set takes a value, or a key and a value; nx, xx and expires_seconds need a key"
-        )
-    return Call(("SET", *arguments, *options), _done)
+def result_of(outcome: Outcome) -> Result:
+    """Return the result in *outcome*, or raise as :func:`chosen_in` does."""
+    return chosen_in(outcome).result
 
 
-def expire(key: Text, seconds: float | None) -> Call[bool]:
-    """Return the call that expires a key in *seconds*, or never if that is None."""
-    if seconds is None:
-        return Call(("PERSIST", key), _some)
-    return Call(("PEXPIRE", key, _milliseconds(seconds)), _some)
-
-
-def seconds_left(key: Text) -> Call[float | None]:
-    """Return the call that reads a key's time to live."""
-    return Call(("PTTL", key), _seconds_left)
-
-
-def _milliseconds(seconds: float) -> str:
-    if not 0 < seconds < inf:
-        raise ValueError(f"a time to live must be above 0 seconds, not {seconds!r}")
-    # Round up, so that a key never expires early.
-    return str(ceil(seconds * 1000))
-
-
-def get(*key: Text) -> Call[Any]:
-    """Return the call that reads a key, or the value without one."""
-    _check_at_most_one("get", key)
-    return Call(("GET", *key), _text)
-
-
-def compare_and_set(*arguments: Argument | None) -> Call[bool]:
-    """Return the call that sets a key, or the value without one, if it is as expected."""
-    texts: tuple[Argument | None, ...]
-    match arguments:
-        case (None, new):
-            texts = ("CAS", new)
-        case (expected, new):
-            texts = ("CAS", expected, new)
-        case (key, None, new):
-            texts = ("SET", key, new, "NX")
-        case (key, expected, new):
-            texts = ("CAS", key, expected, new)
-        case _:
-            raise TypeError(
-                "compare_and_set takes the expected and the new value, with or without a key "
-                "before them"
-            )
-    # Only the expected value may be None; sending refuses any other None.
-    return Call(texts, _done)
-
-
-def delete(*keys: Text) -> Call[int]:
-    """Return the call that deletes keys."""
-    return Call(("DEL", *keys), _count)
-
-
-def exists(*keys: Text) -> Call[int]:
-    """Return the call that counts which keys exist."""
-    return Call(("EXISTS", *keys), _count)
-
-
-def increment(key: Text, amount: int) -> Call[int]:
-    """Return the call that adds to a key."""
-    if type(amount) is not int:
-        raise TypeError(f"amount must be a whole number, not {amount!r}")
-    return Call(("INCRBY", key, str(amount)), _count)
-
-
-def append(key: Text, text: Text) -> Call[int]:
-    """Return the call that appends to a key."""
-    return Call(("APPEND", key, text), _count)
-
-
-def set_many(texts: Mapping[Any, Argument]) -> Call[bool]:
-    """Return the call that sets many keys at once."""
-    return Call(("MSET", *(part for item in texts.items() for part in item)), _done)
-
-
-def get_many(*keys: Text) -> Call[list[Any]]:
-    """Return the call that reads many keys at once."""
-    return Call(("MGET", *keys), lambda result: [_text(item) for item in _items(result)])
-
-
-def snapshot_of(outcome: Outcome) -> Snapshot[Any]:
-    """Return the keys and values in the *outcome* of a GETPREFIX, or raise an OutcomeError."""
-    texts = _texts(result_of(outcome))
-    assert isinstance(outcome, Chosen), "only a chosen update has a result"
-    snapshot = Snapshot(zip(texts[::2], texts[1::2], strict=True))
-    snapshot.link = outcome.link
-    return snapshot
-
-
-def transaction(
-    watched: Mapping[Any, Any], commands: Sequence[Sequence[Any]]
-) -> Call[list[Any] | None]:
-    """Return the call that runs *commands* if the *watched* keys have these values."""
-    return Call(pack_transaction(watched, [tuple(one) for one in commands]), _items_or_none)
-
-
-def keys(pattern: Text) -> Call[list[Any]]:
-    """Return the call that finds keys."""
-    return Call(("KEYS", pattern), _texts)
-
-
-def scan(cursor: str, pattern: Text) -> Call[tuple[str, list[Any]]]:
-    """Return the call that finds some keys after *cursor*, and the next cursor."""
-    command = ("SCAN", cursor, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
-    return Call(command, _cursor_and_texts)
-
-
-def size() -> Call[int]:
-    """Return the call that counts the keys."""
-    return Call(("DBSIZE",), _count)
-
-
-def stale_command(*key: Text) -> tuple[Any, ...]:
-    """Return the read that any server answers from its own state."""
-    _check_at_most_one("stale_get", key)
+def get_command(method: str, key: Sequence[Text]) -> tuple[Text, ...]:
+    """Return the command by which *method* reads a *key*, or the value without one."""
+    if len(key) > 1:
+        raise TypeError(f"{method} takes a key, or nothing, not {len(key)} arguments")
     return ("GET", *key)
 
 
-def stale_value(server: Endpoint, reply: Any, key: Sequence[Text]) -> StaleValue:
-    """Return the value in the *reply* of *server* to a stale read."""
-    outcome = told(outcome_of(reply), key)
-    value = _text(result_of(outcome))
-    assert isinstance(outcome, Chosen), "only a chosen update has a result"
-    return StaleValue(value=value, link=outcome.link, server=shown(server))
+def compare_and_set_command(*arguments: Argument | None) -> tuple[Any, ...]:
+    """Return the command that sets a key, or the value without one, if it is as expected."""
+    # Only the expected value may be None; sending refuses any other None.
+    match arguments:
+        case (None, new):
+            return ("CAS", new)
+        case (key, None, new):
+            return ("SET", key, new, "NX")
+        case (_, _) | (_, _, _):
+            return ("CAS", *arguments)
+    raise TypeError(
+        "compare_and_set takes the expected and the new value, with or without a key before them"
+    )
 
 
-def text_of(reply: Any) -> str:
-    """Return *reply* as a text."""
+def milliseconds(seconds: float) -> str:
+    """Return a time to live of *seconds*, rounded up so that a key never expires early."""
+    if not 0 < seconds < inf:
+        raise ValueError(f"a time to live must be above 0 seconds, not {seconds!r}")
+    return str(ceil(seconds * 1000))
+
+
+def stale_get(session: ClientSession, key: Sequence[Text], *, deadline: float) -> Steps[StaleValue]:
+    """Return the value that the first server to answer has in its own state."""
+    packed = pack("MULTIPAXOS", "STALE", *as_texts(get_command("stale_get", key)))
+    server, reply = yield from session.question(packed, deadline=deadline)
+    chosen = chosen_in(told(outcome_of(reply), key))
+    return StaleValue(value=checked_text(chosen.result), link=chosen.link, server=shown(server))
+
+
+def status(session: ClientSession, *, deadline: float) -> Steps[dict[str, Any]]:
+    """Return the status of the first server to answer."""
+    _, reply = yield from session.question(pack("MULTIPAXOS", "STATUS"), deadline=deadline)
     text = text_or_none(reply)
     if text is None:
         raise ProtocolError("the server's answer is empty")
-    return text
+    return dict(json.loads(text))
 
 
-# -- results ---------------------------------------------------------------------------------------
+def checked(result: object, *kinds: type) -> Any:
+    """Return *result*; raise ProtocolError unless it is of one of these *kinds*."""
+    if type(result) not in kinds:
+        raise _unexpected(result)
+    return result
 
 
-def _done(result: Result) -> bool:
-    if isinstance(result, bool):
-        return result
-    raise _unexpected(result)
+def checked_text(result: object) -> Any:
+    """Return *result* if it is a text or None."""
+    return checked(result, str, bytes, NoneType)
 
 
-def _count(result: Result) -> int:
-    if isinstance(result, int) and not isinstance(result, bool):
-        return result
-    raise _unexpected(result)
+def checked_texts(result: object) -> list[Any]:
+    """Return the texts in *result*, if it is a list."""
+    return [item for item in checked(result, tuple) if isinstance(item, str | bytes)]
 
 
-def _some(result: Result) -> bool:
-    return _count(result) > 0
-
-
-def _seconds_left(result: Result) -> float | None:
-    milliseconds = _count(result)
-    if milliseconds == NO_KEY:
-        return None
-    return inf if milliseconds == NO_END else milliseconds / 1000
-
-
-def _text(result: object) -> Any:
-    if result is None or isinstance(result, str | bytes):
-        return result
-    raise _unexpected(result)
-
-
-def _texts(result: object) -> list[Any]:
-    return [item for item in _items(result) if isinstance(item, str | bytes)]
-
-
-def _items(result: object) -> Sequence[Result]:
-    if isinstance(result, tuple):
-        return result
-    raise _unexpected(result)
-
-
-def _items_or_none(result: object) -> list[Any] | None:
-    return None if result is None else list(_items(result))
-
-
-def _cursor_and_texts(result: object) -> tuple[str, list[Any]]:
+def checked_scan(result: object) -> tuple[str, list[Any]]:
+    """Return the next cursor and the keys in the *result* of a SCAN."""
     match result:
-        case (str() | bytes() | int() as cursor, tuple() as found):
-            return cursor.decode() if isinstance(cursor, bytes) else str(cursor), _texts(found)
-        case _:
-            raise _unexpected(result)
+        case (str() | bytes() | int() as cursor, found):
+            return as_texts([cursor])[0], checked_texts(found)
+    raise _unexpected(result)
 
 
 def _unexpected(result: object) -> ProtocolError:
@@ -324,8 +179,3 @@ def _refusal(reason: str) -> OutcomeError | AuthenticationError:
     if reason.startswith("NOAUTH "):
         return AuthenticationError("the server requires a password")
     return RefusedError(reason)
-
-
-def _check_at_most_one(method: str, arguments: tuple[Text, ...]) -> None:
-    if len(arguments) > 1:
-        raise TypeError(f"{method} takes a key, or nothing, not {len(arguments)} arguments")

@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from composable_paxos import Quorums
 from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.client.calls import result_of
+from multipaxos.client.calls import chosen_in
 from multipaxos.client.errors import CommandError, RefusedError
 from multipaxos.client.member_list import (
     NO_MEMBERS,
@@ -123,9 +123,7 @@ def reconfigure(
         basis = now
         yield from server.pause(FIRST_PAUSE_SECONDS)
         outcome = yield from server.execute(change.command(basis.since, known))
-    result_of(outcome)
-    assert isinstance(outcome, Chosen), "only a chosen update has a result"
-    return outcome.link
+    return chosen_in(outcome).link
 
 
 def charter_of(member_list: MemberList) -> Charter:
@@ -145,7 +143,7 @@ def charter_of(member_list: MemberList) -> Charter:
     return Charter(members=members, rules=Rules(**rules_of(member_list)), since=member_list.since)
 
 
-def trouble_with(
+def why_unsafe(
     change: Reconfiguration, member_list: MemberList, *, heard_seconds: float
 ) -> str | None:
     """
@@ -184,11 +182,11 @@ def _check(server: Server, change: Reconfiguration, patience_seconds: float) -> 
         yield from server.pause(pause)
         waited += pause
         member_list = yield from server.look(asks_around=True)
-        trouble = trouble_with(change, member_list, heard_seconds=waited)
-        if trouble is None:
+        reason = why_unsafe(change, member_list, heard_seconds=waited)
+        if reason is None:
             return
         if waited >= min(patience_seconds, PATIENCE_SECONDS_MAX):
-            raise RefusedError(trouble)
+            raise RefusedError(reason)
         pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
 
 
@@ -248,13 +246,13 @@ class Connected:
         yield Pause(seconds=seconds)
 
 
-def member_list(session: ClientSession, deadline: float) -> Steps[MemberList]:
+def member_list(session: ClientSession, *, deadline: float) -> Steps[MemberList]:
     """Return what the server that answers knows about the members."""
     return (yield from Connected(session, deadline).look(asks_around=False))
 
 
 def reconfigure_through(
-    session: ClientSession, deadline: float, change: Reconfiguration, *, force: bool
+    session: ClientSession, change: Reconfiguration, *, force: bool, deadline: float
 ) -> Steps[int]:
     """Make *change* with :func:`reconfigure`; return the link that holds it."""
     patience_seconds = SHARE_FOR_CHECKS * (deadline - session.seconds())

@@ -1,9 +1,9 @@
 """The replicated value as a blocking object, which threads may share."""
 
-import json
 import socket
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Self, TypeVar
 
 from typing_extensions import override
@@ -23,7 +23,6 @@ from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps, cut_short
 from multipaxos.client.thread_coalescing import ThreadCoalescer, run
 from multipaxos.client.watching import Change, Watching, link_before
-from multipaxos.client.wire import pack
 
 A = TypeVar("A")
 
@@ -150,17 +149,11 @@ class Value(BlockingMethods):
         >>> value.stale_get()
         StaleValue(value='hello', link=1, server='127.0.0.1:7001')
         """
-        packed = pack("MULTIPAXOS", "STALE", *calls.as_texts(calls.stale_command(*key)))
-        return calls.stale_value(
-            *self._run(lambda session, deadline: session.question(packed, deadline=deadline)), key
-        )
+        return self._run(calls.stale_get, key)
 
     def status(self) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        packed = pack("MULTIPAXOS", "STATUS")
-        _, reply = self._run(lambda session, deadline: session.question(packed, deadline=deadline))
-        found: dict[str, Any] = json.loads(calls.text_of(reply))
-        return found
+        return self._run(calls.status)
 
     # -- changes -----------------------------------------------------------------------------------
 
@@ -185,14 +178,12 @@ class Value(BlockingMethods):
         True
         2 hello
         """
-        link = self._run(
-            lambda session, deadline: link_before(session, key, from_link, deadline=deadline)
-        )
+        link = self._run(link_before, key, from_link)
         return Watch(self._pool, link=link, key=key, prefix=prefix)
 
     def meet(self) -> None:
         """Greet a server; raises NotReachableError if none answers, or another ClientError."""
-        self._run(lambda session, deadline: session.meet(deadline=deadline))
+        self._run(ClientSession.meet)
 
     def close(self) -> None:
         """
@@ -216,13 +207,11 @@ class Value(BlockingMethods):
 
     @override
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        return self._run(
-            lambda session, deadline: reconfigure_through(session, deadline, change, force=force)
-        )
+        return self._run(partial(reconfigure_through, force=force), change)
 
-    def _run(self, steps_of: Callable[[ClientSession, float], Steps[A]]) -> A:
+    def _run(self, steps_of: Callable[..., Steps[A]], *arguments: object) -> A:
         deadline = self._pool.seconds() + self.timeout_seconds
-        return run(self._pool, lambda session: steps_of(session, deadline))
+        return run(self._pool, lambda session: steps_of(session, *arguments, deadline=deadline))
 
 
 class Watch(Iterator[Change]):

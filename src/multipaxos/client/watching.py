@@ -9,7 +9,7 @@ from typing import Any
 import hiredis
 
 from multipaxos.chain.links import Chosen
-from multipaxos.client.calls import Text, as_texts, in_bytes, result_of
+from multipaxos.client.calls import Text, as_texts, chosen_in, in_bytes
 from multipaxos.client.errors import (
     BadArgumentError,
     ClientError,
@@ -71,13 +71,10 @@ def newest_link(session: ClientSession, key: Text | None, *, deadline: float) ->
     for command in (("GET",), ("DBSIZE",)) if key is None else (("GET", key),):
         outcome = yield from session.execute(as_texts(command), deadline=deadline)
         try:
-            result_of(outcome)
+            return chosen_in(outcome).link
         except CommandError:
             if key is not None:
                 raise
-        else:
-            assert isinstance(outcome, Chosen), "only a chosen update has a result"
-            return outcome.link
     # A user's state machine may have neither command. Changes requested from now on are in no link
     # below the one in progress, but the first reported changes may be older.
     return max(0, session.progress.link - 1)

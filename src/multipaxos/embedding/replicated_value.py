@@ -14,7 +14,7 @@ from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
 from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.calls import Argument, Text, as_texts, in_bytes, result_of, stale_command
+from multipaxos.client.calls import Argument, Text, as_texts, get_command, in_bytes, result_of
 from multipaxos.client.following import follow_async
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.reconfiguration import Reconfiguration, reconfigure
@@ -289,7 +289,7 @@ class ReplicatedValue(AsyncMethods):
     async def stale_get(self, *key: Text) -> StaleValue:
         """Read the local value without asking the peers; it may be out of date."""
         server, _ = self._running()
-        command = _texts_from(stale_command(*key))
+        command = _texts_from(get_command("stale_get", key))
         fault = _fault(command, server)
         if fault is not None:
             raise CommandError(fault.removeprefix("ERR "))

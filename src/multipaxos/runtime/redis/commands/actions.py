@@ -280,26 +280,31 @@ class Quit:
     reply: resp.Reply
 
 
-Action: TypeAlias = (
+Question: TypeAlias = (
     Say
-    | Become
-    | Welcome
-    | Propose
-    | Evaluate
     | ReadStale
-    | Watch
     | TellStatus
     | TellMembers
     | GoOnAlone
     | HandOver
     | TellHistory
-    | TellBackup
     | TellInfo
     | TellClients
     | TellRole
     | TellSentinel
     | TellScripts
     | FlushScripts
+)
+"""An action that a server answers at once, without a link."""
+
+Action: TypeAlias = (
+    Question
+    | Become
+    | Welcome
+    | Propose
+    | Evaluate
+    | Watch
+    | TellBackup
     | WatchKeys
     | Execute
     | Greet

@@ -108,40 +108,55 @@ class Container(NamedTuple):
 Table: TypeAlias = Mapping[str, Entry | Container]
 """Commands by name, in capitals."""
 
+MANY = None
+"""As the most arguments of a command: there is no limit."""
+
+
+def entry(
+    usage: str, interpret: Callable[[Request], Action], least: int = 0, most: int | None = 0
+) -> Entry:
+    """Return the entry of a command with this *usage*, which takes *least* to *most* arguments."""
+    return Entry(CommandForm(usage=usage, arguments_min=least, arguments_max=most), interpret)
+
+
+def container(*entries: Entry, alone: Entry | None = None) -> Container:
+    """Return a command with these subcommands; the second word of each usage is its name."""
+    return Container({each.form.usage.split()[1]: each for each in entries}, alone)
+
 
 def interpret_by(table: Table, name: str, request: Request) -> Action | None:
     """Return the action for the command *name*, or None if it is not in *table*."""
-    entry = table.get(name)
-    if entry is None:
+    row = table.get(name)
+    if row is None:
         return None
-    if isinstance(entry, Container):
-        name, entry, request = _unpack(entry, name, request)
-    if not entry.form.fits(len(request.arguments)):
+    if isinstance(row, Container):
+        name, row, request = _unpack(row, name, request)
+    if not row.form.fits(len(request.arguments)):
         raise wrong_number(name.lower())
-    return entry.interpret(request)
+    return row.interpret(request)
 
 
-def _unpack(container: Container, name: str, request: Request) -> tuple[str, Entry, Request]:
+def _unpack(parent: Container, name: str, request: Request) -> tuple[str, Entry, Request]:
     if not request.arguments:
-        if container.alone is None:
+        if parent.alone is None:
             raise wrong_number(name.lower())
-        return name, container.alone, request
+        return name, parent.alone, request
     first, *rest = request.arguments
     subcommand = shown(first).upper()
-    entry = container.subcommands.get(subcommand)
-    if entry is None:
+    row = parent.subcommands.get(subcommand)
+    if row is None:
         raise unknown_subcommand(first)
-    return f"{name}|{subcommand}", entry, request._replace(arguments=rest)
+    return f"{name}|{subcommand}", row, request._replace(arguments=rest)
 
 
 def forms(table: Table) -> dict[str, CommandForm]:
     """Return the syntax of each command and subcommand (``CLIENT|ID``) in *table*."""
     found = {}
-    for name, entry in table.items():
-        if isinstance(entry, Entry):
-            found[name] = entry.form
+    for name, row in table.items():
+        if isinstance(row, Entry):
+            found[name] = row.form
             continue
-        if entry.alone is not None:
-            found[name] = entry.alone.form
-        found |= {f"{name}|{each}": sub.form for each, sub in entry.subcommands.items()}
+        if row.alone is not None:
+            found[name] = row.alone.form
+        found |= {f"{name}|{each}": sub.form for each, sub in row.subcommands.items()}
     return found

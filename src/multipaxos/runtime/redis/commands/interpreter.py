@@ -27,18 +27,17 @@ from multipaxos.runtime.redis.commands.actions import (
     Say,
 )
 from multipaxos.runtime.redis.commands.command_table import (
-    Container,
+    MANY,
     Entry,
     Request,
     Table,
+    container,
+    entry,
     interpret_by,
     shown,
 )
 from multipaxos.runtime.redis.commands.own_commands import MULTIPAXOS, machine_command
-from multipaxos.runtime.redis.commands.redis_commands import (
-    OPEN_TO_STRANGERS,
-    REDIS_COMMANDS,
-)
+from multipaxos.runtime.redis.commands.redis_commands import OPEN_TO_STRANGERS, REDIS_COMMANDS
 from multipaxos.runtime.redis.commands.request_reader import (
     LIMITS_OF_STRANGERS,
     RequestError,
@@ -207,8 +206,7 @@ def _forms(rules: Rules) -> Mapping[str, CommandForm]:
     """Return the syntax of each top-level command."""
     any_arguments = CommandForm(usage="", arguments_min=1, arguments_max=None)
     own = {
-        name: entry.form if isinstance(entry, Entry) else any_arguments
-        for name, entry in TABLE.items()
+        name: row.form if isinstance(row, Entry) else any_arguments for name, row in TABLE.items()
     }
     return {**rules.machine.forms, **own}
 
@@ -301,29 +299,13 @@ TABLE: Table = {
     **SCRIPT_COMMANDS,
     **SENTINEL_COMMANDS,
     **SUBSCRIPTION_COMMANDS,
-    "COMMAND": Container(
-        {
-            "COUNT": Entry(CommandForm(usage="COMMAND COUNT"), _command_count),
-            "GETKEYS": Entry(
-                CommandForm(
-                    usage="COMMAND GETKEYS command argument [argument ...]",
-                    arguments_min=2,
-                    arguments_max=None,
-                ),
-                _command_getkeys,
-            ),
-            "LIST": Entry(
-                CommandForm(usage="COMMAND LIST [FILTERBY PATTERN pattern]", arguments_max=3),
-                _command_list,
-            ),
-            "DOCS": Entry(
-                CommandForm(usage="COMMAND DOCS [command ...]", arguments_max=None), _command_docs
-            ),
-            "INFO": Entry(
-                CommandForm(usage="COMMAND INFO [command ...]", arguments_max=None), _command_info
-            ),
-        },
-        alone=Entry(CommandForm(usage="COMMAND"), _command_info),
+    "COMMAND": container(
+        entry("COMMAND COUNT", _command_count),
+        entry("COMMAND GETKEYS command argument [argument ...]", _command_getkeys, 2, MANY),
+        entry("COMMAND LIST [FILTERBY PATTERN pattern]", _command_list, 0, 3),
+        entry("COMMAND DOCS [command ...]", _command_docs, 0, MANY),
+        entry("COMMAND INFO [command ...]", _command_info, 0, MANY),
+        alone=entry("COMMAND", _command_info),
     ),
     "MULTIPAXOS": MULTIPAXOS,
 }

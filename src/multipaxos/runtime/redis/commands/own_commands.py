@@ -22,7 +22,7 @@ from multipaxos.machines.pipelines import (
     knows_transactions,
 )
 from multipaxos.machines.sizes import characters_of
-from multipaxos.machines.state_machine import Command, CommandForm, Result, StateMachine
+from multipaxos.machines.state_machine import Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands.actions import (
@@ -42,10 +42,11 @@ from multipaxos.runtime.redis.commands.actions import (
     Watch,
 )
 from multipaxos.runtime.redis.commands.command_table import (
-    Container,
-    Entry,
+    MANY,
     Request,
     client_id,
+    container,
+    entry,
     integer,
     shown,
     unknown_command,
@@ -206,70 +207,18 @@ def _tell_backup(request: Request) -> Action:
     return TellBackup(is_next=bool(words))
 
 
-MULTIPAXOS = Container(
-    {
-        "PROPOSE": Entry(
-            CommandForm(
-                usage="MULTIPAXOS PROPOSE client sequence since command [argument ...]",
-                arguments_min=4,
-                arguments_max=None,
-            ),
-            _propose,
-        ),
-        "STALE": Entry(
-            CommandForm(
-                usage="MULTIPAXOS STALE command [argument ...]",
-                arguments_min=1,
-                arguments_max=None,
-                reads=True,
-            ),
-            _read_stale,
-        ),
-        "WATCH": Entry(
-            CommandForm(
-                usage="MULTIPAXOS WATCH link index [key | PREFIX prefix]",
-                arguments_min=2,
-                arguments_max=4,
-                reads=True,
-            ),
-            _watch,
-        ),
-        "MEMBERS": Entry(
-            CommandForm(
-                usage="MULTIPAXOS MEMBERS [word [argument ...]]",
-                arguments_max=None,
-            ),
-            _members,
-        ),
-        "RULES": Entry(
-            CommandForm(
-                usage="MULTIPAXOS RULES SET since name value", arguments_min=4, arguments_max=4
-            ),
-            partial(_change, word=b"RULES"),
-        ),
-        "RECOVER": Entry(
-            CommandForm(usage="MULTIPAXOS RECOVER chain", arguments_min=1, arguments_max=1),
-            _recover,
-        ),
-        "HANDOVER": Entry(
-            CommandForm(usage="MULTIPAXOS HANDOVER uid", arguments_min=1, arguments_max=1),
-            _hand_over,
-        ),
-        "HELLO": Entry(
-            CommandForm(usage="MULTIPAXOS HELLO [cluster uid]", arguments_max=2, reads=True),
-            _greet,
-        ),
-        "STATUS": Entry(CommandForm(usage="MULTIPAXOS STATUS", reads=True), _tell_status),
-        "HISTORY": Entry(
-            CommandForm(
-                usage="MULTIPAXOS HISTORY count", arguments_min=1, arguments_max=1, reads=True
-            ),
-            _tell_history,
-        ),
-        "BACKUP": Entry(
-            CommandForm(usage="MULTIPAXOS BACKUP [NEXT]", arguments_max=1, reads=True), _tell_backup
-        ),
-    }
+MULTIPAXOS = container(
+    entry("MULTIPAXOS PROPOSE client sequence since command [argument ...]", _propose, 4, MANY),
+    entry("MULTIPAXOS STALE command [argument ...]", _read_stale, 1, MANY),
+    entry("MULTIPAXOS WATCH link index [key | PREFIX prefix]", _watch, 2, 4),
+    entry("MULTIPAXOS MEMBERS [word [argument ...]]", _members, 0, MANY),
+    entry("MULTIPAXOS RULES SET since name value", partial(_change, word=b"RULES"), 4, 4),
+    entry("MULTIPAXOS RECOVER chain", _recover, 1, 1),
+    entry("MULTIPAXOS HANDOVER uid", _hand_over, 1, 1),
+    entry("MULTIPAXOS HELLO [cluster uid]", _greet, 0, 2),
+    entry("MULTIPAXOS STATUS", _tell_status),
+    entry("MULTIPAXOS HISTORY count", _tell_history, 1, 1),
+    entry("MULTIPAXOS BACKUP [NEXT]", _tell_backup, 0, 1),
 )
 
 

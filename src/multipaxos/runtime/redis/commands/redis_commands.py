@@ -5,7 +5,6 @@ import time
 from dataclasses import replace
 from hmac import compare_digest
 
-from multipaxos.machines.state_machine import CommandForm
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -20,7 +19,14 @@ from multipaxos.runtime.redis.commands.actions import (
     TellRole,
     Welcome,
 )
-from multipaxos.runtime.redis.commands.command_table import Container, Entry, Request, Table, shown
+from multipaxos.runtime.redis.commands.command_table import (
+    MANY,
+    Request,
+    Table,
+    container,
+    entry,
+    shown,
+)
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 
 REDIS_VERSION = "7.2.0"
@@ -236,58 +242,25 @@ def _role(_: Request) -> Action:
 
 
 REDIS_COMMANDS: Table = {
-    "AUTH": Entry(
-        CommandForm(usage="AUTH [username] password", arguments_min=1, arguments_max=None), _auth
+    "AUTH": entry("AUTH [username] password", _auth, 1, MANY),
+    "CLIENT": container(
+        entry("CLIENT GETNAME", _client_getname),
+        entry("CLIENT ID", _client_id),
+        entry("CLIENT INFO", _client_info),
+        entry("CLIENT LIST [TYPE type | ID id ...]", _client_list, 0, MANY),
+        entry("CLIENT SETINFO LIB-NAME | LIB-VER value", _client_setinfo, 2, 2),
+        entry("CLIENT SETNAME name", _client_setname, 1, 1),
     ),
-    "CLIENT": Container(
-        {
-            "GETNAME": Entry(CommandForm(usage="CLIENT GETNAME"), _client_getname),
-            "ID": Entry(CommandForm(usage="CLIENT ID"), _client_id),
-            "INFO": Entry(CommandForm(usage="CLIENT INFO"), _client_info),
-            "LIST": Entry(
-                CommandForm(usage="CLIENT LIST [TYPE type | ID id ...]", arguments_max=None),
-                _client_list,
-            ),
-            "SETINFO": Entry(
-                CommandForm(
-                    usage="CLIENT SETINFO LIB-NAME | LIB-VER value",
-                    arguments_min=2,
-                    arguments_max=2,
-                ),
-                _client_setinfo,
-            ),
-            "SETNAME": Entry(
-                CommandForm(usage="CLIENT SETNAME name", arguments_min=1, arguments_max=1),
-                _client_setname,
-            ),
-        }
-    ),
-    "CONFIG": Container(
-        {
-            "GET": Entry(
-                CommandForm(
-                    usage="CONFIG GET parameter [parameter ...]",
-                    arguments_min=1,
-                    arguments_max=None,
-                ),
-                _config_get,
-            ),
-        }
-    ),
-    "ECHO": Entry(CommandForm(usage="ECHO message", arguments_min=1, arguments_max=1), _echo),
-    "HELLO": Entry(
-        CommandForm(
-            usage="HELLO [2 | 3 [AUTH username password] [SETNAME name]]", arguments_max=None
-        ),
-        _hello,
-    ),
-    "INFO": Entry(CommandForm(usage="INFO [section ...]", arguments_max=None), _info),
-    "PING": Entry(CommandForm(usage="PING [message]", arguments_max=1), _ping),
-    "QUIT": Entry(CommandForm(usage="QUIT", arguments_max=None), _quit),
-    "RESET": Entry(CommandForm(usage="RESET"), _reset),
-    "ROLE": Entry(CommandForm(usage="ROLE"), _role),
-    "SELECT": Entry(CommandForm(usage="SELECT 0", arguments_min=1, arguments_max=1), _select),
-    "TIME": Entry(CommandForm(usage="TIME"), _time),
+    "CONFIG": container(entry("CONFIG GET parameter [parameter ...]", _config_get, 1, MANY)),
+    "ECHO": entry("ECHO message", _echo, 1, 1),
+    "HELLO": entry("HELLO [2 | 3 [AUTH username password] [SETNAME name]]", _hello, 0, MANY),
+    "INFO": entry("INFO [section ...]", _info, 0, MANY),
+    "PING": entry("PING [message]", _ping, 0, 1),
+    "QUIT": entry("QUIT", _quit, 0, MANY),
+    "RESET": entry("RESET", _reset),
+    "ROLE": entry("ROLE", _role),
+    "SELECT": entry("SELECT 0", _select, 1, 1),
+    "TIME": entry("TIME", _time),
 }
 """The commands and their syntax."""
 

@@ -1,9 +1,9 @@
 """The syntax of EVAL, EVALSHA and SCRIPT. ``port.evaluation`` submits the scripts."""
 
+from collections.abc import Callable
 from functools import partial
 
 from multipaxos.machines.pipelines import knows_transactions
-from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.strings import NO_INTEGER, integer
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -14,7 +14,15 @@ from multipaxos.runtime.redis.commands.actions import (
     Say,
     TellScripts,
 )
-from multipaxos.runtime.redis.commands.command_table import Container, Entry, Request, Table, shown
+from multipaxos.runtime.redis.commands.command_table import (
+    MANY,
+    Entry,
+    Request,
+    Table,
+    container,
+    entry,
+    shown,
+)
 from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX, Call, Compile
 from multipaxos.runtime.redis.commands.script_sources import ShebangError, digest_of, flags_of
 
@@ -79,32 +87,21 @@ def _kill(_: Request) -> Action:
     return Say(reply=resp.error(text))
 
 
-def _form(name: str, script: str) -> CommandForm:
+def _evaluating(name: str, script: str, interpret: Callable[..., Action]) -> Entry:
     usage = f"{name} {script} numkeys [key ...] [argument ...]"
-    return CommandForm(usage=usage, arguments_min=2, arguments_max=None)
+    return entry(usage, partial(interpret, is_read_only=name.endswith("_RO")), 2, MANY)
 
 
 SCRIPT_COMMANDS: Table = {
-    "EVAL": Entry(_form("EVAL", "script"), partial(_eval, is_read_only=False)),
-    "EVAL_RO": Entry(_form("EVAL_RO", "script"), partial(_eval, is_read_only=True)),
-    "EVALSHA": Entry(_form("EVALSHA", "digest"), partial(_eval_by_digest, is_read_only=False)),
-    "EVALSHA_RO": Entry(_form("EVALSHA_RO", "digest"), partial(_eval_by_digest, is_read_only=True)),
-    "SCRIPT": Container(
-        {
-            "EXISTS": Entry(
-                CommandForm(
-                    usage="SCRIPT EXISTS digest [digest ...]", arguments_min=1, arguments_max=None
-                ),
-                _exists,
-            ),
-            "FLUSH": Entry(
-                CommandForm(usage="SCRIPT FLUSH [ASYNC | SYNC]", arguments_max=1), _flush
-            ),
-            "KILL": Entry(CommandForm(usage="SCRIPT KILL"), _kill),
-            "LOAD": Entry(
-                CommandForm(usage="SCRIPT LOAD script", arguments_min=1, arguments_max=1), _load
-            ),
-        }
+    "EVAL": _evaluating("EVAL", "script", _eval),
+    "EVAL_RO": _evaluating("EVAL_RO", "script", _eval),
+    "EVALSHA": _evaluating("EVALSHA", "digest", _eval_by_digest),
+    "EVALSHA_RO": _evaluating("EVALSHA_RO", "digest", _eval_by_digest),
+    "SCRIPT": container(
+        entry("SCRIPT EXISTS digest [digest ...]", _exists, 1, MANY),
+        entry("SCRIPT FLUSH [ASYNC | SYNC]", _flush, 0, 1),
+        entry("SCRIPT KILL", _kill),
+        entry("SCRIPT LOAD script", _load, 1, 1),
     ),
 }
 """The commands and their syntax."""

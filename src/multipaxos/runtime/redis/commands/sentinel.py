@@ -9,11 +9,17 @@ from functools import partial
 from typing import Protocol
 
 from multipaxos.configuration.address import Address
-from multipaxos.machines.state_machine import CommandForm
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, ConnectionState, TellSentinel
-from multipaxos.runtime.redis.commands.command_table import Container, Entry, Request, Table, shown
+from multipaxos.runtime.redis.commands.command_table import (
+    Entry,
+    Request,
+    Table,
+    container,
+    entry,
+    shown,
+)
 
 
 class Source(Protocol):
@@ -35,29 +41,20 @@ def _tell(question: str, request: Request) -> Action:
     return TellSentinel(question=question, service=name)
 
 
-def _form(question: str, *, has_name: bool) -> CommandForm:
-    usage = f"SENTINEL {question}{' cluster' * has_name}"
-    return CommandForm(usage=usage, arguments_min=has_name, arguments_max=has_name)
-
-
-_QUESTIONS = {
-    "GET-MASTER-ADDR-BY-NAME": True,
-    "MASTER": True,
-    "MASTERS": False,
-    "REPLICAS": True,
-    "SENTINELS": True,
-    "SLAVES": True,
-}
-"""The subcommands, and whether each names a service."""
+def _question(usage: str) -> Entry:
+    _, question, *arguments = usage.split()
+    return entry(usage, partial(_tell, question), len(arguments), len(arguments))
 
 
 SENTINEL_COMMANDS: Table = {
-    "SENTINEL": Container(
-        {
-            question: Entry(_form(question, has_name=has_name), partial(_tell, question))
-            for question, has_name in _QUESTIONS.items()
-        }
-    ),
+    "SENTINEL": container(
+        _question("SENTINEL GET-MASTER-ADDR-BY-NAME cluster"),
+        _question("SENTINEL MASTER cluster"),
+        _question("SENTINEL MASTERS"),
+        _question("SENTINEL REPLICAS cluster"),
+        _question("SENTINEL SENTINELS cluster"),
+        _question("SENTINEL SLAVES cluster"),
+    )
 }
 """The commands and their syntax."""
 

@@ -6,12 +6,11 @@ from functools import partial
 
 from multipaxos.configuration.address import Address
 from multipaxos.machines.patterns import matcher
-from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Action, Become, ConnectionState, RefusedError
-from multipaxos.runtime.redis.commands.command_table import Entry, Request, Table
+from multipaxos.runtime.redis.commands.command_table import MANY, Entry, Request, Table, entry
 from multipaxos.runtime.redis.commands.sentinel import Source, master_of, own_address
 
 SUBSCRIPTIONS_MAX = 128
@@ -55,8 +54,7 @@ def _too_much() -> RefusedError:
 
 def _entry(usage: str) -> Entry:
     verb, first, *_ = usage.lower().split()
-    form = CommandForm(usage=usage, arguments_min=int(first[0] != "["), arguments_max=None)
-    return Entry(form, partial(_change, verb=verb))
+    return entry(usage, partial(_change, verb=verb), int(first[0] != "["), MANY)
 
 
 SUBSCRIPTION_COMMANDS: Table = {

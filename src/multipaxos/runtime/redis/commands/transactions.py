@@ -10,7 +10,7 @@ briefly.
 from dataclasses import replace
 
 from multipaxos.machines import pipelines
-from multipaxos.machines.state_machine import Command, CommandForm
+from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, value_bytes
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -34,7 +34,7 @@ from multipaxos.runtime.redis.commands.actions import (
     WatchKeys,
     Welcome,
 )
-from multipaxos.runtime.redis.commands.command_table import Entry, Request, Table, values
+from multipaxos.runtime.redis.commands.command_table import MANY, Request, Table, entry, values
 
 SPOILING = ("ERR unknown", "ERR wrong number", "REFUSED")
 """Prefixes of the errors that abort a transaction; other errors become their command's reply."""
@@ -158,11 +158,9 @@ def _unwatch(request: Request) -> Action:
 
 
 TRANSACTION_COMMANDS: Table = {
-    "DISCARD": Entry(CommandForm(usage="DISCARD"), _discard),
-    "EXEC": Entry(CommandForm(usage="EXEC"), _exec),
-    "MULTI": Entry(CommandForm(usage="MULTI"), _multi),
-    "UNWATCH": Entry(CommandForm(usage="UNWATCH"), _unwatch),
-    "WATCH": Entry(
-        CommandForm(usage="WATCH key [key ...]", arguments_min=1, arguments_max=None), _watch
-    ),
+    "DISCARD": entry("DISCARD", _discard),
+    "EXEC": entry("EXEC", _exec),
+    "MULTI": entry("MULTI", _multi),
+    "UNWATCH": entry("UNWATCH", _unwatch),
+    "WATCH": entry("WATCH key [key ...]", _watch, 1, MANY),
 }

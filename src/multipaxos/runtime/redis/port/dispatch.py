@@ -15,6 +15,7 @@ from multipaxos.runtime.redis.commands.actions import (
     Execute,
     Greet,
     Propose,
+    Question,
     Quit,
     ReadStale,
     TellBackup,
@@ -23,20 +24,12 @@ from multipaxos.runtime.redis.commands.actions import (
     Welcome,
 )
 from multipaxos.runtime.redis.commands.subscriptions import SwitchFeed
-from multipaxos.runtime.redis.port.backups import (
-    BACKUPS_MAX,
-    TOO_MANY_BACKUPS,
-)
+from multipaxos.runtime.redis.port.backups import BACKUPS_MAX, TOO_MANY_BACKUPS
 from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.evaluation import evaluate
 from multipaxos.runtime.redis.port.execution import execute, propose_beside_watch, watch_keys
 from multipaxos.runtime.redis.port.proposals import OnReply
-from multipaxos.runtime.redis.port.replies import (
-    Question,
-    reply_at_once,
-    stale_reply,
-    welcome,
-)
+from multipaxos.runtime.redis.port.replies import reply_at_once, stale_reply, welcome
 from multipaxos.runtime.redis.port.watch_feed import WatchFeed
 
 

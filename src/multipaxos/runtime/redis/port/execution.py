@@ -14,13 +14,14 @@ from multipaxos.runtime.redis.commands.actions import (
     Evaluate,
     Execute,
     Propose,
+    Question,
 )
 from multipaxos.runtime.redis.commands.transactions import size_in_transaction
 from multipaxos.runtime.redis.port.client import Client
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.evaluation import error_of, job_of
 from multipaxos.runtime.redis.port.proposals import replies_to
-from multipaxos.runtime.redis.port.replies import Question, not_done, reply_at_once
+from multipaxos.runtime.redis.port.replies import not_done, reply_at_once
 
 # ------------------------------------------------------------------------------------- watched keys
 

@@ -9,7 +9,6 @@ import resource
 import sys
 from operator import attrgetter
 from pathlib import Path
-from typing import TypeAlias
 
 from immutables import Map
 
@@ -29,6 +28,7 @@ from multipaxos.runtime.redis.commands.actions import (
     FlushScripts,
     GoOnAlone,
     HandOver,
+    Question,
     ReadStale,
     Say,
     TellClients,
@@ -43,22 +43,6 @@ from multipaxos.runtime.redis.commands.actions import (
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION, client_line
 from multipaxos.runtime.redis.commands.sentinel import sentinel_reply
 from multipaxos.runtime.redis.port.context import Info, PortContext
-
-Question: TypeAlias = (
-    Say
-    | ReadStale
-    | TellStatus
-    | TellMembers
-    | GoOnAlone
-    | HandOver
-    | TellHistory
-    | TellInfo
-    | TellClients
-    | TellRole
-    | TellSentinel
-    | TellScripts
-    | FlushScripts
-)
 
 
 def reply_at_once(  # noqa: C901, PLR0911, PLR0912 - a case for each question
