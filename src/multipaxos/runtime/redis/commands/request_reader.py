@@ -41,6 +41,8 @@ PASSED_BYTES_MAX = 512 * 1024 * 1024
 _HEADER_BYTES_MAX = 32
 PIECE_BYTES = 4096
 """How much the parser is fed at a time without checking the headers."""
+ALONE_BYTES = 16 * 1024
+"""A request up to this size is first tried with :func:`read_alone`."""
 
 _ARRAY = ord("*")
 _TLS = 0x16
@@ -125,7 +127,7 @@ class RequestReader:
         is_first = not self._stream and self._headers.arguments is None
         self._stream += received
         self.came_alone = False
-        if is_first and len(received) <= PIECE_BYTES:
+        if is_first and len(received) <= ALONE_BYTES:
             alone = read_alone(received)
             if alone and self._is_allowed(alone, received):
                 self._ready.append((alone, len(received)))

@@ -11,7 +11,7 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import MAY_WALK
 from multipaxos.runtime.redis.commands.actions import Rules
 from multipaxos.runtime.redis.commands.interpreter import plain_command
-from multipaxos.runtime.redis.commands.request_reader import PIECE_BYTES, read_alone
+from multipaxos.runtime.redis.commands.request_reader import ALONE_BYTES, read_alone
 
 SOCKETS_TOGETHER = 128
 """A worker reads this many sockets in one turn, so that votes and timers do not wait for long."""
@@ -85,7 +85,7 @@ class IoWorker:
                 self._interrupted(client)
                 continue
             try:
-                received = client.socket.recv(PIECE_BYTES)
+                received = client.socket.recv(ALONE_BYTES)
             except OSError:
                 received = b""
             request = read_alone(received)
