@@ -1,7 +1,9 @@
 """What a client can make the server hold is bounded: transactions, replies, and their sum."""
 
+import errno
 from pathlib import Path
 
+import hiredis
 import pytest
 from tests.runtime.clients import Service, Transport, request, with_replica
 
@@ -12,7 +14,7 @@ from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Result
 from multipaxos.runtime.redis.commands import resp, transactions
 from multipaxos.runtime.redis.port.connection import ClientConnection
-from multipaxos.system.memory import Headroom, memory_bytes
+from multipaxos.system.memory import Headroom, is_out_of_memory, memory_bytes
 
 LARGE = "x" * 100_000
 MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")
@@ -275,3 +277,11 @@ def test_the_state_stops_growing_when_the_process_uses_too_much() -> None:
     used_mib.append(300)
 
     assert headroom.room(5 * mib) == 15 * mib
+
+
+def test_each_librarys_way_of_running_out_of_memory_is_known() -> None:
+    """None of them may be reported as a bug."""
+    errors = [MemoryError(), OSError(errno.ENOMEM, ""), hiredis.ProtocolError("Out of memory")]
+
+    assert all(map(is_out_of_memory, [*errors, RuntimeError("can't start new thread")]))
+    assert not any(map(is_out_of_memory, [OSError(errno.ENOSPC, ""), RuntimeError(), None]))

@@ -39,7 +39,7 @@ from multipaxos.runtime.options import KEEPS_UP, NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX
 from multipaxos.runtime.server import Server
-from multipaxos.system.memory import OUT_OF_MEMORY
+from multipaxos.system.memory import OUT_OF_MEMORY, is_out_of_memory, save_addresses
 from multipaxos.trace import ConsoleSink, FileSink, Sink
 from multipaxos.trace.colours import WAITS_STYLE
 from multipaxos.trace.console import more_with_verbose, stack_lines
@@ -60,6 +60,7 @@ def run_server(options: ServerOptions) -> int:
 
     SIGINT and SIGTERM stop it cleanly. It keeps running even if nobody reads its output.
     """
+    save_addresses()
     if options.log_format == "json":
         free_output(lambda words: line_of_json(options.uid, "warning", MESSAGE, words, {}))
         speak_json(options.uid)
@@ -74,7 +75,9 @@ def run_server(options: ServerOptions) -> int:
         server = process.start()
     except (NotStartedError, ConfigError, StorageError) as error:
         return process.fail(str(error), EXIT_NOT_STARTED)
-    except MemoryError:
+    except Exception as error:
+        if not is_out_of_memory(error):
+            raise
         return process.fail(OUT_OF_MEMORY, EXIT_NOT_STARTED)
     try:
         process.run()
@@ -262,12 +265,12 @@ class _Process:
             return
         # The key is "failure" if the reactor caught the exception, as when reading a socket.
         failure = event.get("log_failure") or event.get("failure")
-        is_out_of_memory = failure is not None and isinstance(failure.value, MemoryError)
-        if failure is not None and not is_out_of_memory:
+        lacks_memory = failure is not None and is_out_of_memory(failure.value)
+        if failure is not None and not lacks_memory:
             sys.stderr.write("".join(traceback.format_exception(failure.value)))
         if self._is_ended:
             return
-        reason = OUT_OF_MEMORY if is_out_of_memory else BUG
+        reason = OUT_OF_MEMORY if lacks_memory else BUG
         if self._server is not None:
             self._server.halt(reason)
         self.halt(reason)

@@ -1,8 +1,11 @@
 """How much memory a server may use, and how it divides that."""
 
+import errno
 import os
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 
 with suppress(ImportError):  # Windows runs no servers, but its commands read backups.
@@ -22,12 +25,50 @@ WIDEST = 5
 """A text with one emoji takes four bytes for each character, and one for its copy in UTF-8."""
 MEASURE_BYTES = 2**20
 """The process is measured whenever the size of the state has changed by this much."""
+RESERVE_BYTES = 32 * 2**20
+"""What must remain free beside a text that is decoded: enough for short ones, and to stop."""
+WORD_BYTES = 64
+"""What a decoded text takes beside its characters."""
 
 OUT_OF_MEMORY = (
     "it has run out of memory. Nothing that was acknowledged is lost: give it more memory, and "
     "start it again"
 )
 """The reason that a server gives when an allocation fails."""
+
+_M_ARENA_MAX = -8
+_unchecked_bytes = 0
+
+
+def is_out_of_memory(error: BaseException | None) -> bool:
+    """Tell whether *error* reports a failed allocation, in whichever way its library has."""
+    return (
+        isinstance(error, MemoryError)
+        or getattr(error, "errno", None) == errno.ENOMEM
+        or str(error) in ("Out of memory", "can't start new thread")
+    )
+
+
+def check_room(text: bytes) -> None:
+    """
+    Raise MemoryError unless there is room to decode the JSON *text*; short ones share a check.
+
+    msgspec crashes the process if it cannot allocate a string.
+    """
+    global _unchecked_bytes  # noqa: PLW0603 - memory belongs to the process
+    _unchecked_bytes += len(text)
+    if _unchecked_bytes >= MEASURE_BYTES:
+        _unchecked_bytes = 0
+        words = text.count(b'",') if len(text) >= MEASURE_BYTES else 0
+        # This takes addresses only: the pages are never touched.
+        bytes(RESERVE_BYTES + len(text) + WORD_BYTES * words)
+
+
+def save_addresses() -> None:
+    """Under ``ulimit -v``, let all threads share one heap: glibc reserves 64 MiB for each."""
+    if sys.platform == "linux" and resource.getrlimit(resource.RLIMIT_AS)[0] > 0:
+        with suppress(ImportError, AttributeError):  # Not every C library has the setting.
+            import_module("ctypes").CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def memory_bytes(root: Path = Path("/")) -> int:

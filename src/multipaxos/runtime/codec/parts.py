@@ -21,6 +21,7 @@ from multipaxos.machines import charter
 from multipaxos.machines.state_machine import Result, State
 from multipaxos.machines.values import freeze, result_from_plain, result_to_plain, thaw
 from multipaxos.runtime.codec import wire
+from multipaxos.system.memory import check_room
 
 T = TypeVar("T")
 
@@ -78,6 +79,7 @@ def _as_json(structure: msgspec.Struct) -> bytes:
 
 def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
     """Return the structure in *text*; MalformedDatagramError for anything else."""
+    check_room(text)
     try:
         return decoder.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -41,7 +41,7 @@ from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.speed.express import Express
 from multipaxos.strategies.hand_over import HandingOver
 from multipaxos.system.clock import clock_name, wall_milliseconds
-from multipaxos.system.memory import OUT_OF_MEMORY
+from multipaxos.system.memory import OUT_OF_MEMORY, is_out_of_memory
 from multipaxos.trace import TraceObserver
 from multipaxos.trace.quorums import told_quorums
 
@@ -406,7 +406,7 @@ class Node:
         )
 
     def _stop_for_fault(self) -> None:
-        reason = OUT_OF_MEMORY if isinstance(sys.exception(), MemoryError) else FAULT
+        reason = OUT_OF_MEMORY if is_out_of_memory(sys.exception()) else FAULT
         self.driver.stop(reason)
         self.driver.on_halt(reason)
 

@@ -23,7 +23,7 @@ from multipaxos.machines import MACHINES
 from multipaxos.machines.state_machine import State
 from multipaxos.machines.values import thaw
 from multipaxos.runtime.codec import wire
-from multipaxos.system.memory import memory_bytes
+from multipaxos.system.memory import check_room, memory_bytes
 from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1
@@ -150,6 +150,7 @@ class BackupReader:
             block, last = text[:cut], text[cut:]
             self.bytes_read += len(block)
             self._hash.update(block)
+            check_room(block)
             try:
                 entries = _lines.decode_lines(block)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -1,0 +1,44 @@
+"""A server that has less memory than its peers."""
+
+import resource
+import sys
+from pathlib import Path
+
+import pytest
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+
+from multipaxos import connect
+from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.system.memory import OUT_OF_MEMORY
+
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.usefixtures("forked"),
+    pytest.mark.skipif(sys.platform != "linux", reason="only Linux has prlimit"),
+]
+
+
+def test_it_stops_with_a_message_and_returns_with_more_memory(tmp_path: Path) -> None:
+    """It does not crash in the decoder, and it has all values afterwards."""
+    cluster, value, count = LiveCluster(tmp_path, master=True, settings={}), "x" * 500_000, 0
+    try:
+        cluster.start("A", "B", "C", options=["--quiet"])
+        cluster.wait_until_all_vote("A", "B", "C")
+        small = cluster.processes["C"]
+        pages = int(Path(f"/proc/{small.pid}/statm").read_text().split()[0])
+        limit = pages * resource.getpagesize() + 40 * 2**20
+        resource.prlimit(small.pid, resource.RLIMIT_AS, (limit, limit))
+
+        with connect(str(cluster.config.servers["A"].client), timeout_seconds=60) as store:
+            while small.exit_code is None and count < 500:
+                count += 1
+                store.set(f"key {count}", value)
+
+        assert small.exit_code == 1
+        assert wait_until(lambda: OUT_OF_MEMORY in " ".join(small.lines), seconds=WAIT_SECONDS_MAX)
+        link = cluster.status("A")["link"]
+        cluster.start("C", options=["--quiet"])
+        cluster.wait("C", lambda status: status.get("link", 0) >= link)
+        assert cluster.status("C")["value"] == f"{count} keys"
+    finally:
+        cluster.end()
