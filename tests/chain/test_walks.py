@@ -5,6 +5,7 @@ from typing import TypeVar
 
 import pytest
 from immutables import Map
+from tests.chain.test_quota import Log
 
 from multipaxos.machines import find_machine, pipelines
 from multipaxos.machines.sizes import TOO_LONG
@@ -124,8 +125,9 @@ def test_other_commands_run_in_one_step(command: Command) -> None:
 
 
 def test_commands_of_custom_machines_are_not_split_into_steps() -> None:
-    """A register knows no keys."""
-    assert not is_walk(find_machine("register"), ("KEYS", "*"))
+    """The register's are: it is the default machine, and has all commands of the dictionary."""
+    assert not is_walk(pipelines.Pipelining(Log()), ("KEYS", "*"))
+    assert is_walk(find_machine("register"), ("KEYS", "*"))
 
 
 def test_only_a_scan_needs_an_order() -> None:

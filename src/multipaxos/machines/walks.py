@@ -14,12 +14,12 @@ from multipaxos.machines.dictionary import FirstDictionary
 from multipaxos.machines.expiry import Entries, text_at, with_values
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import READS, commands_of, inner
+from multipaxos.machines.register import Register
 from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG, characters_of
 from multipaxos.machines.state_machine import (
     Command,
     Failure,
     Result,
-    State,
     StateMachine,
     apply_safely,
 )
@@ -49,7 +49,7 @@ def is_walk(machine: StateMachine, command: Command) -> bool:
     """Tell whether *command* is a read of *machine*, or a pipeline of reads, that takes steps."""
     return (
         command[0] in MAY_WALK
-        and isinstance(inner(machine), FirstDictionary)
+        and isinstance(inner(machine), FirstDictionary | Register)
         and any(one[0] in WALKING for one in commands_of(command))
     )
 
@@ -112,7 +112,7 @@ class ScanOrder:
 
 
 def walk(  # noqa: PLR0911 - a case for each command
-    machine: StateMachine, state: State, command: Command, *, time: int, order: ScanOrder | None
+    machine: StateMachine, state: Entries, command: Command, *, time: int, order: ScanOrder | None
 ) -> Steps[Result]:
     """
     Return the result of the walk *command* on *state* at *time*.

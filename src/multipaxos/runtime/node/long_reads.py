@@ -10,6 +10,7 @@ from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
+from multipaxos.machines.register import by_key
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import ScanOrder, Steps, is_walk, scans, walk
 from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
@@ -126,7 +127,8 @@ class LongReads:
     def steps(self, command: Command) -> Steps[Chosen]:
         """Read from the local state as of the first step, however stale it is."""
         replica = self._replica
-        state, link, time = replica.snapshot.value, replica.instance - 1, replica.time_to_read_at()
+        state, link = by_key(replica.snapshot.value), replica.instance - 1
+        time = replica.time_to_read_at()
         order = self._keep_order(state) if scans(command) else None
         result = yield from walk(replica.machine, state, command, time=time, order=order)
         return Chosen(link=link, result=result)
