@@ -426,7 +426,7 @@ def test_a_machine_of_ones_own_is_named(tmp_path: Path) -> None:
     code, output = run(*paths)
     assert (code, "of the kind 'ledger', which is not built in" in output) == (2, True)
     code, output = run("--state", "dictionary", *paths)
-    assert (code, "traces of a ledger, and not of a dictionary" in output) == (2, True)
+    assert (code, "state machine ledger, not dictionary" in output) == (2, True)
     assert judge(paths, machine=Ledger()).violation is None
     assert run("--state", f"{__name__}:Ledger", *paths)[0] == 0
 
@@ -630,7 +630,7 @@ BAD_INPUT = {
     ),
     "an exploration": (
         lambda paths: _edit(paths[0], '"engine": "server"', '"engine": "exploration"'),
-        "is the trace of an exploration",
+        "comes from the exploration",
     ),
     "no header": (lambda paths: _spoil(paths[0], "{}", place=0), "line 1: "),
     "another chain": (

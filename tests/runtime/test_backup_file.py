@@ -74,6 +74,8 @@ def test_a_file_cut_anywhere_is_refused() -> None:
     for length in range(len(text)):
         with pytest.raises(BackupError):
             state_in(text[:length])
+    with pytest.raises(BackupError, match="lacks the line break at its end"):
+        state_in(text[:-1])
 
 
 def test_a_file_with_any_byte_changed_is_refused() -> None:
@@ -108,7 +110,7 @@ def test_a_compressed_backup_is_read_unless_it_is_truncated(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("end", ["\n", "\r\n"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", " \t\n"])
 @pytest.mark.parametrize("block_bytes", [601, 2**20])
 def test_a_backup_is_read_with_any_line_ending_and_encoding(
     encoding: str, end: str, block_bytes: int, monkeypatch: pytest.MonkeyPatch

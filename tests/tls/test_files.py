@@ -58,6 +58,25 @@ def test_a_tls_configuration_error_names_the_key(tmp_path: Path, line: str, said
     assert said in str(raised.value)
 
 
+@pytest.mark.parametrize(
+    "encoding, end, cause", [("utf-16", "\r\n", "saved as UTF-16"), ("utf-8", "\r", "CR alone")]
+)
+def test_a_file_in_a_form_that_openssl_refuses_is_named_with_the_cause(
+    tmp_path: Path, encoding: str, end: str, cause: str
+) -> None:
+    """Windows PowerShell writes UTF-16."""
+    certificate, key = Authority(tmp_path).issue("server")
+    for path in (key, certificate):
+        path.write_bytes(path.read_text().replace("\n", end).encode(encoding))
+
+        said = refusal(certificate_file=certificate, key_file=key)
+
+        assert cause in said
+        assert str(path) in said
+    with pytest.raises(BadArgumentError, match=cause):
+        connect("rediss://127.0.0.1:1", tls_ca_file=certificate)
+
+
 def test_a_server_needs_a_usable_certificate(tmp_path: Path) -> None:
     """Each sentence names the file, and most of them what to do."""
     authority = Authority(tmp_path)

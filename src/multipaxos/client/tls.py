@@ -23,7 +23,11 @@ def context_of(files: TlsFiles) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cafile=files.ca_file)
     except ssl.SSLError as error:
-        raise ConfigError(f"the file {files.ca_file} holds no certificate in PEM") from error
+        from multipaxos.configuration.pem import read_certificates  # noqa: PLC0415 - rarely needed
+
+        if files.ca_file is not None:
+            read_certificates(files.ca_file)  # It names the usual causes.
+        raise ConfigError(f"the file {files.ca_file} cannot be used for TLS: {error}") from error
     except OSError as error:
         raise ConfigError(f"cannot read {files.ca_file}: {error.strerror}") from error
     context.minimum_version = ssl.TLSVersion.TLSv1_2

@@ -1,5 +1,6 @@
 """Reads certificates and keys from PEM files, and explains what is wrong with them."""
 
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from pathlib import Path
 
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -15,7 +16,7 @@ FILE_BYTES_MAX = 2**20
 
 def read_certificates(path: Path) -> list[Certificate]:
     """Return the certificates in the file *path*, at least one; ConfigError if there is none."""
-    content, _ = read_with_mode(path, bytes_max=FILE_BYTES_MAX)
+    content, _ = _read(path)
     try:
         return load_pem_x509_certificates(content)
     except ValueError as error:
@@ -39,8 +40,18 @@ def read_pair(certificate_file: Path, key_file: Path) -> tuple[list[Certificate]
     return certificates, key
 
 
-def _read_key(path: Path) -> PrivateKeyTypes:
+def _read(path: Path) -> tuple[bytes, int]:
+    """Return the content and permissions of *path*; refuse text that OpenSSL cannot read."""
     content, mode = read_with_mode(path, bytes_max=FILE_BYTES_MAX)
+    if content.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+        raise ConfigError(f"the file {path} is saved as UTF-16: save it as UTF-8")
+    if b"-----\r" in content and b"\n" not in content:
+        raise ConfigError(f"the lines of {path} end with CR alone: save it with LF or CRLF")
+    return content, mode
+
+
+def _read_key(path: Path) -> PrivateKeyTypes:
+    content, mode = _read(path)
     try:
         key = load_pem_private_key(content, password=None)
     except TypeError as error:

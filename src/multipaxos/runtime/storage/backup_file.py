@@ -38,7 +38,6 @@ LINE_SHARE = 1 / 8
 """For a machine of one's own, a line may take this part of the memory, if that is more."""
 LAST_LINES_MAX = 100
 """How many lines may follow the entries: the checksum's, and blank ones."""
-CRLF = b"\r\n"
 
 Line = tuple[str | None, Any]
 """``["key","text"]``: an entry; a state without keys is one line, with null for the key."""
@@ -135,7 +134,7 @@ class BackupReader:
         """Read the header; raise BackupError if it is invalid or of a newer format."""
         self._chunks = _as_written(file)
         first, end, self._rest = next(self._chunks, b"").partition(b"\n")
-        line = (first + end).replace(CRLF, b"\n")
+        line = _trimmed(first + end)
         self.header = read_header(line[:HEADER_BYTES_MAX])
         self.bytes_read = len(line)
         self._hash = hashlib.sha256(line)
@@ -173,8 +172,7 @@ class BackupReader:
                 raise BackupError(f"it has more lines than its {self.header.entries} entries need")
             lines, end, rest = chunk.rpartition(b"\n")
             if end:
-                # JSON escapes a carriage return in a value, so this one was added to the file.
-                yield b"".join((begun, lines, end)).replace(CRLF, b"\n")
+                yield _trimmed(b"".join((begun, lines, end)))
                 begun.clear()
             begun += rest
             if len(begun) > bytes_max:
@@ -188,11 +186,20 @@ class BackupReader:
             raise BackupError(
                 "it is truncated: its last line, with the checksum, is missing"
             ) from None
-        if end.sha256 != self._hash.hexdigest() or not last.endswith(b"\n"):
+        if end.sha256 != self._hash.hexdigest():
             raise BackupError("it is damaged: its checksum is wrong")
+        if not last.endswith(b"\n"):
+            raise BackupError("it lacks the line break at its end: add that, and nothing else")
         if count != self.header.entries:
             raise BackupError(f"it has {count} entries, but should have {self.header.entries}")
         self.bytes_read += len(last)
+
+
+def _trimmed(lines: bytes) -> bytes:
+    """Return *lines* without the white space that an editor may have added to their ends."""
+    if not any(space + b"\n" in lines for space in (b" ", b"\t", b"\r")):
+        return lines
+    return b"\n".join([line.rstrip(b" \t\r") for line in lines.split(b"\n")])
 
 
 def _as_written(file: IO[bytes]) -> Iterator[bytes]:

@@ -18,7 +18,7 @@ def machine_of(sources: Sequence[Source], given: StateMachine | None) -> StateMa
     kind = next(_kinds(sources), None)
     if given is not None:
         if kind not in (None, given.kind):
-            raise BadTracesError(f"These are traces of a {kind}, and not of a {given.kind}.")
+            raise BadTracesError(f"These are traces of the state machine {kind}, not {given.kind}.")
         return given
     if kind is None:
         return Pipelining(Register())

@@ -115,7 +115,7 @@ def checked(sources: Sequence[Source]) -> Sequence[Source]:
     for source in sources:
         if source.engine not in ENGINES:
             raise BadTracesError(
-                f"{source.path} is the trace of an {source.engine}: its states were judged while "
+                f"{source.path} comes from the {source.engine}: its states were judged while "
                 "they were explored. This judges what servers and simulations traced."
             )
     _check_one_cluster(sources)
