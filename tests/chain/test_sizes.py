@@ -82,3 +82,23 @@ def test_sessions_remember_what_they_did_before_results_had_a_limit(
     after = apply_link(before, 1, link_of(update), machine=MACHINE, sessions_max=9).snapshot
 
     assert after.sessions["client"].result == remembered
+
+
+@given(st.lists(st.tuples(st.none() | st.integers(0, 40), st.text('x"\0é', max_size=4))))
+def test_a_series_of_changes_is_bounded_like_each_one_alone(
+    changes: list[tuple[int | None, str]],
+) -> None:
+    """A server that has just loaded the value refuses the same ones."""
+    machine, bound = MACHINE, "60"
+    commands = [
+        ("APPEND", "k", text, bound) if at is None else ("SETRANGE", "k", str(at), text, bound)
+        for at, text in changes
+    ]
+    state = Map({"k": "x" * 20})
+
+    after, results = machine.apply_all(state, commands)
+
+    for command, result in zip(commands, results, strict=True):
+        state, alone = machine.apply(Map({"k": state["k"].encode().decode()}), command)
+        assert alone == result
+    assert state == after

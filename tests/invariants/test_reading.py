@@ -235,3 +235,21 @@ def test_arbitrary_calls_are_checked_or_refused(events: list[str]) -> None:
     with suppress(BadHistoryError):
         history, machine = read_history("\n".join(events))
         find_violation(history, machine)
+
+
+@pytest.mark.parametrize(
+    "fields, cause",
+    [
+        ('"status": "OK"', "status must be one of ok, refused, unknown, not 'OK'"),
+        ('"status": "ok", "called_at": null', "times must be finite numbers, not None"),
+        ('"status": "ok", "called_at": "n/a"', "times must be finite numbers, not 'n/a'"),
+    ],
+)
+def test_an_edited_history_is_refused_with_the_cause(fields: str, cause: str) -> None:
+    """Also if its lines were made into one array."""
+    line = f'{{"name": "a/1", "command": ["GET"], {fields}}}'
+
+    with pytest.raises(BadHistoryError, match=cause):
+        read_history(line)
+    with pytest.raises(BadHistoryError, match="it is a JSON array"):
+        read_history(f"[\n  {line}\n]")

@@ -325,5 +325,5 @@ def _with_rule(rules: Rules, name: str, value: str) -> Rules:
         raise _RefusedError(f"ERR {name} must be a number")
     least = 0 if name in ("promise_size", "accept_size") else 1
     if int(value) < least:
-        raise _RefusedError(f"ERR {name} must be at least {least}")
+        raise _RefusedError(f"ERR the rule {name} must be at least {least}")
     return replace(rules, **{name: int(value)})

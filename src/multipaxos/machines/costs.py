@@ -17,14 +17,14 @@ from multipaxos.machines.texts import count_escaped
 from multipaxos.machines.walks import WALKING
 
 COST_MAX = 16 * 2**30
-"""The limit for one request. It takes every server about ten seconds."""
+"""The limit for one request. That much can take every server half a minute."""
 COST_TOGETHER = 32 * 2**20
 """The cost of what a server has under way at a time, unless one request alone costs more."""
 FREE_COST = 64 * 1024
 """A request that costs no more than this never waits for others."""
 KEY_COST = 400
 """What it costs to visit one key ..."""
-ESCAPE_COST = 400
+ESCAPE_COST = 1500
 """... and to convert one byte of a binary value."""
 
 _SLICING = frozenset({"GETRANGE", "STRLEN"})

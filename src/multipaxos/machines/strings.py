@@ -126,7 +126,7 @@ def _append(held: _Held, suffix: str, *bound: str, is_first: bool = False) -> tu
     if not (is_first or whole.isascii()):
         # The bytes on both sides of the join may now form one character.
         whole = text_of(bytes_of(whole))
-    fault = _fault_of_size(whole, *bound)
+    fault = _fault_of_size(whole, held, len(suffix), *bound)
     if fault is not None:
         return held, fault
     return whole, len(whole.encode()) if is_first else _bytes_in(whole)
@@ -139,7 +139,7 @@ def _set_range(held: _Held, offset: str, part: str, *bound: str) -> tuple[_Held,
     if begin + len(new) > STRING_BYTES_MAX or (bound and begin > (integer(bound[0]) or 0)):
         return held, Failure("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
     whole = text_of(data[:begin].ljust(begin, b"\0") + new + data[begin + len(new) :])
-    fault = _fault_of_size(whole, *bound)
+    fault = _fault_of_size(whole, held, len(new) + max(0, begin - len(data)), *bound)
     return (whole, _bytes_in(whole)) if fault is None else (held, fault)
 
 
@@ -163,15 +163,30 @@ def _bytes_in(text: str) -> int:
     return len(text if text.isascii() else bytes_of(text))
 
 
-def _fault_of_size(whole: str, *bound: str) -> Failure | None:
-    """Return a Failure if *whole* would exceed *bound* bytes in a message, otherwise None."""
+_newest: list[tuple[str, int]] = [("", 0)]
+"""The long value that was built last, and the most bytes that it takes in a message."""
+
+
+def _fault_of_size(whole: str, held: _Held, added: int, *bound: str) -> Failure | None:
+    """
+    Return a Failure if *whole* would exceed *bound* bytes in a message, otherwise None.
+
+    It is *held* with *added* new characters. To measure it takes twenty times as long as to build
+    it, so a series of changes to one value is measured only when it may have reached the bound.
+    """
     if not bound:
         return None
     bytes_max = integer(bound[0])
     if bytes_max is None:
         return NO_INTEGER
-    size = bytes_in_message(whole) if ESCAPE_BYTES_MAX * len(whole) + 2 > bytes_max else 0
+    if ESCAPE_BYTES_MAX * len(whole) + 2 <= bytes_max:
+        return None
+    newest, size = _newest[0]
+    size += ESCAPE_BYTES_MAX * added
+    if not (held and held is newest and whole.isascii() and size <= bytes_max):
+        size = bytes_in_message(whole)
     if size <= bytes_max:
+        _newest[0] = whole, size
         return None
     return Failure(
         f"ERR the text would be too large: it would take {size} bytes in a message, and "

@@ -9,6 +9,7 @@ are not known; an error is ``{"error": "ERR ..."}``.
 
 import json
 import math
+import re
 from collections.abc import Iterator
 from difflib import get_close_matches
 from typing import Any
@@ -73,6 +74,8 @@ def read_history(
 
     Otherwise its commands tell whether it has keys. Raises BadHistoryError.
     """
+    if re.match(r'\s*\[\s*\{\s*"', text):
+        raise BadHistoryError("it is a JSON array: write one operation per line instead")
     if text.lstrip().startswith('{"'):
         history = [
             _operation(line, n) for n, line in enumerate(text.split("\n"), 1) if line.strip()
@@ -112,7 +115,7 @@ def _operation(line: str, number: int) -> Operation:
         return Operation(
             name=_words([fields["name"]])[0],
             command=_words(fields["command"]),
-            status=Status(fields["status"]),
+            status=_status(fields["status"]),
             result=_frozen(fields["result"]) if "result" in fields else UNTOLD,
             called_at=called_at,
             returned_at=returned_at,
@@ -133,14 +136,23 @@ def _refuse_misspelled(fields: dict[str, Any]) -> None:
 
 
 def _interval(fields: dict[str, Any]) -> tuple[float, float]:
-    called_at = float(fields.get("called_at", -math.inf))
-    returned_at = float(fields.get("returned_at", math.inf))
+    times = fields.get("called_at", -math.inf), fields.get("returned_at", math.inf)
+    try:
+        called_at, returned_at = map(float, times)
+    except (TypeError, ValueError):
+        called_at = returned_at = math.nan
     # NaN fails every comparison.
     if not (called_at < math.inf and returned_at > -math.inf):
-        raise ValueError(f"its times must be finite numbers, not {called_at} and {returned_at}")
+        raise ValueError(f"its times must be finite numbers, not {times[0]!r} and {times[1]!r}")
     if returned_at < called_at:
         raise ValueError("it returned before it was called")
     return called_at, returned_at
+
+
+def _status(status: Any) -> Status:
+    if status not in tuple(Status):
+        raise ValueError(f"its status must be one of {', '.join(Status)}, not {status!r}")
+    return Status(status)
 
 
 def _link(link: object) -> int | None:
