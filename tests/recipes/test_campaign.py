@@ -8,13 +8,15 @@ from multipaxos.instruments.cli.simulate_recipes import play
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 
 FIRST_SEEDS = {
-    "waiters-lease": 3,
-    "object-owns-lock": 3,
-    "endless-lease": 9,
-    "impatient-standby": 9,
-    "silent-loss": 31,
-    "no-line": 3,
-    "poll-without-renewal": 3,
+    "waiters-lease": 2,
+    "endless-lease": 1,
+    "impatient-standby": 19,
+    "silent-loss": 26,
+    "no-line": 2,
+    "lease-from-ring": 56,
+    "flushed-lock": 12,
+    "forgotten-anchor": 3,
+    "poll-without-renewal": 2,
     "read-covers-its-link": 3,
 }
 """Where the search for a mistake begins, if not at 0. This only saves time."""

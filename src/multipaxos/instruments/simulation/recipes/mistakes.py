@@ -186,7 +186,7 @@ MISTAKES: Mapping[str, Mistake] = {
     "impatient-standby": Mistake(Kit(lock=ImpatientStandby), "lock", checker.PATIENCE),
     "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),
     "no-line": Mistake(Kit(lock=NoLine), "lock", checker.FAIRNESS),
-    "lease-from-ring": Mistake(Kit(lock=LeaseFromRing), "rush", checker.EXCLUSION),
+    "lease-from-ring": Mistake(Kit(lock=LeaseFromRing), "rush", checker.GROWING_TOKENS),
     "flushed-lock": Mistake(Kit(lock=FlushedLock), "lock", checker.EXCLUSION),
     "forgotten-anchor": Mistake(Kit(session=ForgottenAnchor), "hoard", checker.EXCLUSION),
     "poll-without-renewal": Mistake(
