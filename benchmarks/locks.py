@@ -34,7 +34,8 @@ from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
 from multipaxos.recipes import Lock
 
 LEASE_SECONDS = 60
-WARM_UP_SECONDS = 1.0
+WARM_UP_SECONDS = 2.0
+"""Long enough for each of 50 new processes to connect, and to take a few turns."""
 
 Mutex: TypeAlias = tuple[Callable[[], object], Callable[[], object]]
 """The functions that acquire and release a lock."""

@@ -9,6 +9,7 @@ from pathlib import Path
 from queue import SimpleQueue
 
 import pytest
+import redis
 from tests.client.forked import CAN_FORK, in_child
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, keeping
 from tests.live.test_upgrade import BEFORE_QUOTA, program_of
@@ -181,6 +182,26 @@ def test_both_libraries_share_the_other_recipes(store: Value, older: Older) -> N
             )
 
     assert older("election.campaign(), queue.take().text") == (term + 1, "b")
+
+
+def test_scripts_keep_a_tie_and_their_flush_revokes_the_key(
+    store: Value, cluster: LiveCluster
+) -> None:
+    """They work on a copy of the keys that they touch."""
+    with (
+        redis.Redis(port=cluster.config.servers["A"].client.port) as client,
+        Session(store, lease_seconds=LONG) as session,
+    ):
+        assert all(session.hold(f"tied/{number}") for number in range(20))
+        session.renew()
+
+        client.eval("redis.call('RENAME', 'tied/0', 'moved')", 0)
+        assert (client.exists("moved"), client.ttl("moved")) == (1, -1)
+        client.eval("redis.call('GET', 'tied/1') redis.call('FLUSHALL')", 0)
+        session.renew()
+
+        assert not session.holds("tied/1")
+        assert 0 < store.call("TTL", "tied/1") <= LONG
 
 
 def test_tasks_take_turns_and_a_cancelled_one_leaves_the_line(cluster: LiveCluster) -> None:

@@ -208,7 +208,6 @@ class Leases:
             self.abandon(hold)
             return None
         self.add(hold)
-        self._set_doubt(is_in_doubt=False)
         if ticket is not None:
             self._remove([ticket])
         return Reply(link, results[1 : 1 + len(commands)])
@@ -230,6 +229,7 @@ class Leases:
             self._report_lost([replaced])  # The key was free, so that hold had ended.
         if hold.is_kept or hold.on_lost is not None or self.keeps_all:
             self.start_keeper()
+        self._set_doubt(is_in_doubt=False)
 
     def _remove(self, holds: Sequence[Hold]) -> list[Hold]:
         """Stop trusting *holds*; return those that were listed."""
@@ -264,8 +264,9 @@ class Leases:
                 self._set_doubt(is_in_doubt=True)
                 raise
             renewed = set(filter(self.is_held, found))
-            for hold in renewed:
-                hold.until = max(hold.until, asked_at + self.trusted_seconds)
+            with self._lock:
+                for hold in renewed:
+                    hold.until = max(hold.until, asked_at + self.trusted_seconds)
             if trusted:
                 self._set_doubt(is_in_doubt=False)
             self._lose([hold for hold in trusted if hold not in found])
