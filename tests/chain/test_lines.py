@@ -34,6 +34,7 @@ def line(listing: str, *tickets: str) -> dict[str, Any]:
         ({"k": FREE.replace("null", '"older"')}, line("b:1 ", "b:1"), None),
         (HELD, line("b:1 ", "b:1"), 0),
         (HELD | line("dead x:1 dead ", "x:1"), line("x:1 b:1 ", "b:1"), 1),
+        (HELD | line("x:1 y:1 dead: ", "x:1", "y:1"), line("x:1 y:1 dead: b:1 ", "b:1"), 3),
         (HELD | line("reader ", "reader"), line("reader b:1 ", "b:1"), None),
     ],
 )

@@ -60,6 +60,25 @@ def test_keys_are_removed_when_they_expire(master: bool) -> None:
     assert sorted(key for command in removals(cluster) for key in command[1:]) == ["a", "b"]
 
 
+@pytest.mark.parametrize("end", ["PEXPIRE anchor 100", "DEL anchor"])
+def test_tied_keys_are_removed_after_their_anchor(end: str) -> None:
+    """Servers find the ties again after a restart. A key that was set since stays."""
+    cluster = running()
+    for command in ("MSET a 1 b 2", "SET anchor x EX 60", "TIE a anchor 1", "TIE b anchor 2"):
+        ask(cluster, "A", command)
+    for uid in "ABC":
+        cluster.crash(uid)
+        cluster.restart(uid)
+    ask(cluster, "A", "SET b 3")
+    cluster.run_for(2)
+    assert result_of(ask(cluster, "B", "GET a")) == "1"
+
+    ask(cluster, "A", end)
+    cluster.run_for(0.5)
+
+    assert [dict(server.replica.snapshot.value) for server in cluster.live()] == [{"b": "3"}] * 3
+
+
 def test_links_record_the_time_while_keys_can_expire() -> None:
     """Though nobody writes: what has passed since the last link ends with its server."""
     cluster = running()
