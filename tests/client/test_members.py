@@ -16,10 +16,10 @@ from tests.client.cluster import (
 
 from multipaxos import Value, connect
 from multipaxos.chain.links import Chosen, Outcome
-from multipaxos.client import CommandError, OtherServerError, RefusedError, reconfiguration
+from multipaxos.client import CommandError, OtherServerError, RefusedError
 from multipaxos.client.following import follow
 from multipaxos.client.member_list import Member, MemberList
-from multipaxos.client.reconfiguration import Asking, reconfigure
+from multipaxos.client.reconfiguration import Asking, Reconfiguration, reconfigure
 from multipaxos.client.servers import Servers
 from multipaxos.client.session import LEARN_AFTER_SECONDS, LEARN_SECONDS
 from multipaxos.machines.charter import CHANGED_MEANWHILE
@@ -291,7 +291,9 @@ def test_a_change_is_retried_if_only_an_expected_server_joined() -> None:
     server = Changing(member_list(3, "A", "b"), member_list(5, "A", "B"))
 
     link = follow(
-        reconfigure(server, reconfiguration.remove("B"), force=True, patience_seconds=1),
+        reconfigure(
+            server, Reconfiguration(("MEMBERS", "REMOVE", "B")), force=True, patience_seconds=1
+        ),
         lambda step: step,
     )
 
@@ -302,7 +304,9 @@ def test_a_change_is_retried_if_only_an_expected_server_joined() -> None:
 def test_a_change_is_not_retried_after_a_concurrent_change() -> None:
     """Two operators do not undo each other."""
     server = Changing(member_list(3, "A", "B"), member_list(5, "A", "B", "c"))
-    steps = reconfigure(server, reconfiguration.remove("B"), force=True, patience_seconds=1)
+    steps = reconfigure(
+        server, Reconfiguration(("MEMBERS", "REMOVE", "B")), force=True, patience_seconds=1
+    )
 
     with pytest.raises(CommandError, match="the members or rules changed at link 5"):
         follow(steps, lambda step: step)

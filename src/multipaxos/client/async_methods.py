@@ -11,7 +11,6 @@ from types import NoneType
 from typing import Any, AnyStr
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client import reconfiguration
 from multipaxos.client.calls import (
     Argument,
     Snapshot,
@@ -305,7 +304,7 @@ class AsyncMethods(ABC):
         members answer to continue afterwards. *force* skips that check, and may leave the cluster
         unable to decide anything.
         """
-        change = reconfiguration.add(uid, peer=peer, client=client)
+        change = Reconfiguration(("MEMBERS", "ADD", uid, peer, client), brings_server=True)
         return await self._reconfigure(change, force=force)
 
     async def remove_member(self, uid: str, *, force: bool = False) -> int:
@@ -314,13 +313,13 @@ class AsyncMethods(ABC):
 
         Keep the server running until the next link is decided: until then it may be needed.
         """
-        return await self._reconfigure(reconfiguration.remove(uid), force=force)
+        return await self._reconfigure(Reconfiguration(("MEMBERS", "REMOVE", uid)), force=force)
 
     async def replace_member(
         self, old: str, uid: str, *, peer: str, client: str, force: bool = False
     ) -> int:
         """Give the vote of *old* to *uid*, once that is ready; return the link of the change."""
-        change = reconfiguration.replace(old, uid, peer=peer, client=client)
+        change = Reconfiguration(("MEMBERS", "REPLACE", old, uid, peer, client), brings_server=True)
         return await self._reconfigure(change, force=force)
 
     async def rules(self) -> dict[str, int]:
@@ -329,4 +328,5 @@ class AsyncMethods(ABC):
 
     async def set_rule(self, name: str, value: int, *, force: bool = False) -> int:
         """Change the rule *name* from the next link on; return the link that holds the change."""
-        return await self._reconfigure(reconfiguration.set_rule(name, value), force=force)
+        change = Reconfiguration(("RULES", "SET", name, str(value)))
+        return await self._reconfigure(change, force=force)

@@ -80,26 +80,6 @@ class Reconfiguration:
         return (MULTIPAXOS, *self.words[:2], str(since), *self.words[2:], *told)
 
 
-def add(uid: str, *, peer: str, client: str) -> Reconfiguration:
-    """Return the change that adds *uid*; it votes once it runs and has caught up."""
-    return Reconfiguration(("MEMBERS", "ADD", uid, peer, client), brings_server=True)
-
-
-def replace(old: str, uid: str, *, peer: str, client: str) -> Reconfiguration:
-    """Return the change that gives the vote of *old* to *uid*, once that runs and has caught up."""
-    return Reconfiguration(("MEMBERS", "REPLACE", old, uid, peer, client), brings_server=True)
-
-
-def remove(uid: str) -> Reconfiguration:
-    """Return the change that removes *uid*, whether it votes or is only expected."""
-    return Reconfiguration(("MEMBERS", "REMOVE", uid))
-
-
-def set_rule(name: str, value: int) -> Reconfiguration:
-    """Return the change of the rule *name*."""
-    return Reconfiguration(("RULES", "SET", name, str(value)))
-
-
 def reconfigure(
     server: Server, change: Reconfiguration, *, force: bool, patience_seconds: float
 ) -> Asking[int]:

@@ -33,6 +33,25 @@ class Scheduler(Protocol):
         """Call *action* in *delay* seconds."""
 
 
+class Timeout:
+    """At most one pending call: a new one replaces it."""
+
+    def __init__(self) -> None:
+        """Begin without a call."""
+        self._call: DelayedCall | None = None
+
+    def set(self, clock: Scheduler, seconds: float, action: Callable[[], object]) -> None:
+        """Call *action* in *seconds*, instead of the pending call."""
+        self.cancel()
+        self._call = clock.callLater(seconds, action)
+
+    def cancel(self) -> None:
+        """Cancel the pending call, if there is one."""
+        call, self._call = self._call, None
+        if call is not None and call.active():
+            call.cancel()
+
+
 class Reactor(Scheduler, Protocol):
     """Waits for sockets, time and other threads, in one loop."""
 

@@ -13,7 +13,7 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.register import by_key
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import ScanOrder, Steps, is_walk, scans, walk
-from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 
@@ -73,7 +73,7 @@ class LongReads:
         self._numbers = count(1)
         self._ends: dict[RequestID, Callable[[], None]] = {}
         self._order: ScanOrder | None = None
-        self._letting_go: DelayedCall | None = None
+        self._letting_go = Timeout()
 
     def takes(self, command: Command) -> bool:
         """Tell whether *command* is a long read."""
@@ -140,9 +140,7 @@ class LongReads:
         self._let_go()
 
     def _keep_order(self, state: Any) -> ScanOrder:
-        if self._letting_go is not None and self._letting_go.active():
-            self._letting_go.cancel()
-        self._letting_go = self._clock.callLater(ORDER_SECONDS, self._let_go)
+        self._letting_go.set(self._clock, ORDER_SECONDS, self._let_go)
         if self._order is None:
             self._order = ScanOrder(state)
             self._change_log.on_link = partial(self._add_keys, self._order)
@@ -157,5 +155,4 @@ class LongReads:
 
     def _let_go(self) -> None:
         self._order = self._change_log.on_link = None
-        if self._letting_go is not None and self._letting_go.active():
-            self._letting_go.cancel()
+        self._letting_go.cancel()

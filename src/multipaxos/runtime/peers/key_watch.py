@@ -6,7 +6,7 @@ from pathlib import Path
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.cluster_key import NO_KEY, Keys, names_of, read_keys
 from multipaxos.configuration.config import Config, load_config
-from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.peers.seals import Seals
 
 LOOK_SECONDS = 1.0
@@ -38,7 +38,7 @@ class KeyWatch:
         self._tell = tell
         self._last_error = ""
         self._reported_error = ""
-        self._next: DelayedCall | None = None
+        self._next = Timeout()
         seals.take(self._read())
 
     @property
@@ -48,13 +48,11 @@ class KeyWatch:
 
     def start(self) -> None:
         """Start polling."""
-        self._next = self._scheduler.callLater(LOOK_SECONDS, self._poll)
+        self._next.set(self._scheduler, LOOK_SECONDS, self._poll)
 
     def stop(self) -> None:
         """Stop polling."""
-        if self._next is not None:
-            self._next.cancel()
-            self._next = None
+        self._next.cancel()
 
     def _poll(self) -> None:
         self.start()

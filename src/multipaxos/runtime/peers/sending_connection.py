@@ -11,7 +11,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.runtime.loop.reactor import DelayedCall, Reactor, TcpTransport, is_drained, send
+from multipaxos.runtime.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, send
 from multipaxos.runtime.peers.frames import header
 
 IDLE_SECONDS_MAX = 60.0
@@ -54,7 +54,7 @@ class SendingConnection(Protocol):
         self.under_way: list[bytes] = []
         self._left = memoryview(b"")
         self._is_stalled = False
-        self._time_out: DelayedCall | None = None
+        self._time_out = Timeout()
 
     @property
     def tcp(self) -> TcpTransport:
@@ -73,7 +73,7 @@ class SendingConnection(Protocol):
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Notify the source."""
-        self._stop_time_out()
+        self._time_out.cancel()
         stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
         self._source.lose(self, stalled if self._is_stalled else reason.getErrorMessage())
 
@@ -94,18 +94,18 @@ class SendingConnection(Protocol):
         if not self._left:
             self._begin_next_messages(self.tcp.write)
         if not self.under_way:
-            self._restart_time_out(IDLE_SECONDS_MAX, self.abort)
+            self._time_out.set(self._source.reactor, IDLE_SECONDS_MAX, self.abort)
             return
         self.tcp.write(bytes(self._left[:CHUNK_BYTES]))
         self._left = self._left[CHUNK_BYTES:]
-        self._restart_time_out(STALL_SECONDS_MAX, self._stall)
+        self._time_out.set(self._source.reactor, STALL_SECONDS_MAX, self._stall)
 
     def stopProducing(self) -> None:  # noqa: N802 - Twisted's name
         """Do nothing: :meth:`connectionLost` follows."""
 
     def abort(self) -> None:
         """Close now."""
-        self._stop_time_out()
+        self._time_out.cancel()
         self.tcp.abortConnection()
 
     def _begin_next_messages(self, write: Callable[[bytes], object]) -> None:
@@ -125,11 +125,3 @@ class SendingConnection(Protocol):
     def _stall(self) -> None:
         self._is_stalled = True
         self.abort()
-
-    def _restart_time_out(self, seconds: float, action: Callable[[], None]) -> None:
-        self._stop_time_out()
-        self._time_out = self._source.reactor.callLater(seconds, action)
-
-    def _stop_time_out(self) -> None:
-        if self._time_out is not None and self._time_out.active():
-            self._time_out.cancel()

@@ -6,7 +6,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.runtime.loop.reactor import DelayedCall, Reactor, TcpTransport
+from multipaxos.runtime.loop.reactor import Reactor, TcpTransport, Timeout
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
 from multipaxos.runtime.peers.frames import (
     DATAGRAM_BYTES_MAX,
@@ -85,7 +85,7 @@ class StreamConnection(Protocol):
         self._source = source
         self._reactor = reactor
         self._reader = FrameReader()
-        self._time_out: DelayedCall | None = None
+        self._time_out = Timeout()
 
     @property
     def is_stranger(self) -> bool:
@@ -97,12 +97,12 @@ class StreamConnection(Protocol):
         """Register the connection."""
         self._stream_port.connections.add(self)
         cast("Any", self.transport).bufferSize = READ_BYTES
-        self._restart_time_out()
+        self._time_out.set(self._reactor, SILENCE_SECONDS_MAX, self.abort)
 
     @override
     def dataReceived(self, data: bytes) -> None:
         """Buffer *data* and deliver the complete messages."""
-        self._restart_time_out()
+        self._time_out.set(self._reactor, SILENCE_SECONDS_MAX, self.abort)
         self._reader.feed(data)
         arrivals = self._stream_port.arrivals
         size = self._reader.announced_bytes
@@ -126,18 +126,10 @@ class StreamConnection(Protocol):
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Unregister the connection, discarding any partial message."""
-        self._stop_time_out()
+        self._time_out.cancel()
         self._stream_port.connections.discard(self)
 
     def abort(self) -> None:
         """Close now."""
-        self._stop_time_out()
+        self._time_out.cancel()
         cast("TcpTransport", self.transport).abortConnection()
-
-    def _restart_time_out(self) -> None:
-        self._stop_time_out()
-        self._time_out = self._reactor.callLater(SILENCE_SECONDS_MAX, self.abort)
-
-    def _stop_time_out(self) -> None:
-        if self._time_out is not None and self._time_out.active():
-            self._time_out.cancel()

@@ -6,7 +6,7 @@ import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
 from typing import ClassVar
@@ -50,15 +50,23 @@ class Version(msgspec.Struct):
     format: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
-    """Whose state a file holds. *file* is a random id that ties it to the lock file's count."""
+class Identity(msgspec.Struct, frozen=True, kw_only=True):
+    """
+    Whose state a file holds, and the kind of its *machine*. A file's header begins with this.
+
+    *file* is a random id that ties it to the lock file's count.
+    """
 
     format: int
     cluster: str
     uid: str
-    machine_kind: str
+    machine: str
     file: str
+
+
+def identity_in(header: Identity) -> Identity:
+    """Return *header* without the fields that its format adds."""
+    return Identity(**{name: getattr(header, name) for name in Identity.__struct_fields__})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,7 +153,7 @@ class FileStorage(ABC):
             format=FORMAT_WITHOUT_QUOTA,
             cluster=cluster,
             uid=uid,
-            machine_kind=machine.kind,
+            machine=machine.kind,
             file=os.urandom(8).hex(),
         )
         self._place: Place | None = None
@@ -255,7 +263,7 @@ class FileStorage(ABC):
 
     def _need_format(self, version: int) -> None:
         if version > self.identity.format:
-            self.identity = replace(self.identity, format=version)
+            self.identity = msgspec.structs.replace(self.identity, format=version)
 
     def _open(self) -> Place:
         self._place = place = Place(self.directory, self.identity.uid, self.files)
@@ -421,7 +429,7 @@ class FileStorage(ABC):
         return "Put the newest state back"
 
     def _is_of_another_start(self, found: Identity) -> bool:
-        kept = replace(self.identity, format=found.format, file=found.file)
+        kept = msgspec.structs.replace(self.identity, format=found.format, file=found.file)
         return found.uid == kept.uid and found != kept
 
     def _begin_anew(self, birth: str) -> None:
@@ -439,11 +447,11 @@ class FileStorage(ABC):
                 "the old one back; another cluster needs a separate directory: set it with "
                 "--state-dir"
             )
-        if found.machine_kind != ours.machine_kind:
+        if found.machine != ours.machine:
             raise StorageError(
-                f"{self.path} holds the state machine {found.machine_kind}, not "
-                f"{ours.machine_kind}: a chain keeps the kind that it was founded with. Start the "
-                f"server with --state-machine {found.machine_kind}. Only a new cluster, without "
+                f"{self.path} holds the state machine {found.machine}, not "
+                f"{ours.machine}: a chain keeps the kind that it was founded with. Start the "
+                f"server with --state-machine {found.machine}. Only a new cluster, without "
                 "these values, can have another kind: give it a separate directory with "
                 "--state-dir"
             )

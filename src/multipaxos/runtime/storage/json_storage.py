@@ -18,6 +18,7 @@ from multipaxos.runtime.storage.base import (
     Version,
     check,
     checksum,
+    identity_in,
     refuse_other_format,
 )
 from multipaxos.runtime.storage.file_system import Stamp
@@ -31,14 +32,9 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
     content: msgspec.Raw
 
 
-class _Content(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+class _Content(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """``{"format":2,"cluster":"main","uid":"A","machine":"register",…}``."""
 
-    format: int
-    cluster: str
-    uid: str
-    machine: str
-    file: str
     saves: int
     state: msgspec.Raw
     history: list[tuple[int, msgspec.Raw]]
@@ -74,13 +70,7 @@ class JsonStorage(FileStorage):
         for number, link in content.history:
             self._history.add(number, bytes(link))
         return Contents(
-            identity=Identity(
-                format=content.format,
-                cluster=content.cluster,
-                uid=content.uid,
-                machine_kind=content.machine,
-                file=content.file,
-            ),
+            identity=identity_in(content),
             saves=content.saves,
             state=decode_state(bytes(content.state)),
         )
@@ -103,11 +93,7 @@ class JsonStorage(FileStorage):
     def _compose(self, state: DurableState, saves: int) -> bytes:
         content = msgspec.json.encode(
             _Content(
-                format=self.identity.format,
-                cluster=self.identity.cluster,
-                uid=self.identity.uid,
-                machine=self.identity.machine_kind,
-                file=self.identity.file,
+                **msgspec.structs.asdict(self.identity),
                 saves=saves,
                 state=msgspec.Raw(encode_state(state)),
                 history=[(number, msgspec.Raw(link)) for number, link in self._history],

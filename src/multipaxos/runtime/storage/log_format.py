@@ -34,6 +34,7 @@ from multipaxos.runtime.storage.base import (
     DamagedError,
     Identity,
     Version,
+    identity_in,
     life_of,
     refuse_other_format,
 )
@@ -54,14 +55,9 @@ _AS_ACCEPTED = Raw(b"null")
 _NONE = Raw()
 
 
-class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+class Header(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Whose state this is; the *saves* and links so far; and how to read and replay the rest."""
 
-    format: int
-    cluster: str
-    uid: str
-    machine: str
-    file: str
     saves: int
     link: int
     sessions_max: int
@@ -123,14 +119,10 @@ def checkpoint_records(
     contents: Contents, history: Sequence[KeptLink], machine: StateMachine, sessions_max: int
 ) -> Iterator[Record]:
     """Yield the records that begin a file. Each is encoded only when it is asked for."""
-    identity, state, snapshot = contents.identity, contents.state, contents.state.snapshot
+    state, snapshot = contents.state, contents.state.snapshot
     entries = entries_of(machine, snapshot.value)
     header = Header(
-        format=identity.format,
-        cluster=identity.cluster,
-        uid=identity.uid,
-        machine=identity.machine_kind,
-        file=identity.file,
+        **msgspec.structs.asdict(contents.identity),
         saves=contents.saves - 1,
         link=state.instance,
         sessions_max=sessions_max,
@@ -202,13 +194,7 @@ def read_log(
         saves += 1
     if last is None:
         raise DamagedError("its votes are missing")
-    identity = Identity(
-        format=header.format,
-        cluster=header.cluster,
-        uid=header.uid,
-        machine_kind=header.machine,
-        file=header.file,
-    )
+    identity = identity_in(header)
     state = replace(decode_votes(life, snapshot), instance=link, acceptor=_votes_in(last, known))
     return Contents(identity=identity, saves=saves, state=replace(state, early_votes=tuple(early)))
 

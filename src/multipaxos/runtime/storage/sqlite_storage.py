@@ -9,18 +9,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import astuple
 from typing_extensions import override
 
 from composable_paxos import LOWEST, AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.history import replay
 from multipaxos.chain.links import DecidedLink, DurableState, Snapshot
-from multipaxos.runtime.codec import (
-    decode_snapshot,
-    decode_votes,
-    encode_snapshot,
-    encode_votes,
-)
+from multipaxos.runtime.codec import decode_snapshot, decode_votes, encode_snapshot, encode_votes
 from multipaxos.runtime.storage.base import (
     Contents,
     DamagedError,
@@ -249,7 +245,8 @@ class SqliteStorage(FileStorage):
         with closing(sqlite3.connect(new, isolation_level=None)) as database:
             database.execute("PRAGMA synchronous = FULL")
             database.executescript(SCHEMA)
-            _put_identity(database, self.identity)
+            identity = astuple(self.identity)
+            database.execute("INSERT INTO identity VALUES (?, ?, ?, ?, ?)", identity)
             self._write_changes(database, save, None, saves)
         self.files.sync(new)
         self.files.rename(new, self.path)
@@ -360,35 +357,17 @@ def _connect(path: Path) -> sqlite3.Connection:
     return database
 
 
-def _put_identity(database: sqlite3.Connection, identity: Identity) -> None:
-    """Write the identity row."""
-    database.execute(
-        "INSERT INTO identity VALUES (?, ?, ?, ?, ?)",
-        (
-            identity.format,
-            identity.cluster,
-            identity.uid,
-            identity.machine_kind,
-            identity.file,
-        ),
-    )
-
-
 def _read_identity(database: sqlite3.Connection, path: Path) -> Identity:
     """Read the identity row. Raises DamagedError, or StorageError for an unsupported format."""
     rows = database.execute("SELECT format FROM identity").fetchall()
     if len(rows) != 1 or not isinstance(rows[0][0], int):
         raise DamagedError("it does not say which server's state it is")
     refuse_other_format(rows[0][0], path)
-    found, cluster, uid, machine_kind, file = database.execute(
+    found, cluster, uid, machine, file = database.execute(
         "SELECT format, cluster, uid, machine_kind, file FROM identity"
     ).fetchone()
     return Identity(
-        format=found,
-        cluster=str(cluster),
-        uid=str(uid),
-        machine_kind=str(machine_kind),
-        file=str(file),
+        format=found, cluster=str(cluster), uid=str(uid), machine=str(machine), file=str(file)
     )
 
 

@@ -25,7 +25,7 @@ from zope.interface import implementer  # type: ignore[import-untyped]
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.pem import read_certificates, read_pair
 from multipaxos.configuration.tls_files import TlsFiles
-from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 
 CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 """The ciphers for TLS 1.2: only those with forward secrecy."""
@@ -59,7 +59,7 @@ class ServerCertificate:
         self._context, self.ends = _load(files)
         self._trouble = ""
         self._told_days: int | None = None
-        self._next_look: DelayedCall | None = None
+        self._next_look = Timeout()
 
     @property
     def trouble(self) -> str:
@@ -69,13 +69,11 @@ class ServerCertificate:
     def start(self, clock: Scheduler) -> None:
         """Check the files now and periodically, so that warnings appear without clients."""
         self.look()
-        self._next_look = clock.callLater(LOOK_SECONDS, lambda: self.start(clock))
+        self._next_look.set(clock, LOOK_SECONDS, lambda: self.start(clock))
 
     def stop(self) -> None:
         """Stop the periodic checks."""
-        if self._next_look is not None:
-            self._next_look.cancel()
-            self._next_look = None
+        self._next_look.cancel()
 
     def serverConnectionForTLS(self, protocol: Any) -> Connection:  # noqa: N802 - Twisted's name
         """Return the server side of a new TLS connection for *protocol*."""

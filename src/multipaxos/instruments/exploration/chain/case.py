@@ -9,7 +9,7 @@ from multipaxos.instruments.bugs import Bug, compose_with
 from multipaxos.instruments.exploration.chain.bounds import ChainBounds
 from multipaxos.instruments.exploration.chain.model import Action, ChainModel, State
 from multipaxos.instruments.exploration.chain.replay import ChainReplay
-from multipaxos.instruments.exploration.result import Broken, Case, Exploration
+from multipaxos.instruments.exploration.result import Case, Exploration
 from multipaxos.machines.register import Register
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.trace import TraceEvent
@@ -99,7 +99,7 @@ def chain_case(
         bounds={**stands_for, "proposers": whole.acting},
         warning=_warning(whole) if bug is None else "",
         tell=builder.tell,
-        on_the_way=builder.on_the_way,
+        on_the_way=lambda _: (),  # The search ends at the first invariant that breaks.
         jobs_max=1,
     )
 
@@ -175,8 +175,3 @@ class _Builder:
         replay = ChainReplay(self.model(), about)
         replay.play(exploration.path)
         return replay.events
-
-    def on_the_way(self, exploration: Exploration[State, Action]) -> Sequence[Broken]:
-        """Return nothing: the search ends at the first invariant that breaks."""
-        del exploration
-        return ()

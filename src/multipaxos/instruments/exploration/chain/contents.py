@@ -10,13 +10,15 @@ from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import fields
 from enum import Enum
 from functools import cache
-from typing import Any
+from typing import Any, TypeVar
 
 from typing_extensions import override
 
 from composable_paxos import PaxosInstance
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.errors import MultipaxosError
+
+T = TypeVar("T")
 
 SHARED = frozenset({"membership", "settings", "machine", "newest_machine", "quorums", "rng"})
 """Attributes that all copies of a server share: constant, or reset before each event."""
@@ -115,15 +117,15 @@ def is_frozen(kind: type) -> bool:
     return parameters is not None and bool(parameters.frozen)
 
 
-class _Ways(dict[type, Callable[[Any, Contents], Hashable]]):
-    """A cache of the key function for each type."""
+class ByType(dict[type, T]):
+    """Caches what *find* returns for each type. A lookup is quicker than a cached call."""
 
-    def __missing__(self, kind: type) -> Callable[[Any, Contents], Hashable]:
-        way = self[kind] = _how_to_tell(kind)
-        return way
+    def __init__(self, find: Callable[[type], T]) -> None:
+        """Begin empty."""
+        self._find = find
 
-
-_WAYS = _Ways()
+    def __missing__(self, kind: type) -> T:
+        return self.setdefault(kind, self._find(kind))
 
 
 def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
@@ -143,6 +145,9 @@ def _how_to_tell(kind: type) -> Callable[[Any, Contents], Hashable]:
         # A hashable value, such as a string or a date, is its own key.
         return _itself
     raise UncopiableError(f"the explorer cannot compare objects of type {kind.__name__}: {COPIED}")
+
+
+_WAYS = ByType(_how_to_tell)
 
 
 def _itself(value: Any, _contents: Contents) -> Hashable:

@@ -1,8 +1,6 @@
 """The part of a run's history that affects the bounds or a verdict."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Link, Outcome
@@ -40,10 +38,6 @@ class History:
     calls: tuple[CallSoFar, ...] = ()
     chosen: tuple[tuple[int, Link], ...] = ()
     violation: str = ""
-
-    def replaced(self, **changes: Any) -> "History":
-        """Return the past with *changes*."""
-        return replace(self, **changes)
 
     def called(self, call: int, server: int) -> "History":
         """Return the past after the client of *call* asks *server*, for the first time or again."""
@@ -110,5 +104,4 @@ def check_calls(past: History, bounds: ChainBounds) -> InvariantViolation | None
 
 def not_called(bounds: ChainBounds) -> tuple[CallSoFar, ...]:
     """Return the calls before the first is made."""
-    calls: Sequence[CallSoFar] = [CallSoFar() for _ in bounds.requests]
-    return tuple(calls)
+    return (CallSoFar(),) * len(bounds.requests)

@@ -5,6 +5,7 @@ The servers are real instances of composed classes, which may have a planted bug
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import reduce
 from operator import or_
 from typing import TypeAlias
@@ -135,7 +136,7 @@ class ChainModel(Model[State, Action]):
         ]:
             action, state = arrivals[0]
             self.prologue.append(action)
-        past = self.pasts[state[-1]].replaced(firings=0)
+        past = replace(self.pasts[state[-1]], firings=0)
         return (*state[:-1], self._past_number(past))
 
     @override
@@ -303,14 +304,14 @@ class ChainModel(Model[State, Action]):
     def _used(self, past: History, n: int, event: Event) -> History:
         match event:
             case Restart(during=during):
-                crashed = past.replaced(crashes=past.crashes + 1)
+                crashed = replace(past, crashes=past.crashes + 1)
                 return crashed if during is None else self._used(crashed, n, during)
             case Forget():
-                return past.replaced(losses=past.losses + 1)
+                return replace(past, losses=past.losses + 1)
             case HandOver():
-                return past.replaced(handovers=past.handovers + 1)
+                return replace(past, handovers=past.handovers + 1)
             case Fire(timer=timer) if self.bounds.firings is not None and timer not in UNCOUNTED:
-                return past.replaced(firings=past.firings + 1)
+                return replace(past, firings=past.firings + 1)
             case Call(request_id=request_id):
                 return past.called(self._call_of[request_id], n)
             case _:
@@ -326,9 +327,9 @@ class ChainModel(Model[State, Action]):
         for answer in step.answers:
             past = past.answered(self._call_of[answer.request_id], answer)
         if chosen:
-            past = past.replaced(chosen=(*past.chosen, *chosen))
+            past = replace(past, chosen=(*past.chosen, *chosen))
         if violation is not None:
-            past = past.replaced(violation=str(violation))
+            past = replace(past, violation=str(violation))
         return past
 
     def _calls_at(self, server: int, past: History) -> list[Call]:

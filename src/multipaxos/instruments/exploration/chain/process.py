@@ -22,6 +22,7 @@ from multipaxos.instruments.exploration.chain.contents import (
     COPIED,
     SHARED,
     WHOLE,
+    ByType,
     Contents,
     UncopiableError,
     UnexploredChanceError,
@@ -149,17 +150,6 @@ def copy_of(value: T) -> T:
     return copy
 
 
-class _Copies(dict[type, Callable[[Any], Any]]):
-    """A cache of the copy function for each type."""
-
-    def __missing__(self, kind: type) -> Callable[[Any], Any]:
-        copy = self[kind] = _how_to_copy(kind)
-        return copy
-
-
-_COPIES = _Copies()
-
-
 def _how_to_copy(kind: type) -> Callable[[Any], Any]:
     if kind is Outbox:
         return lambda _: Outbox()  # Between two events it is empty.
@@ -174,6 +164,9 @@ def _how_to_copy(kind: type) -> Callable[[Any], Any]:
     if issubclass(kind, BaseReplicatedValue | PaxosInstance):
         return _copy_of_attributes
     raise UncopiableError(f"the explorer cannot copy objects of type {kind.__name__}: {COPIED}")
+
+
+_COPIES = ByType(_how_to_copy)
 
 
 def _copy_of_attributes(value: Any) -> Any:

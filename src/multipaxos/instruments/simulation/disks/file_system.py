@@ -11,6 +11,7 @@ import errno
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
 from random import Random
@@ -225,41 +226,35 @@ class SimulatedFileSystem:
         self.before_step()
 
 
-class SimulatedNewFile:
-    """A file that is being written."""
+@dataclass
+class _OpenFile:
+    """An open file with this *content*; *step* is called before each change and each sync."""
 
-    def __init__(self, content: _Content, step: Callable[[], None]) -> None:
-        """Write to *content*."""
-        self._content = content
-        self._step = step
+    content: _Content
+    step: Callable[[], None]
+
+    def sync(self) -> None:
+        """Make what was written durable."""
+        self.content.sync(self.step)
+
+
+class SimulatedNewFile(_OpenFile):
+    """A file that is being written."""
 
     def write(self, text: bytes) -> None:
         """Append *text*; it is not durable yet."""
-        self._step()
-        self._content.text += text
-
-    def sync(self) -> None:
-        """Make what was written durable."""
-        self._content.sync(self._step)
+        self.step()
+        self.content.text += text
 
 
-class SimulatedLogFile:
+class SimulatedLogFile(_OpenFile):
     """A file that stays open, and is written in place."""
-
-    def __init__(self, content: _Content, step: Callable[[], None]) -> None:
-        """Write to *content*."""
-        self._content = content
-        self._step = step
 
     def write(self, offset: int, parts: Sequence[bytes]) -> None:
         """Write *parts* from *offset* on; they are not durable yet."""
-        self._step()
-        text, new = self._content.text, b"".join(parts)
-        self._content.text = text[:offset] + new + text[offset + len(new) :]
-
-    def sync(self) -> None:
-        """Make what was written durable."""
-        self._content.sync(self._step)
+        self.step()
+        text, new = self.content.text, b"".join(parts)
+        self.content.text = text[:offset] + new + text[offset + len(new) :]
 
     def holds(self, offset: int, text: bytes) -> bool:  # noqa: ARG002 - the port's arguments
         """Return True: no other program writes to it."""

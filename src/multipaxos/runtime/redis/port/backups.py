@@ -10,7 +10,7 @@ from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Rules
 from multipaxos.machines.state_machine import State
-from multipaxos.runtime.loop.reactor import DelayedCall
+from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.replies import not_done
@@ -62,7 +62,7 @@ class BackupSender:
         """Begin without a backup."""
         self.backup: OutgoingBackup | None = None
         self._port = port
-        self._dropping: DelayedCall | None = None
+        self._dropping = Timeout()
 
     def begin(self, outcome: Outcome) -> resp.Reply:
         """Begin a backup, given the *outcome* of a :data:`LOOK`; return the reply."""
@@ -89,10 +89,9 @@ class BackupSender:
     def _keep(self, backup: OutgoingBackup | None) -> None:
         """Keep *backup* until the client asks for the next part or times out."""
         self.backup = backup
-        if self._dropping is not None and self._dropping.active():
-            self._dropping.cancel()
+        self._dropping.cancel()
         if backup is not None:
-            self._dropping = self._port.clock.callLater(BACKUP_SECONDS_MAX, self.drop)
+            self._dropping.set(self._port.clock, BACKUP_SECONDS_MAX, self.drop)
 
 
 def parts_of(

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 
 from multipaxos.machines.values import thaw
-from multipaxos.runtime.loop.reactor import DelayedCall, Scheduler
+from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.change_log import (
     ChangeLog,
     ChangesMissingError,
@@ -62,7 +62,7 @@ class WatchFeed:
         self._number = log.number_after(watch.position)
         self._soon = soon
         self._has_all = self._is_paused = self._is_over = self._is_due = False
-        self._beat: DelayedCall | None = None
+        self._beat = Timeout()
 
     def start(self) -> None:
         """Send the backlog, then follow new changes."""
@@ -74,9 +74,7 @@ class WatchFeed:
         """End the watch."""
         self._is_over = True
         self._log.wake(self, None, self._watch.key)
-        if self._beat is not None and self._beat.active():
-            self._beat.cancel()
-        self._beat = None
+        self._beat.cancel()
 
     def pause(self) -> None:
         """Stop writing: the watcher is not reading."""
@@ -136,7 +134,7 @@ class WatchFeed:
         return not (self._is_paused or self._is_over)
 
     def _plan_beat(self) -> None:
-        self._beat = self._clock.callLater(BEAT_SECONDS, self._queue_beat)
+        self._beat.set(self._clock, BEAT_SECONDS, self._queue_beat)
 
     def _queue_beat(self) -> None:
         self._plan_beat()

@@ -16,7 +16,7 @@ from zlib import crc32
 
 from multipaxos.chain.links import Chosen, Outcome, RequestID, Update
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.loop.reactor import DelayedCall
+from multipaxos.runtime.loop.reactor import Timeout
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.scripting.submitter import Submitter, note, text_of_note
 
@@ -78,8 +78,8 @@ class Turns:
         self._is_under_way = False
         self._held: dict[RequestID, Keys] = {}
         self._released: set[RequestID] = set()
-        self._turn_end: DelayedCall | None = None
-        self._hold_end: DelayedCall | None = None
+        self._turn_end = Timeout()
+        self._hold_end = Timeout()
 
     def may_go(self, keys: Callable[[], Keys], *, needs_turn: bool) -> bool:
         """Tell whether scripts on *keys* may run now. If not, line up for them."""
@@ -110,8 +110,8 @@ class Turns:
 
     def close(self) -> None:
         """Cancel the timers."""
-        _cancel(self._turn_end)
-        _cancel(self._hold_end)
+        self._turn_end.cancel()
+        self._hold_end.cancel()
 
     def _rivals(self, keys: Keys, *, only_ahead: bool = False) -> bool:
         """Tell whether another server has a ticket for any of *keys*."""
@@ -140,8 +140,7 @@ class Turns:
         if keys:
             self._line[owner] = keys
         if owner == first:
-            _cancel(self._turn_end)
-            self._turn_end = reactor.callLater(TURN_SECONDS, self._drop_first)
+            self._turn_end.set(reactor, TURN_SECONDS, self._drop_first)
         self._server.requests.is_held = self._is_held if self._line else None
         reactor.callLater(0, self._on_change)
 
@@ -163,7 +162,7 @@ class Turns:
         if not any(map(keys.overlap, self._line.values())):
             return False
         if not self._held:
-            self._hold_end = reactor.callLater(HOLD_SECONDS_MAX, self._release)
+            self._hold_end.set(reactor, HOLD_SECONDS_MAX, self._release)
             reactor.callLater(0, self._on_change)
         self._held[request_id] = keys
         return True
@@ -175,11 +174,6 @@ class Turns:
 
     def _release(self) -> None:
         if self._held:
-            _cancel(self._hold_end)
+            self._hold_end.cancel()
             self._released, self._held = set(self._held), {}
             self._server.requests.release()
-
-
-def _cancel(call: DelayedCall | None) -> None:
-    if call is not None and call.active():
-        call.cancel()
