@@ -59,10 +59,11 @@ def test_lock_takes_only_a_free_lock_that_nobody_waits_for(
 def test_unlock_gives_the_lock_to_a_first_heir_with_the_expiry_of_its_ticket(
     waiting: dict[str, Any], after: dict[str, Any]
 ) -> None:
-    """Its bell rings only then. The holder's own ticket is deleted."""
+    """Its bell rings only then. The holder's own ticket, if it has one, is deleted."""
     before = Map(HELD | waiting | {"k#line/a:1": ("waiting", LATER)})
 
-    assert apply_safely(MACHINE, before, UNLOCK) == (Map(waiting | after), True)
+    for state in (before, Map(HELD | waiting)):
+        assert apply_safely(MACHINE, state, UNLOCK) == (Map(waiting | after), True)
     rings = [change for change in changes_of([UNLOCK], before, MACHINE) if change[0] == "k#bell/b"]
     assert rings == ([] if after["k"] == FREE else [("k#bell/b", "b:1"), ("k#bell/b", None)])
 
