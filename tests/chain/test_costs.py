@@ -22,7 +22,7 @@ STATE = Map({"long": "x" * 1000, "expiring": ("é" * 100, 5), "binary": text_of(
         ("SET new 12345; APPEND new 6", 6),
         ("SETRANGE new 500 x; GETRANGE new 0 -1", 2 * 504),
         ("KEYS *; DBSIZE; SCAN 0", 6 * KEY_COST),
-        ("FINGERPRINT long expiring", 1100),
+        ("FINGERPRINT long expiring binary", 1110),
     ],
 )
 def test_commands_cost_what_they_copy(commands: str, cost: int) -> None:

@@ -110,6 +110,22 @@ def test_costly_requests_take_turns_and_cheap_ones_pass_them(
     assert all(isinstance(outcome, Chosen) for outcome in told)
 
 
+def test_costly_commands_of_different_clients_are_neither_coalesced_nor_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """However much each costs: a client cannot divide a single command."""
+    monkeypatch.setattr("multipaxos.runtime.node.requests.COST_MAX", 1000)
+    requests, reactor = serving()
+    outcomes_of(requests, reactor, f"SET k {'x' * 100_000}")
+
+    told = outcomes_of(requests, reactor, "APPEND k y", "INCR n", "APPEND k y", "INCR n")
+
+    assert told == [
+        Chosen(link=link, result=result)
+        for link, result in [(3, 100_001), (2, 1), (4, 100_002), (2, 2)]
+    ]
+
+
 def test_a_transaction_that_would_stall_the_cluster_is_refused() -> None:
     """Its commands are short, but each copies a long value."""
     requests, reactor = serving()

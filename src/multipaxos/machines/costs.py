@@ -17,7 +17,7 @@ from multipaxos.machines.texts import count_escaped
 from multipaxos.machines.walks import WALKING
 
 COST_MAX = 16 * 2**30
-"""The limit for one request. That much can take every server half a minute."""
+"""The limit for a transaction. That much can take every server half a minute."""
 COST_TOGETHER = 32 * 2**20
 """The cost of what a server has under way at a time, unless one request alone costs more."""
 FREE_COST = 64 * 1024
@@ -59,7 +59,7 @@ class _Values:
         if name in WALKING:
             return KEY_COST * len(self._entries)
         if name == "FINGERPRINT":
-            return sum(self._of(key)[0] for key in arguments)
+            return sum(len(self._text_of(key)) for key in arguments)
         if not arguments:
             return 0
         size, is_ascii = self._of(arguments[0])
@@ -72,8 +72,11 @@ class _Values:
 
     def _of(self, key: str) -> tuple[int, bool]:
         if key not in self._known:
-            self._known[key] = _measured(text_at(0, self._entries.get(key)) or "")
+            self._known[key] = _measured(self._text_of(key))
         return self._known[key]
+
+    def _text_of(self, key: str) -> str:
+        return text_at(0, self._entries.get(key)) or ""
 
 
 def _measured(text: str) -> tuple[int, bool]:

@@ -4,6 +4,7 @@ import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain
+from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.chain.effects import Answer
@@ -11,7 +12,10 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.costs import COST_MAX, COST_TOGETHER, COSTLY, FREE_COST, cost_of
 from multipaxos.machines.pipelines import (
-    READS,
+    NAMES,
+    PIPELINE_COMMANDS_MAX,
+    TRANSACTION,
+    commands_of,
     inner,
     knows_fingerprints,
     with_durations,
@@ -44,7 +48,7 @@ LONG_CHARACTERS = 64 * 1024
 ABANDONED_CHARACTERS_MAX = 64 * 2**20
 """The limit on long requests that stay queued after their clients gave up, as in an outage."""
 
-_MAY_COST = COSTLY | {READS}
+_MAY_COST = COSTLY | NAMES
 
 ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
 SHORT_OF_MEMORY = Refused(
@@ -138,7 +142,7 @@ class Requests:
             return
         if (
             self.driver.is_busy
-            and (command[0] not in _MAY_COST or self.cost_of(command) <= FREE_COST)
+            and self._is_cheap(command)
             and (found := self.read_at_once({request_id: command}))
         ):
             outcome = Chosen(link=self._replica.instance - 1, result=found[request_id])
@@ -186,9 +190,7 @@ class Requests:
                 continue
             taken = len(replica.queue) + len(gathered) + len(self._held)
             commands = source.pop(replica.queue_max - taken)
-            # When memory is short, a deletion must not be refused with another client's write.
-            groups = [commands] if room > 0 else [dict([item]) for item in commands.items()]
-            for coalesced in chain.from_iterable(map(source.join, groups)):
+            for coalesced in chain.from_iterable(map(source.join, self._groups(commands, room))):
                 self._trace_call(*coalesced[:2])
                 gathered.append(coalesced)
             if source.waits:
@@ -202,10 +204,23 @@ class Requests:
         if gathered:
             self.driver.run(replica.propose_updates, gathered)
 
+    def _groups(self, commands: dict[K, Command], room: int) -> list[dict[K, Command]]:
+        """Return *commands* in groups that may share a request. A costly one goes alone."""
+        if room <= 0:
+            # When memory is short, a deletion must not be refused with another client's write.
+            return [dict([item]) for item in commands.items()]
+        if COSTLY.isdisjoint(map(itemgetter(0), commands.values())):
+            return [commands]
+        costly = [key for key, command in commands.items() if not self._is_cheap(command)]
+        return [*({key: commands.pop(key)} for key in costly), commands]
+
     def cost_of(self, command: Command) -> int:
         """Return what *command* would cost now; for a user's own machine, nobody knows."""
         replica = self._replica
         return cost_of(command, replica.snapshot.value) if replica.newest_machine.is_built_in else 0
+
+    def _is_cheap(self, command: Command) -> bool:
+        return command[0] not in _MAY_COST or self.cost_of(command) <= FREE_COST
 
     def _in_turn(self, requests: list[_Request]) -> list[_Request]:
         """
@@ -216,7 +231,7 @@ class Requests:
         """
         ready = []
         for request in requests:
-            if request[0] in self._costs or self.cost_of(request[1]) <= FREE_COST:
+            if request[0] in self._costs or self._is_cheap(request[1]):
                 ready.append(request)
             else:
                 self._costly[request[0]] = request
@@ -224,7 +239,7 @@ class Requests:
         while self._costly and room > 0:
             request = request_id, command, _ = self._costly.pop(next(iter(self._costly)))
             cost = self.cost_of(command)
-            if cost > COST_MAX:
+            if cost > COST_MAX and _is_transaction(command):
                 self.answer(Answer(request_id=request_id, outcome=TOO_COSTLY))
             else:
                 self._costs[request_id] = cost
@@ -340,3 +355,8 @@ class Requests:
         # Nobody waits if the client went away.
         for on_outcome in self._waiting.pop(request_id, ()):
             on_outcome(outcome)
+
+
+def _is_transaction(command: Command) -> bool:
+    """Tell whether a client has bundled the commands in *command*, and so can send fewer."""
+    return len(commands_of(command)) > (1 if command[0] == TRANSACTION else PIPELINE_COMMANDS_MAX)
