@@ -63,8 +63,8 @@ class Story {
     document.body.dataset.frame = frame.name;
   }
 
-  /** Draw the picture, in motion if it *moves*, and what can be pressed or dragged below it. */
-  showParts(moves) {
+  /** Draw the picture, in motion if *isAnimated* is true, and what can be pressed or dragged below it. */
+  showParts(isAnimated) {
     const { chapter, frame, screen, moves } = this;
     if (frame.drag === "majorities") return storyControls(storyMajorities(screen));
     if (frame.slider) return storyControls(storySlider(frame.slider, (stop, place) => this.showStop(stop, place)));
@@ -75,7 +75,7 @@ class Story {
     storyControls(frame.dare ? moves.controls() : storyAnswers(frame, answer));
     const since = chapter.frames.find(({ name }) => name === frame.since)?.beats.at(-1).scene;
     const kin = frame.dare ? [] : chapter.frames.filter(({ run }) => run === frame.run);
-    return screen.show({ ...frame, since, kin, look: { ...frame.look, isTouched: Boolean(frame.dare) } }, moves);
+    return screen.show({ ...frame, since, kin, look: { ...frame.look, isTouched: Boolean(frame.dare) } }, isAnimated);
   }
 
   /** Show the run at one *stop* of the frame's slider. */
