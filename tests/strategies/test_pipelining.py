@@ -470,6 +470,35 @@ def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None
     assert result_of(read) == "3"
 
 
+@pytest.mark.parametrize("servers", ["ABC", "ABCDE"])
+def test_the_survivors_learn_a_whole_window_from_each_other(servers: str) -> None:
+    """A round for each link would add seconds to a failover between distant servers."""
+    cluster, master = distant(servers=servers)
+    stream(cluster, master, 30, every=0.002)
+    cluster.crash(master)
+    began = cluster.time.now
+
+    cluster.run_for(1 + 2 * ROUND_TRIP)
+
+    assert "Prepare" not in messages(cluster, since=began)
+    for uid in others(cluster, master):
+        assert cluster.servers[uid].replica.snapshot.value["n"] >= "29"
+        assert not cluster.servers[uid].replica.early_votes
+
+
+def test_a_peers_early_vote_counts_only_for_the_same_tag_and_a_true_condition() -> None:
+    """Number 1 may stand for another value in a request whose condition is false."""
+    counted = []
+    for tag, decided in (("y", X), ("z", X), ("y", replace(X, tag="w"))):
+        hand = follower("pipelining", early_votes=(VOTE,))
+        hand.receive(AcceptedEarly(link=2, tag=tag), sender="C")
+        hand.decide(decided, proposal_id=B1)
+        hand.receive(AcceptedEarly(link=2, tag=tag), sender="C")
+        counted.append(hand.value.instance)
+
+    assert counted == [3, 2, 2]
+
+
 def test_a_recovery_keeps_the_early_votes() -> None:
     """Of two servers, the survivor has every write that was acknowledged."""
     cluster, master = distant(servers="AB")

@@ -19,7 +19,7 @@ docs/explanation/pipelining.md has the whole argument.
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import takewhile
+from itertools import product, takewhile
 from typing import Any, ClassVar
 
 from typing_extensions import override
@@ -83,7 +83,11 @@ class AcceptEarly:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcceptedEarly:
-    """Acceptor to the master: I have saved an early vote for the value with *tag* on *link*."""
+    """
+    Acceptor to the master: I have saved an early vote for the value with *tag* on *link*.
+
+    When the master's lease has run out, it goes to all peers.
+    """
 
     link: Natural
     tag: str
@@ -112,7 +116,8 @@ class Pipelining(SpeedHooks):
 
     State of a master, beside its *window*:
 
-    - *_early_voters*: for each early link, the peers that were asked and whether they have voted.
+    - *_early_voters*: by tag, the peers that were asked and whether they have voted early. A
+      follower too collects such votes, once its master is silent.
     - *_round_trips*, *_probed_at*: each peer's recent round trips, and when it last answered.
     - *_round_trip*: the seconds to the nearest quorum that votes early.
     - *_tagged_at*: when each link in flight left. *_slow_links*: how many in a row were slow.
@@ -134,7 +139,7 @@ class Pipelining(SpeedHooks):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self.has_open_window = not self.sends_probes
-        self._early_voters: dict[int, dict[PeerID, bool]] = {}
+        self._early_voters: dict[str, dict[PeerID, bool]] = {}
         self._round_trips: dict[PeerID, tuple[float, ...]] = {}
         self._probed_at: dict[PeerID, float] = {}
         self._round_trip = 0.0
@@ -247,7 +252,7 @@ class Pipelining(SpeedHooks):
         )
         self.window.append(vote)
         asked = self._probed_at if self.sends_probes else self.peers
-        self._early_voters[vote.link] = dict.fromkeys(asked, False)
+        self._early_voters[tag_of(link)] = dict.fromkeys(asked, False)
         self._vote_early(vote)
         self._ask_early(vote)
 
@@ -255,7 +260,7 @@ class Pipelining(SpeedHooks):
         request = AcceptEarly(
             link=vote.link, after=vote.after, value=vote.value, members_since=self._members_since()
         )
-        for uid, has_voted in self._early_voters[vote.link].items():
+        for uid, has_voted in self._early_voters[tag_of(vote.value)].items():
             if not has_voted:
                 self.send(uid, request)
 
@@ -323,12 +328,21 @@ class Pipelining(SpeedHooks):
     # -- counting early votes ----------------------------------------------------------------------
 
     def receive_accepted_early(self, envelope: Envelope, message: AcceptedEarly) -> None:
-        """Keep an early vote until this server reaches its link, as learner."""
-        for vote in self.window:
-            if vote.link == message.link and tag_of(vote.value) == message.tag:
-                self._early_voters[vote.link][envelope.sender] = True
-                if vote.link == self.instance:
-                    self._count_early(envelope.sender, vote)
+        """Keep a vote that equals one of this server's until its link is reached, as learner."""
+        if message.link == self.instance:
+            self._count_beside_own([envelope.sender], message.tag)
+        elif any(tag_of(vote.value) == message.tag for vote in self.early_votes):
+            self._early_voters.setdefault(message.tag, {})[envelope.sender] = True
+
+    @override
+    def foreign_lease_ended(self) -> None:
+        """Also tell the peers of the early votes, so that they need no round for each link."""
+        number = self.paxos.state.accepted_id
+        if self.early_votes and number != LOWEST:
+            self.broadcast(Accepted(acceptor=self.uid, proposal_id=number, value=None))
+        for vote, uid in product(self.early_votes, self.peers):
+            self.send(uid, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
+        super().foreign_lease_ended()
 
     @override
     def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
@@ -344,10 +358,15 @@ class Pipelining(SpeedHooks):
         # The updates of a void window are still queued, and are proposed again.
         window = [vote for vote in self.window if vote.link >= instance]
         self.window = window if window and self.window_holds(window[0], snapshot) else []
-        self._early_voters = {vote.link: self._early_voters[vote.link] for vote in self.window}
+        tags = {tag_of(vote.value) for vote in self.early_votes if vote.link >= instance}
+        self._early_voters = {tag: by for tag, by in self._early_voters.items() if tag in tags}
         known = self._keys_by_link
         self._keys_by_link = {v.link: known[v.link] for v in self.window if v.link in known}
         super().advance_instance(instance, snapshot, learned=learned)
+        if self._early_voters and not self.window and self.paxos.state.accepted_id != LOWEST:
+            tag = tag_of(self.paxos.state.accepted_value)
+            voters = self._early_voters.pop(tag, {})
+            self._count_beside_own([uid for uid in voters if voters[uid]], tag)
 
     def window_holds(self, first: EarlyVote, snapshot: Snapshot) -> bool:
         """Tell whether the *first* proposal's condition is true. If not, all behind it are void."""
@@ -359,7 +378,8 @@ class Pipelining(SpeedHooks):
         if not self._is_early_link() or self.paxos.proposal_id != LOWEST:
             super().start_round()
             return
-        vote, voters = self.window[0], self._early_voters[self.instance]
+        vote = self.window[0]
+        voters = self._early_voters[tag_of(vote.value)]
         accept = self.paxos.skip_prepare(vote.proposal_id, vote.value)
         for uid in self.peers:
             # Those that have the value need only learn that the link before it is decided.
@@ -368,10 +388,14 @@ class Pipelining(SpeedHooks):
         self.tell_acceptance(own)
         for uid, has_voted in voters.items():
             if has_voted:
-                self._count_early(uid, vote)
+                self.take_later(replace(own, acceptor=uid))
 
-    def _count_early(self, uid: PeerID, vote: EarlyVote) -> None:
-        self.take_later(Accepted(acceptor=uid, proposal_id=vote.proposal_id, value=vote.value))
+    def _count_beside_own(self, voters: Sequence[PeerID], tag: str) -> None:
+        """Count early votes for *tag* if this server has accepted it, so their condition holds."""
+        number, value = self.paxos.state.accepted_id, self.paxos.state.accepted_value
+        if voters and number.number == MASTERS_NUMBER and tag_of(value) == tag:
+            for uid in (self.uid, *voters):
+                self.take_later(Accepted(acceptor=uid, proposal_id=number, value=value))
 
     # -- reading -----------------------------------------------------------------------------------
 
