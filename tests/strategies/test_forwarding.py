@@ -29,7 +29,7 @@ from tests.strategies.support import (
 from multipaxos.chain.effects import Outbox, Timer
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import NewMaster, Snapshot, Unknown, Updates
-from multipaxos.chain.messages import Forward, IAmAt, Sync, WhereAreYou
+from multipaxos.chain.messages import RELEASE, Forward, IAmAt, Sync, WhereAreYou
 from multipaxos.composition import compose
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.strategies.forwarding import (
@@ -403,7 +403,9 @@ def test_the_detour_ends_when_the_master_answers() -> None:
     straight = hand.write("z", client="three")
 
     for on_a_detour in (first, second):
-        assert sent(on_a_detour, WhereAreYou) == [("B", WhereAreYou(birth="birth-of-A"))]
+        # Without the release, the answer would name no vote, and so vouch for an old disk copy.
+        question = WhereAreYou(birth="birth-of-A", release=RELEASE)
+        assert sent(on_a_detour, WhereAreYou) == [("B", question)]
         assert [uid for uid, _ in sent(on_a_detour, Forward)] == ["B", "C"]
     assert [uid for uid, _ in sent(straight)] == ["B"]
 

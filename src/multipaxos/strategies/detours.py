@@ -5,7 +5,7 @@ from typing import Any
 from typing_extensions import override
 
 from composable_paxos import PeerID
-from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 
@@ -38,7 +38,7 @@ class Detouring(BaseReplicatedValue):
         """Return all peers during a detour, without super(), which returns *uid*."""
         if not self.takes_detour:
             return super().ways_to(uid)
-        self.send(uid, WhereAreYou(birth=self.birth))
+        self.ask_where(uid)
         return self.peers
 
     @override
