@@ -733,3 +733,24 @@ def test_an_append_keeps_its_bound_when_unseen_texts_are_made_alike() -> None:
     ]
 
     assert find_violation(history, machine) == ()
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("SETRANGE", "k", "0", "x"), ("GET", "k")],
+        [("GETRANGE", "k", "1", "2")],
+        [("FINGERPRINT", "k")],
+    ],
+)
+def test_a_text_that_was_seen_in_part_is_not_replaced(commands: list[tuple[str, ...]]) -> None:
+    """The search would otherwise reject a correct history."""
+    commands = [("SET", "k", "abcd"), ("SET", "k", "efgh"), *commands]
+    _, results = DICTIONARY.apply_all(DICTIONARY.initial(), commands)
+    history = [
+        call(f"c/{n}", *command, at=(n, n + 0.5), result=result)
+        for n, (command, result) in enumerate(zip(commands, results, strict=True))
+    ]
+
+    assert not isinstance(results[-1], Failure)
+    assert find_violation(history, DICTIONARY) == ()

@@ -12,18 +12,21 @@ from dataclasses import replace
 from multipaxos.instruments.invariants.linearizability.interchange import asked
 from multipaxos.instruments.invariants.linearizability.operation import Operation
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.pipelines import inner
+from multipaxos.machines.pipelines import EXPECT, inner
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 
 SEPARATOR = "\n"
 SCANNED_MAX = 5_000_000_000
 """Scanning more characters than this costs more time than it saves."""
+REVEALING = frozenset({"GETRANGE", "SETRANGE", "FINGERPRINT", EXPECT})
+"""With these, a client can observe a text that no result holds as a whole."""
 
 
 def alike(operations: Sequence[Operation], machine: StateMachine) -> list[Operation]:
     """Return *operations* in order, with unobserved values replaced by a placeholder."""
-    if not isinstance(inner(machine), Register | Dictionary):
+    is_revealing = any(not REVEALING.isdisjoint(o.command) for o in operations)
+    if is_revealing or not isinstance(inner(machine), Register | Dictionary):
         return list(operations)
     written = [_written(operation, machine) for operation in operations]
     told = SEPARATOR.join(text for o in operations for text in (*o.command, *_texts(o.result)))
