@@ -346,7 +346,7 @@ BUGS_OF_CHAINS = (
         plan=_WINDOWS,
         bounds=_WINDOW_OF_TWO,
         unexplored=("group-commit",),
-        shortest={RESOLVED_MEANS_CHOSEN: (6, 590)},
+        shortest={RESOLVED_MEANS_CHOSEN: (7, 1_420)},
     ),
     bug(
         "early-vote-skipped",
@@ -369,7 +369,7 @@ BUGS_OF_CHAINS = (
         AcceptsLateRequestsUnchecked,
         breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY),
         master=True,
-        plan=_WINDOWS,
+        plan={**_WINDOWS, "rate": 30.0},
         not_explored=_TOO_DEEP,
     ),
     bug(
@@ -390,7 +390,7 @@ BUGS_OF_CHAINS = (
         plan=_WINDOWS,
         bounds={**_WINDOW_OF_TWO, "links": 4, "writes": 0, "firings": 1},
         unexplored=("group-commit",),
-        shortest={ONE_READER: (13, 86_237)},
+        shortest={ONE_READER: (13, 85_027)},
     ),
     bug(
         "seconds-counted-twice",

@@ -112,6 +112,8 @@ class Votes:
         if ballot.accepted_by & bit:
             return
         record = self.records[link]
+        if record.early and value is not None and proposal_id.number == 1:
+            self._check_condition(link, proposal_id, value, uid)
         promised = record.promised.get(uid, LOWEST)
         if proposal_id < promised and record.voted.get(uid, life) == life:
             self._run_check(partial(check_binding, link, promised, proposal_id, value, uid))
@@ -121,6 +123,20 @@ class Votes:
         ballot.acceptors.append(uid)
         if not was_chosen and suffices[ballot.accepted_by]:
             self._choose(link, proposal_id, ballot)
+
+    def _check_condition(
+        self, link: int, proposal_id: ProposalID, value: Link, uid: PeerID
+    ) -> None:
+        """I2: an early request is void once another value is chosen before it."""
+        known = self.record(link).early.get((proposal_id.uid, tag_of(value)))
+        before = self.chosen.get(link - 1)
+        if known and before and tag_of(before.value) != known[0].after:
+            self._violate(
+                ONE_VALUE_PER_NUMBER,
+                link,
+                f"{uid} accepts an early request although its condition is false: "
+                f"{proposal_id} may stand for another value now",
+            )
 
     def accepted_early(self, vote: EarlyVote, uid: PeerID, *, life: int) -> None:
         """Note a durable early *vote*, which counts once its condition is chosen."""

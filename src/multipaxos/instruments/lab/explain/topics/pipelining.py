@@ -77,7 +77,7 @@ def why_early_vote_sent(now: EventContext) -> Why:
     link = now.fields["message"]["link"]
     return "vote-early", (
         f"{name(now.fields['sender'])} has its early vote for link {link} on disk. "
-        f"{name(now.fields['receiver'])} counts it once link {link - 1} is decided as it proposed."
+        f"{name(now.fields['receiver'])} counts it once link {link - 1} is decided as proposed."
     )
 
 
