@@ -18,7 +18,7 @@ USUAL = {"seconds": 5.0, "warm_up": 1.0, "repeat": 3, "memory_writes": 1_000_000
 SHORT = {"seconds": 1.0, "warm_up": 0.5, "repeat": 1, "memory_writes": 20_000}
 TABLES: dict[str, dict[str, Any]] = {
     "etcd": {
-        "round_trips": "0,2,40",
+        "round_trips": "0,2,40,200",
         "phases": "loads",
         "loads": "one,resting,follower,resting-reads,follower-reads,many,reads,wide",
         "only_etcd": True,
