@@ -132,7 +132,7 @@ class Server:
             self.replica, reactor, self.port.slices, ChangeLog(0), is_plain=False
         )
         self.submit, self.forget = self.requests.submit, self.requests.forget
-        self.withdraw = self.requests.withdraw
+        self.withdraw, self.cost_of = self.requests.withdraw, self.requests.cost_of
         self.driver = self.requests.driver = Driver(
             self.replica,
             storage=SimulatedDisk().open(),
