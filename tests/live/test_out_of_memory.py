@@ -1,6 +1,7 @@
 """A server that has less memory than its peers."""
 
 import resource
+import subprocess
 import sys
 from pathlib import Path
 
@@ -42,3 +43,35 @@ def test_it_stops_with_a_message_and_returns_with_more_memory(tmp_path: Path) ->
         assert cluster.status("C")["value"] == f"{count} keys"
     finally:
         cluster.end()
+
+
+ENCODING = """
+import resource
+from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
+from multipaxos.runtime.codec import decode_link, encode_link, encode_snapshot
+from multipaxos.runtime.storage.backup_file import entry_lines
+
+words = ("x" * 2**20,) * 100
+link = Updates(updates=(Update(request_id=RequestID("c", 1), command=words, since=0),))
+text = encode_link(link)
+link = Updates(updates=link.updates)
+pages = int(open("/proc/self/statm").read().split()[0])
+resource.setrlimit(resource.RLIMIT_AS, (pages * resource.getpagesize() + 50 * 2**20,) * 2)
+for work in (
+    lambda: decode_link(text),
+    lambda: encode_link(link),
+    lambda: encode_snapshot(Snapshot(value=words)),
+    lambda: entry_lines([("key", word) for word in words]),
+):
+    try:
+        work()
+    except MemoryError:
+        print("refused")
+"""
+
+
+def test_the_codec_raises_memory_error_where_msgspec_would_crash() -> None:
+    """When it decodes, and when it encodes."""
+    ran = subprocess.run([sys.executable, "-c", ENCODING], capture_output=True, check=False)
+
+    assert (ran.returncode, ran.stdout.split()) == (0, [b"refused"] * 4)

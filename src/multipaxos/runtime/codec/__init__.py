@@ -123,10 +123,7 @@ def decode_state(text: bytes) -> DurableState:
 
 def value_bytes(value: str) -> int:
     """Return the size of *value* in a message: as a JSON string, with escapes and quotes."""
-    try:
-        return len(msgspec.json.encode(value))
-    except UnicodeEncodeError as error:
-        raise MalformedDatagramError(str(error)) from error
+    return len(parts.as_json(value))
 
 
 def is_client_id(text: str) -> bool:

@@ -42,6 +42,7 @@ TAGGED_BYTES_MAX = 128 * 1024
 LONG_BYTES = 8 * 2**20
 """A longer link displaces all others from the cache."""
 
+_encode_into = msgspec.json.Encoder().encode_into
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
 """Keyed by ``id``, which stays unique because the cache keeps the link alive."""
@@ -64,17 +65,21 @@ class MalformedDatagramError(Exception):
 
 def encode(structure: msgspec.Struct, decoder: msgspec.json.Decoder[T]) -> bytes:
     """Return *structure* as JSON; MalformedDatagramError if *decoder* would not read it."""
-    text = _as_json(structure)
+    text = as_json(structure)
     # msgspec checks what it reads, not what it writes. What we send or save must be readable.
     decode(text, decoder)
     return text
 
 
-def _as_json(structure: msgspec.Struct) -> bytes:
+def as_json(value: object) -> bytes:
+    """Return *value* as JSON, unchecked; MalformedDatagramError if it cannot be encoded."""
+    # Without a buffer of ours, msgspec crashes the process when memory runs out.
+    buffer = bytearray()
     try:
-        return msgspec.json.encode(structure)
-    except UnicodeEncodeError as error:
+        _encode_into(value, buffer)
+    except (UnicodeEncodeError, OverflowError) as error:
         raise MalformedDatagramError(str(error)) from error
+    return bytes(buffer)
 
 
 def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
@@ -92,7 +97,7 @@ def encode_link(link: links.Link) -> bytes:
     if known is not None:
         return known[1]
     structure = link_to_wire(link)
-    written = _as_json(structure)
+    written = as_json(structure)
     if len(written) > REREAD_BYTES_MAX and isinstance(structure, wire.Updates):
         encode(_without_texts(structure), _links)
     else:

@@ -23,6 +23,7 @@ from multipaxos.machines import MACHINES
 from multipaxos.machines.state_machine import State
 from multipaxos.machines.values import thaw
 from multipaxos.runtime.codec import wire
+from multipaxos.runtime.codec.parts import as_json
 from multipaxos.system.memory import check_room, memory_bytes
 from multipaxos.text_file import ENCODINGS
 
@@ -83,24 +84,23 @@ class _End(msgspec.Struct, forbid_unknown_fields=True):
     sha256: str
 
 
-_encoder = msgspec.json.Encoder()
 _lines: msgspec.json.Decoder[Line] = msgspec.json.Decoder(Line)
 
 
 def header_line(header: Header) -> bytes:
     """Return the first line."""
-    return _encoder.encode(header) + b"\n"
+    return as_json(header) + b"\n"
 
 
 def entry_lines(entries: list[tuple[str | None, State]]) -> bytes:
     """Encode *entries*, one key and value per line."""
     plain = [(key, item if type(item) is str else thaw(item)) for key, item in entries]
-    return _encoder.encode_lines(plain)
+    return b"".join([as_json(entry) + b"\n" for entry in plain])
 
 
 def end_line(sha256: str) -> bytes:
     """Return the last line, given the checksum of the preceding ones."""
-    return _encoder.encode(_End(sha256)) + b"\n"
+    return as_json(_End(sha256)) + b"\n"
 
 
 @contextmanager

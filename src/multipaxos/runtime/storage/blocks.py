@@ -22,7 +22,8 @@ from immutables import Map
 from multipaxos.chain.links import Link, Updates
 from multipaxos.machines.state_machine import State, StateMachine
 from multipaxos.machines.values import freeze, is_same, thaw
-from multipaxos.runtime.codec import MalformedDatagramError, decode
+from multipaxos.runtime.codec import decode
+from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.base import DamagedError
 from multipaxos.runtime.storage.link_rows import seal, unseal
 
@@ -46,7 +47,6 @@ class _Block(msgspec.Struct, forbid_unknown_fields=True):
     gone: list[str]
 
 
-_encoder = msgspec.json.Encoder()
 _decoder = msgspec.json.Decoder(_Block)
 
 
@@ -132,7 +132,7 @@ class Blocks:
             block = _compose(items)
             if not block.set and not block.gone:
                 break
-            text = _encode(block)
+            text = as_json(block)
             row = (self.until, text, seal(("block", self.until), text))
             database.execute("INSERT INTO blocks VALUES (?, ?, ?)", row)
             self.until += 1
@@ -151,7 +151,7 @@ def blocks_of(entries: Map[str, State]) -> Iterator[bytes]:
     """Yield the texts of blocks that hold all *entries*."""
     items = iter(entries.items())
     while (block := _compose(items)).set:
-        yield _encode(block)
+        yield as_json(block)
 
 
 def read_block(text: bytes, entries: Any) -> int:
@@ -189,7 +189,7 @@ def _compose(items: Iterator[_Item]) -> _Block:
             entries[key] = value
             size += len(value)
         else:
-            text = _encode(thaw(value))
+            text = as_json(thaw(value))
             entries[key] = msgspec.Raw(text)
             size += len(text)
         size += len(key)
@@ -236,13 +236,6 @@ def _read(database: sqlite3.Connection, since: int, until: int) -> Iterator[byte
         expected = number + 1
     if expected != until:
         raise DamagedError("entries of the state are missing")
-
-
-def _encode(value: object) -> bytes:
-    try:
-        return _encoder.encode(value)
-    except (UnicodeEncodeError, OverflowError) as error:
-        raise MalformedDatagramError(str(error)) from error
 
 
 def _frozen(entries: dict[str, Any]) -> dict[str, State]:

@@ -10,6 +10,7 @@ from typing_extensions import override
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState
 from multipaxos.runtime.codec import decode_state, encode_link, encode_state
+from multipaxos.runtime.codec.parts import as_json
 from multipaxos.runtime.storage.base import (
     Contents,
     DamagedError,
@@ -91,7 +92,7 @@ class JsonStorage(FileStorage):
         self._replace_file(self._compose(save.state, saves))
 
     def _compose(self, state: DurableState, saves: int) -> bytes:
-        content = msgspec.json.encode(
+        content = as_json(
             _Content(
                 **msgspec.structs.asdict(self.identity),
                 saves=saves,
@@ -99,7 +100,7 @@ class JsonStorage(FileStorage):
                 history=[(number, msgspec.Raw(link)) for number, link in self._history],
             )
         )
-        return msgspec.json.encode(_File(checksum=checksum(content), content=msgspec.Raw(content)))
+        return as_json(_File(checksum=checksum(content), content=msgspec.Raw(content)))
 
     def _replace_file(self, text: bytes) -> None:
         new = self.path.with_name(self.path.name + ".new")

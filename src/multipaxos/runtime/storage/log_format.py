@@ -28,7 +28,7 @@ from multipaxos.runtime.codec import (
     encode_votes,
     wire,
 )
-from multipaxos.runtime.codec.parts import early_vote_from_wire, early_vote_to_wire
+from multipaxos.runtime.codec.parts import as_json, early_vote_from_wire, early_vote_to_wire
 from multipaxos.runtime.storage.base import (
     Contents,
     DamagedError,
@@ -81,7 +81,6 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     early: tuple[wire.EarlyVote, ...] = ()
 
 
-_encode = msgspec.json.Encoder().encode
 _versions = msgspec.json.Decoder(Version)
 _headers = msgspec.json.Decoder(Header)
 _histories = msgspec.json.Decoder(list[tuple[int, Raw]])
@@ -100,7 +99,7 @@ def save_text(state: DurableState, before: DurableState | None, decided: Sequenc
         if link is known or link == known:
             return _AS_ACCEPTED
         if early and early.get(tag_of(link)) == link:
-            return Raw(_encode(tag_of(link)))
+            return Raw(as_json(tag_of(link)))
         return Raw(encode_link(link))
 
     record = _Save(acceptor.promised_id, acceptor.accepted_id, list(map(written, decided)))
@@ -112,7 +111,7 @@ def save_text(state: DurableState, before: DurableState | None, decided: Sequenc
     if state.early_votes:
         new = (vote for vote in state.early_votes if vote not in saved_early)
         record.early = tuple(map(early_vote_to_wire, new))
-    return _encode(record)
+    return as_json(record)
 
 
 def checkpoint_records(
@@ -128,9 +127,9 @@ def checkpoint_records(
         sessions_max=sessions_max,
         has_entries=entries is not None,
     )
-    yield HEADER, _encode(header)
+    yield HEADER, as_json(header)
     for links in _in_blocks(history):
-        yield HISTORY, _encode(links)
+        yield HISTORY, as_json(links)
     if entries is not None:
         for block in blocks_of(entries):
             yield ENTRIES, block
@@ -205,7 +204,7 @@ def _link_in(raw: Raw, accepted: bytes, early: Sequence[EarlyVote]) -> bytes:
     if not text.startswith(b'"'):
         return accepted if raw == _AS_ACCEPTED else text
     for vote in early:
-        if _encode(tag_of(vote.value)) == text:
+        if as_json(tag_of(vote.value)) == text:
             return encode_link(vote.value)
     raise DamagedError("it refers to an early vote that is missing")
 
