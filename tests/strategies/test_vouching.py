@@ -41,7 +41,11 @@ def restarted() -> Hand:
 
 
 def tell(
-    hand: Hand, sender: str, heard: tuple[int, ProposalID] | None, chain_id: str = CHAIN
+    hand: Hand,
+    sender: str,
+    heard: tuple[int, ProposalID] | None,
+    chain_id: str = CHAIN,
+    release: int = RELEASE,
 ) -> Outbox:
     """Let *sender* say which vote of this server it has heard of."""
     message = IAmAt(
@@ -51,7 +55,7 @@ def tell(
         may_have_voted_on=5,
         founders=(),
         founding=FOUNDING,
-        release=RELEASE,
+        release=release,
         heard=heard,
     )
     return hand.receive(message, sender=sender, chain_id=chain_id)
@@ -213,6 +217,17 @@ def test_peer_that_knows_the_chain_cannot_vouch_for_a_founder_that_does_not() ->
 
     assert isinstance(hand.value, Vouching)
     assert not hand.value.vouched
+
+
+def test_an_answer_that_cannot_report_votes_confirms_nothing() -> None:
+    """A peer leaves them out if the question named no release, as a user's strategy may ask."""
+    hand = restarted()
+    hand.start()
+
+    tell(hand, "B", None, release=0)
+    tell(hand, "C", None, release=0)
+
+    assert not hand.value.may_propose()
 
 
 def test_votes_in_another_chain_are_no_evidence() -> None:

@@ -208,7 +208,10 @@ class Vouching(BaseReplicatedValue):
 
     @override
     def receive_i_am_at(self, envelope: Envelope, message: IAmAt) -> None:
-        if self.waits and message.asked_in == self.birth:
+        # An answer in the form of release 0 leaves out what the peer has heard. Only a chain
+        # without a charter can have members that know no other form.
+        is_complete = message.release or self.snapshot.charter is None
+        if self.waits and message.asked_in == self.birth and is_complete:
             if not self.chain_id or envelope.chain_id == self.chain_id:
                 self._weigh_answer(envelope.sender, message)
             self._answered.add(envelope.sender)
