@@ -20,7 +20,7 @@ from pathlib import Path
 import click
 from tests.endurance.cluster import SecuredCluster
 from tests.endurance.faults import ALL, all_die
-from tests.endurance.load import Load
+from tests.endurance.load import COUNTERS, Load
 from tests.live.cluster import UIDS
 from typing_extensions import override
 
@@ -98,7 +98,13 @@ def main(*, minutes: int, rate: float, gap: float, round_trip: float) -> None:
         try:
             cluster.launch(*UIDS)
             cluster.recover()
-            load = Load(cluster.addresses, ca_file=cluster.authority.file, counts_a_second=rate)
+            load = Load(
+                cluster.addresses,
+                ca_file=cluster.authority.file,
+                counts_a_second=rate,
+                # One connection has only two requests under way, too few to fill a window.
+                connections=COUNTERS if round_trip else 1,
+            )
             load.wait_for_more()
             load.take_times()
 
