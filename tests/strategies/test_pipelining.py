@@ -1,5 +1,6 @@
 """Pipelining: a distant master keeps several links in flight, by votes that are cast early."""
 
+from collections import Counter
 from dataclasses import replace
 from typing import Any
 
@@ -451,6 +452,19 @@ def test_a_master_that_is_cut_off_stops_filling_its_window(size: int) -> None:
 
     links = cluster.servers[master].replica.links_in_flight()
     assert len(links) == 32 if size == 1 else len(links) <= 8
+
+
+@pytest.mark.parametrize("round_trip, grows", [(0.04, True), (0.2, False)])
+def test_links_outgrow_a_datagram_only_if_tcp_gets_up_to_speed_in_time(
+    round_trip: float, *, grows: bool
+) -> None:
+    """A renewal waits behind them, and the lease would run out."""
+    cluster, master = distant(round_trip, traced=False)
+
+    calls = [cluster.submit(master, ("SET", str(number), "v" * 4096)) for number in range(100)]
+    cluster.run_for(1.5 * round_trip)
+
+    assert (max(Counter(map(link_of_call, calls)).values()) > 15) == grows
 
 
 def test_writes_that_a_dead_master_acknowledged_survive_in_early_votes() -> None:

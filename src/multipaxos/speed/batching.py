@@ -7,9 +7,9 @@ from typing import Any, ClassVar
 from typing_extensions import override
 
 from multipaxos.chain.links import Link, Update, Updates
-from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
+from multipaxos.speed.hooks import SpeedHooks
 
 DATAGRAM_CHARACTERS = 48 * 1024
 """A link of this size usually fits a datagram: some five hundred updates of a few words."""
@@ -19,9 +19,11 @@ GROWTH = 4
 """A link is at most this many times as large as the one before it."""
 STREAM_CHARACTERS_MIN = 3 * DATAGRAM_CHARACTERS
 """A smaller link does not repay the round trips that a TCP connection needs to get up to speed."""
+SLOW_START_ROUND_TRIPS = 8
+"""A new TCP connection needs about this many to carry a window of large links."""
 
 
-class Batching(BaseReplicatedValue):
+class Batching(SpeedHooks):
     """
     Combines waiting updates into one link, oldest first, up to a limit that grows with the load.
 
@@ -31,6 +33,7 @@ class Batching(BaseReplicatedValue):
     wait behind it. So links grow only as far as the network has just shown that it can carry them:
     at the rate of the previous link, the next must take at most half of a renewal's head start.
     After a pause or a retransmission that rate is low, and links start small again.
+    A distant master that keeps a window in flight stays with datagrams.
 
     State: the size of the previous link and when it was proposed, if it was large enough to matter.
     """
@@ -65,9 +68,11 @@ class Batching(BaseReplicatedValue):
 
     def _batch_characters_max(self) -> int:
         characters = DATAGRAM_CHARACTERS
-        if self._previous_batch is not None:
+        head_start = self.settings.renewal_head_start_seconds
+        is_near = SLOW_START_ROUND_TRIPS * self.round_trip_seconds <= head_start
+        if self._previous_batch is not None and is_near:
             previous, proposed_at = self._previous_batch
-            took, may_take = self.now - proposed_at, self.settings.renewal_head_start_seconds / 2
+            took, may_take = self.now - proposed_at, head_start / 2
             grown = int(previous * (GROWTH if GROWTH * took <= may_take else may_take / took))
             characters = grown if grown >= STREAM_CHARACTERS_MIN else characters
         return min(characters, self.link_characters_max, self.link_bytes_max // ESCAPE_BYTES_MAX)

@@ -24,6 +24,7 @@ class SpeedHooks(BaseReplicatedValue):
 
     *outgoing*: the snapshot that is being sent in parts; None if there is none.
     *has_open_window*: true while this server, as master, may have several links in flight.
+    *round_trip_seconds*: how far its nearest quorum that votes early is; 0 if there is none.
     *window*: its early proposals, from this instance on.
     """
 
@@ -32,6 +33,7 @@ class SpeedHooks(BaseReplicatedValue):
         super().__init__(**arguments)
         self.outgoing: OutgoingSnapshot | None = None
         self.has_open_window = False
+        self.round_trip_seconds = 0.0
         self.window: list[EarlyVote] = []
 
     def draw_tag(self) -> str:

@@ -38,7 +38,7 @@ from multipaxos.speed.hooks import SpeedHooks
 
 DISTANT_SECONDS = 0.001
 """A shorter round trip takes no longer than the work for a link, so larger batches pay more."""
-LINKS_PER_ROUND_TRIP = 16
+LINKS_PER_ROUND_TRIP = 30
 """A write waits for at most this fraction of a round trip before its link leaves."""
 SLOW_LINKS_MAX = 3
 """
@@ -119,7 +119,6 @@ class Pipelining(SpeedHooks):
     - *_early_voters*: by tag, the peers that were asked and whether they have voted early. A
       follower too collects such votes, once its master is silent.
     - *_round_trips*, *_probed_at*: each peer's recent round trips, and when it last answered.
-    - *_round_trip*: the seconds to the nearest quorum that votes early.
     - *_tagged_at*: when each link in flight left. *_slow_links*: how many in a row were slow.
     - *_is_pausing*: true while updates wait for the timer, or for all links in flight.
     - *_keys_by_link*: the keys that each link in flight may change.
@@ -142,7 +141,6 @@ class Pipelining(SpeedHooks):
         self._early_voters: dict[str, dict[PeerID, bool]] = {}
         self._round_trips: dict[PeerID, tuple[float, ...]] = {}
         self._probed_at: dict[PeerID, float] = {}
-        self._round_trip = 0.0
         self._tagged_at: dict[str, float] = {}
         self._slow_links = 0
         self._is_pausing = False
@@ -203,14 +201,15 @@ class Pipelining(SpeedHooks):
         if self.sends_probes:
             self._tagged_at[tag], self._is_pausing = self.now, True
             if self._slow_links < SLOW_LINKS_MAX:
-                self.set_timer(PACE, max(self._round_trip / LINKS_PER_ROUND_TRIP, DISTANT_SECONDS))
+                share = self.round_trip_seconds / LINKS_PER_ROUND_TRIP
+                self.set_timer(PACE, max(share, DISTANT_SECONDS))
         return tag
 
     @override
     def tag_decided(self, tag: str) -> None:
         super().tag_decided(tag)
         if tag in self._tagged_at:
-            is_slow = self.now - self._tagged_at.pop(tag) > 2 * self._round_trip
+            is_slow = self.now - self._tagged_at.pop(tag) > 2 * self.round_trip_seconds
             self._slow_links = self._slow_links + 1 if is_slow else 0
 
     def timeout_pace(self) -> None:
@@ -462,8 +461,8 @@ class Pipelining(SpeedHooks):
         """Open or close the window, by the round trip to the nearest quorum that votes early."""
         nearest = sorted([0.0, *map(min, self._round_trips.values())])
         needed = self.quorums.accept_size
-        self._round_trip = nearest[needed - 1] if needed <= len(nearest) else 0.0
-        self.has_open_window = self._round_trip >= DISTANT_SECONDS
+        self.round_trip_seconds = nearest[needed - 1] if needed <= len(nearest) else 0.0
+        self.has_open_window = self.round_trip_seconds >= DISTANT_SECONDS
 
 
 def _updates_in(link: Link) -> tuple[Update, ...]:
