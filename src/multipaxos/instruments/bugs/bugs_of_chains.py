@@ -359,7 +359,7 @@ BUGS_OF_CHAINS = (
     bug(
         "void-vote-kept",
         KeepsVoidVotes,
-        breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY),
+        breaks=(ONE_VALUE_PER_NUMBER, AGREEMENT, NOTHING_ENDS_EARLY, RESOLVED_MEANS_CHOSEN),
         master=True,
         plan=_WINDOWS,
         not_explored=_TOO_DEEP,
