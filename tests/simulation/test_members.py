@@ -8,6 +8,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.stale_disks import StaleDisks
 from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
@@ -154,3 +155,18 @@ def test_a_removed_server_without_a_disk_catches_up_only_through_a_member(remove
     run.play()
 
     assert (cluster.servers["B"].replica.instance == 0) == ("A" in removed)
+
+
+@pytest.mark.parametrize(
+    "seed, variety, state", [(3760001, 253836561, "register"), (3760096, 689011751, "dictionary")]
+)
+def test_no_removal_leaves_a_lost_disk_in_a_cluster_of_two(
+    seed: int, variety: int, state: str
+) -> None:
+    """The real command refuses it, and no cluster of two survives a lost disk."""
+    load = {"seconds": 4.0, "clients": 6, "rate": 40.0, "state": state}
+    plan = RunPlan(
+        seed=seed, variety=variety, focus="windows", master=True, founded=True, spares=1, **load
+    )
+
+    assert RandomRun(plan).play().happened[FaultKind.LOST_DISK]

@@ -180,7 +180,7 @@ class RandomRun:
                 quiet_period=self._quiet_period,
             )
         elif plan.spares:
-            self.operator = Operator(self.cluster, seed=plan.seed)
+            self.operator = Operator(self.cluster, seed=plan.seed, permits=self.nemesis.permits)
         watcher.on_trigger = self.nemesis.meet
         watcher.acting = lambda: self.cluster.acting
 

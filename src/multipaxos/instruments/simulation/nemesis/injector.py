@@ -11,6 +11,7 @@ from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind, Gone
 from multipaxos.instruments.simulation.nemesis.majorities import (
     can_decide,
+    can_decide_after,
     can_decide_after_admitting,
     draw_majority,
 )
@@ -18,6 +19,7 @@ from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, betw
 from multipaxos.instruments.simulation.nemesis.stale_disks import StaleDisks
 from multipaxos.instruments.simulation.nemesis.triggers import Aim
 from multipaxos.machines.charter import quorums_of
+from multipaxos.machines.state_machine import Command
 
 READINGS_MAX = 4
 """An event reads its clock a few times; a stall may come at any of them."""
@@ -57,6 +59,7 @@ class Nemesis:
         self.stopped = False
         self.spares_disks = False
         self._stops = 0
+        self._changes: list[Command] = []
         self._lost_disks: set[PeerID] = set()
         self.gone: tuple[PeerID, ...] = ()
         self.happened: dict[FaultKind, int] = {}
@@ -152,6 +155,17 @@ class Nemesis:
         if self._strikes[fault.kind](fault):
             self.happened[fault.kind] = self.happened.get(fault.kind, 0) + 1
 
+    def permits(self, change: Command) -> bool:
+        """
+        Tell whether the members that have their state could go on after an operator's *change*.
+
+        The real command checks that, too. If so, no disk is lost that the change will depend on.
+        """
+        cluster, doubted = self._cluster, self._stale_disks.doubted
+        is_safe = can_decide_after(cluster, {*cluster.enabled()} - {doubted}, change)
+        self._changes += [change] if is_safe else []
+        return is_safe
+
     def _mend_after(self, fault: Fault, mend: Callable[[], None]) -> None:
         stops = self._stops
 
@@ -215,6 +229,8 @@ class Nemesis:
             return False
         lost = self._lost_disks | {uid}
         if not all(can_decide_after_admitting(cluster, others, each) for each in lost):
+            return False
+        if not all(can_decide_after(cluster, others, change) for change in self._changes):
             return False
         self._lost_disks = lost
         cluster.crash(uid)

@@ -5,7 +5,8 @@ from random import Random
 
 from composable_paxos import PeerID, Quorums
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
-from multipaxos.machines.charter import Charter
+from multipaxos.machines.charter import Charter, amend
+from multipaxos.machines.state_machine import Command
 
 
 def votes(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bool:
@@ -45,6 +46,15 @@ def can_decide_after_admitting(
         return True
     voters = {*charter.voters, newcomer} - {member.replaces}
     return Quorums.majority(voters).can_decide([u for u in uids if votes(cluster, u, charter)])
+
+
+def can_decide_after(cluster: SimulatedCluster, uids: Collection[PeerID], change: Command) -> bool:
+    """Tell whether *uids* are still a quorum if the chain takes an operator's *change* now."""
+    before = cluster.charter
+    after = None if before is None else amend(before, before.since + 1, change)[0]
+    if after is None or after is before:
+        return True
+    return after.quorums.can_decide([uid for uid in uids if votes(cluster, uid, after)])
 
 
 def draw_majority(cluster: SimulatedCluster, rng: Random) -> list[PeerID]:

@@ -84,6 +84,11 @@ class StaleDisks(ClusterObserver):
                 self._doubts = None
         return self._doubts is not None
 
+    @property
+    def doubted(self) -> PeerID | None:
+        """The server that has yet to discover that; None if there is none."""
+        return self._doubts if self.in_doubt else None
+
     def _can_start_from_it(self, uid: PeerID) -> bool:
         """Tell whether *uid* has a working disk and checks its votes with its peers on startup."""
         disk = self._cluster.servers[uid].disk

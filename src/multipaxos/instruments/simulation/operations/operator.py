@@ -1,6 +1,6 @@
 """An operator who changes the members and the rules of a cluster while everything else goes on."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from random import Random
 
@@ -32,8 +32,11 @@ class Operator:
     changed since. State: *asked* counts the changes that it requested.
     """
 
-    def __init__(self, cluster: SimulatedCluster, *, seed: int) -> None:
-        """Be ready to begin."""
+    def __init__(
+        self, cluster: SimulatedCluster, *, seed: int, permits: Callable[[Command], bool]
+    ) -> None:
+        """Be ready to begin. It asks only for changes that *permits* returns true for."""
+        self._permits = permits
         self.stopped = False
         self.asked = 0
         self._cluster = cluster
@@ -65,14 +68,11 @@ class Operator:
         charter = server.replica.snapshot.charter
         if charter is None:
             return
-        changes = tuple(self._changes(charter))
-        self.asked += 1
-        # Nobody waits for the answer: it may come when the operator is gone.
-        self._cluster.submit(
-            server.uid,
-            (MULTIPAXOS, *self._rng.choice(changes)),
-            client=f"operator-{self.asked}",
-        )
+        change = (MULTIPAXOS, *self._rng.choice(tuple(self._changes(charter))))
+        if self._permits(change):
+            self.asked += 1
+            # Nobody waits for the answer: it may come when the operator is gone.
+            cluster.submit(server.uid, change, client=f"operator-{self.asked}")
 
     def _changes(self, charter: Charter) -> Iterator[Command]:
         """Yield the possible changes to *charter*, as command arguments."""
