@@ -57,6 +57,7 @@ SEEN_BEFORE = {
     ("lease-not-caught-up", None): 7,
     ("early-vote-skipped", None): 12,
     ("void-vote-kept", None): 15,
+    ("early-vote-of-any-tag", None): 640_421_053,
     ("late-accept-unchecked", None): 142,
     ("late-request-wins", None): 12,
     ("half-is-enough", None): 6,

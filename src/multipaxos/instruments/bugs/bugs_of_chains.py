@@ -7,6 +7,7 @@ from multipaxos.instruments.bugs.catching_up import SendsPartsOfAnotherSnapshot
 from multipaxos.instruments.bugs.early_votes import (
     AcceptsLateRequestsDespitePromise,
     AcceptsLateRequestsUnchecked,
+    CountsEarlyVotesOfAnyTag,
     CountsVotesWithoutTheirCondition,
     ForgetsEarlyVotes,
     ForgetsEarlyVotesInCatchUp,
@@ -381,6 +382,14 @@ BUGS_OF_CHAINS = (
         bounds=_WINDOW_OF_TWO,
         unexplored=("group-commit",),
         shortest={PROMISE_KEPT: (8, 2_984)},
+    ),
+    bug(
+        "early-vote-of-any-tag",
+        CountsEarlyVotesOfAnyTag,
+        breaks=(SAVED_BEFORE_SENT, RESOLVED_MEANS_CHOSEN, AGREEMENT),
+        master=True,
+        plan=_WINDOWS,
+        not_explored=_TOO_DEEP,
     ),
     bug(
         "early-renewal-late",

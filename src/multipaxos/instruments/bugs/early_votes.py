@@ -6,8 +6,9 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST, Accept, AcceptorState, ProposalID
 from multipaxos.chain.events import Reason, Refusal
-from multipaxos.chain.links import EarlyVote, Link, Snapshot
-from multipaxos.speed.pipelining import AcceptEarly, Pipelining
+from multipaxos.chain.links import EarlyVote, Link, Snapshot, tag_of
+from multipaxos.chain.messages import Envelope
+from multipaxos.speed.pipelining import AcceptEarly, AcceptedEarly, Pipelining
 
 
 class CountsVotesWithoutTheirCondition(Pipelining):
@@ -123,6 +124,26 @@ class AcceptsLateRequestsDespitePromise(Pipelining):
         if self.paxos.state.accepted_id == LOWEST:
             self.paxos.state = replace(self.paxos.state, promised_id=LOWEST)
         super().receive_late(message)
+
+
+class CountsEarlyVotesOfAnyTag(Pipelining):
+    """
+    Counts a survivor's early vote for any value.
+
+    Mistake: the peer has voted on this link under number 1, and so has this server. But the peer's
+    vote was for another value, on a condition that has turned out false.
+
+    Rule: a learner counts votes for one proposal (Paxos Made Simple, 2.3). An early vote counts
+    only beside an acceptance of the same tag, which shows that its condition holds.
+
+    Met: where acknowledgements name a slot, but not the entry in it.
+    """
+
+    @override
+    def receive_accepted_early(self, envelope: Envelope, message: AcceptedEarly) -> None:
+        if message.link == self.instance and self.paxos.state.accepted_id != LOWEST:
+            message = replace(message, tag=tag_of(self.paxos.state.accepted_value))
+        super().receive_accepted_early(envelope, message)
 
 
 class TimesEarlyRenewalsLate(Pipelining):

@@ -63,6 +63,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "void-vote-kept": ("promote", "bound-choice"),
     "late-accept-unchecked": ("accept",),
     "late-request-wins": ("accept",),
+    "early-vote-of-any-tag": ("propose-early", "resolved-by-counting"),
     "early-renewal-late": ("propose-early", "lease-began"),
     "no-retransmission": ("retransmission", "network"),
     "backoff-in-step": ("backoff",),
