@@ -86,7 +86,7 @@ def test_options_override_those_of_a_table(monkeypatch: pytest.MonkeyPatch) -> N
 
     options = read_options(None)
 
-    assert (options.round_trips_ms, options.repeat) == ([0, 2, 40], 5)
+    assert (options.round_trips_ms, options.repeat) == ([0, 2, 40, 200], 5)
     assert options.server_options == ["--with", "thrifty"]
 
 

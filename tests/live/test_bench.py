@@ -16,11 +16,12 @@ from tests.live.cluster import keeping
 from tests.live.scripted import serving
 
 from multipaxos.cli import main
+from multipaxos.instruments.bench import figures
 from multipaxos.instruments.bench.child_process import LoadFailedError, LoadProcess
 from multipaxos.instruments.bench.measurement import Measurement
 from multipaxos.instruments.bench.plan import Content, Endpoint, Load, LoadPlan
 from multipaxos.instruments.bench.tally import LoadResult
-from multipaxos.instruments.cli import bench_output, bench_run
+from multipaxos.instruments.cli import bench_run
 from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -194,7 +195,7 @@ def measured(tmp_path_factory: pytest.TempPathFactory) -> Measured:
         patch.setattr(bench_run, "KILL_AFTER_SECONDS", 0.5)
         patch.setattr(bench_run, "FAILOVER_SECONDS", 4.0)
         # To draw them takes longer than to measure, and is tested without servers.
-        patch.setattr(bench_output, "write_plots", lambda _, drawn: plotted.extend(drawn))
+        patch.setattr(figures, "write_plots", lambda _, drawn: plotted.extend(drawn))
         # Ctrl+C stays with the tests.
         patch.setattr(bench_run, "interrupt_once", lambda: None)
         done = CliRunner().invoke(main, ["bench", *arguments])

@@ -215,7 +215,7 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded(either_pair: Pair) -
             return bool(connections)
 
         either_pair.run_until(is_connected)
-        for number in range(5):
+        for number in range(8):
             other = promise(30 * MEBIBYTE + number)
             forwarded = replace(catch_up(30 * MEBIBYTE), message=other)
             either_pair.servers["A"].send(forwarded)
