@@ -35,6 +35,19 @@ def tell(hand: Hand, accepted: Accepted, decided_by: ProposalID | None) -> None:
     hand.value.take_outbox()
 
 
+def test_a_peer_that_turns_out_to_be_plain_gets_the_acceptance_that_it_missed() -> None:
+    """Once. Without it, its clients would wait for the next link."""
+    hand = Hand(compose(("courtesy", "brevity")))
+    hand.start()
+    hand.receive(Accept(proposal_id=B2, value=X))
+    in_full = Accepted(acceptor="C", proposal_id=ProposalID(2, "A"), value=X)
+
+    first, second = (hand.receive(in_full, sender="C") for _ in range(2))
+
+    assert sent(first) == [("C", Accepted(acceptor="A", proposal_id=B2, value=X))]
+    assert sent(second) == []
+
+
 @pytest.mark.parametrize(
     "told, value, decided_by",
     [

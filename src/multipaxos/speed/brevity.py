@@ -54,6 +54,14 @@ class DistinguishedLearner(SpeedHooks):
                 self.send(uid, replace(accepted, value=None))
 
     @override
+    def found_plain(self, uid: PeerID) -> None:
+        """Make up for the acceptance that *uid* did not get: it learns only by counting them."""
+        super().found_plain(uid)
+        number, value = self.paxos.state.accepted_id, self.paxos.state.accepted_value
+        if value is not None:
+            self.send(uid, Accepted(acceptor=self.uid, proposal_id=number, value=value))
+
+    @override
     def receive_accepted(self, message: Accepted) -> None:
         """Fill in the value that an acceptor left out: a number stands for one value."""
         if message.value is None:

@@ -34,6 +34,8 @@ class PlainFallback(SpeedHooks):
         if envelope.decided_by is not None:
             self._plain.discard(envelope.sender)
         elif isinstance(message, Accepted) and message.value is not None:
+            if envelope.sender not in self._plain and envelope.instance == self.instance:
+                self.found_plain(envelope.sender)
             self._plain.add(envelope.sender)
         super().take_hint(envelope)
 

@@ -87,6 +87,9 @@ class SpeedHooks(BaseReplicatedValue):
         """Return whether *uid* needs textbook messages. False by default."""
         return False
 
+    def found_plain(self, uid: PeerID) -> None:
+        """Handle the discovery, in the middle of a link, that *uid* needs textbook messages."""
+
     # -- reads that need not wait ------------------------------------------------------------------
 
     def keys_changed_by(self, updates: Sequence[Update]) -> frozenset[str] | None:
