@@ -13,6 +13,7 @@ STATE = Map({"long": "x" * 1000, "expiring": ("é" * 100, 5), "binary": text_of(
 @pytest.mark.parametrize(
     "commands, cost",
     [
+        ("GET long; SET long v", 0),
         ("GET long; SET long v; MGET long long; STRLEN long", 0),
         ("GETRANGE long 0 9; GETRANGE long -5 -1", 15),
         ("GETRANGE long 1 -1; GETRANGE long 0 5000; GETRANGE missing 0 -1", 2000),

@@ -187,7 +187,7 @@ BUGS_OF_CHAINS = (
     bug(
         "guessed-value",
         TakesItsValueForDecided,
-        breaks=(AGREEMENT, RESOLVED_MEANS_CHOSEN, APPLIED_ONCE),
+        breaks=(AGREEMENT, RESOLVED_MEANS_CHOSEN, APPLIED_ONCE, ONE_VALUE_PER_NUMBER),
         master=True,
         bounds={"servers": 3, "proposers": 1, "writes": 1, "firings": 1, "elected": 1},
         unexplored=("group-commit", "forwarding"),
