@@ -1,5 +1,6 @@
 """Members that change while a cluster runs, and servers that are wrong about who they are."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -164,9 +165,7 @@ def test_no_removal_leaves_a_lost_disk_in_a_cluster_of_two(
     seed: int, variety: int, state: str
 ) -> None:
     """The real command refuses it, and no cluster of two survives a lost disk."""
-    load = {"seconds": 4.0, "clients": 6, "rate": 40.0, "state": state}
-    plan = RunPlan(
-        seed=seed, variety=variety, focus="windows", master=True, founded=True, spares=1, **load
-    )
+    busy = RunPlan(seed=seed, seconds=4.0, clients=6, rate=40.0, state=state, master=True)
+    plan = replace(busy, variety=variety, focus="windows", founded=True, spares=1)
 
     assert RandomRun(plan).play().happened[FaultKind.LOST_DISK]
