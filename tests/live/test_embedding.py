@@ -280,6 +280,7 @@ def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
             a.timeout_seconds = 0.3
             with pytest.raises(UnknownOutcomeError, match=r"no answer within 0\.3 seconds"):
                 await a.set("y")
+            a.timeout_seconds = WAIT_SECONDS_MAX
             waiting = asyncio.ensure_future(a.set("z"))
             await asyncio.sleep(0)
             await a.stop()
@@ -289,7 +290,6 @@ def test_without_a_majority_the_outcome_is_unknown(tmp_path: Path) -> None:
                 await a.get()
             for value in values:
                 await value.start()
-            a.timeout_seconds = WAIT_SECONDS_MAX
             assert await a.get() in ("x", "y", "z")
 
     run(main())
