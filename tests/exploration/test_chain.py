@@ -442,3 +442,12 @@ def test_impossible_bounds_are_refused() -> None:
         ChainBounds(elected=1)
     with pytest.raises(BoundsError, match="links must be 2 or more"):
         ChainBounds(elected=1, links=1, master=True)
+
+
+def test_a_master_may_crash_while_it_sends_a_late_read_through_the_chain() -> None:
+    """The read's link leaves before the save, so that crash is a step of its own."""
+    bounds = {"master": 1, "elected": 1, "writes": 0, "reads": 1, "crashes": 1, "firings": 0}
+
+    found = explore(chain_case(bounds).model)
+
+    assert (found.complete, found.violation) == (True, None)

@@ -85,8 +85,8 @@ class HandOver:
     """The operator asks the master to pass mastership to any of its peers."""
 
 
-Interruptible: TypeAlias = Receive | Fire | Call
-Event: TypeAlias = Interruptible | Look | Restart | Forget | HandOver
+Interruptible: TypeAlias = Receive | Fire | Call | Look | HandOver
+Event: TypeAlias = Interruptible | Restart | Forget
 
 
 @dataclass(slots=True)

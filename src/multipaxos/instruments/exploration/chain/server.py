@@ -190,7 +190,7 @@ class ChainServer:
         """Return the outcome of a crash during *whole*, unless it equals a crash before it."""
         if not (self.bounds.crashes and _can_be_interrupted(whole.step)):
             return ()
-        assert isinstance(whole.event, Receive | Fire | Call)
+        assert not isinstance(whole.event, Restart | Forget), "a start sends nothing early"
         interrupted = self._outcome(process, Restart(during=whole.event))
         assert interrupted is not None, "it sends no more than the whole event"
         return (interrupted,)
