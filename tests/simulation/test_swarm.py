@@ -63,6 +63,15 @@ def test_servers_of_a_varied_run_differ() -> None:
     assert lacking == set(STACK) - {*INDISPENSABLE, *LIVELY, "express"}
 
 
+def test_pipelining_does_not_bring_back_what_it_needs() -> None:
+    """Servers lack a master or brevity as often as if there were no pipelining."""
+    for number in range(40):
+        usual, serial = (draw_swarm_config(number, "ABC", each) for each in (STACK, STACK[1:]))
+
+        for uid, server in usual.servers.items():
+            assert server.without - {"pipelining"} == serial.servers[uid].without
+
+
 def test_a_server_stays_as_it_is_when_others_are_left_out() -> None:
     """So a run can be made smaller."""
     for number in range(10):
