@@ -99,14 +99,14 @@ class BlockingShell:
 
     def _perform(self, step: ClientStep) -> Any:  # noqa: PLR0911 - a case for each step
         match step:
-            case Open(server=server, deadline=deadline):
-                return self._open(server, deadline)
+            case Receive():
+                return self._receive(step.deadline)
+            case Send():
+                return self._send(step.request, step.deadline)
             case IsOpen():
                 return self._is_open()
-            case Send(request=request, deadline=deadline):
-                return self._send(request, deadline)
-            case Receive(deadline=deadline):
-                return self._receive(deadline)
+            case Open():
+                return self._open(step.server, step.deadline)
             case Close():
                 return self._discard()
             case Pause(seconds=seconds):

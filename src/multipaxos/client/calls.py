@@ -3,6 +3,7 @@
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import repeat
 from math import ceil, inf
 from types import NoneType
 from typing import Any, AnyStr, TypeAlias
@@ -47,7 +48,7 @@ class Snapshot(dict[AnyStr, AnyStr]):
 
 def as_texts(command: Sequence[Argument]) -> Command:
     """Return *command* as strings; an undecodable byte is a lone surrogate (PEP 383)."""
-    return tuple(one if isinstance(one, str) else _as_text(one) for one in command)
+    return tuple([one if isinstance(one, str) else _as_text(one) for one in command])
 
 
 def _as_text(argument: object) -> Any:
@@ -64,7 +65,7 @@ def _as_text(argument: object) -> Any:
 
 def told(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
     """Return *outcome* with bytes instead of strings if *command* has any bytes."""
-    if isinstance(outcome, Chosen) and any(isinstance(one, bytes) for one in command):
+    if isinstance(outcome, Chosen) and any(map(isinstance, command, repeat(bytes))):
         return Chosen(link=outcome.link, result=in_bytes(outcome.result))
     return outcome
 

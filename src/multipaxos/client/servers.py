@@ -162,11 +162,11 @@ class Attempts:
 
         The *connected* server comes first. One that does not answer leaves time for the others.
         """
-        untried = [each for each in self.servers.from_preferred() if each not in self.tried]
-        if not untried:
-            # The remaining ones are no longer members.
-            self.tried.clear()
-            untried = list(self.servers.from_preferred())
+        untried = self.servers.endpoints
+        if self.tried or connected not in untried:
+            if self.tried.issuperset(untried):
+                self.tried.clear()  # The remaining ones are no longer members.
+            untried = tuple(s for s in self.servers.from_preferred() if s not in self.tried)
         server = connected if connected in untried else untried[0]
         assert server is not None, "an untried server exists"
         now = self.seconds()

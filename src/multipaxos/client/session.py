@@ -149,7 +149,8 @@ class ClientSession:
             # A server that answers a greeting is not hung, and any other would read as slowly.
             self._heard_at = -inf
 
-        def propose(server: Endpoint, share: float) -> Steps[Outcome | None]:
+        # In quotes, because Python would compute this type anew for each request.
+        def propose(server: Endpoint, share: float) -> "Steps[Outcome | None]":
             nonlocal request
             share = deadline if takes_long else share
             request = request or self.make_request(command)

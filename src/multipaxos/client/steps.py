@@ -106,7 +106,9 @@ def cut_short(steps: Steps[A], *, deadline: float, seconds: Callable[[], float])
 
 def _until(deadline: float, step: ClientStep, seconds: Callable[[], float]) -> ClientStep:
     match step:
-        case Open() | Send() | Receive():
+        case Receive():
+            return Receive(deadline=min(step.deadline, deadline))
+        case Open() | Send():
             return replace(step, deadline=min(step.deadline, deadline))
         case Pause():
             return Pause(seconds=max(0.0, min(step.seconds, deadline - seconds())))

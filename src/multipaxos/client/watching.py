@@ -22,7 +22,7 @@ from multipaxos.client.errors import (
 from multipaxos.client.servers import REST_SECONDS_MAX
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Close, Elsewhere, Endpoint, Pause, Receive, Steps
-from multipaxos.client.wire import outcome_of, pack, text_or_none
+from multipaxos.client.wire import from_json, outcome_of, pack, text_or_none
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.state_machine import Failure
 from multipaxos.machines.texts import as_given
@@ -153,7 +153,7 @@ class Watching:
             push = yield Receive(deadline=self._session.seconds() + SILENCE_SECONDS_MAX)
             match push:
                 case [b"change", int(link), int(index), key, bytes(value)]:
-                    told = as_given(json.loads(value))
+                    told = as_given(from_json(value))
                     change = self._take(link, index, text_or_none(key), told)
                     yield from self._check_progress(link + 1)
                 case [b"beat", int(link)]:

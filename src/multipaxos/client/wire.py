@@ -15,6 +15,8 @@ from multipaxos.machines.values import result_from_plain
 ARGUMENT_BYTES_MAX = 64 * 1024 * 1024
 """No server accepts more. A cluster may have a lower limit, which its servers report."""
 
+_decoder = json.JSONDecoder()
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
@@ -38,12 +40,8 @@ def pack(*arguments: str | int) -> bytes:
     """Return a request's bytes."""
     # Its type hint declares one argument, but it takes any number.
     pack_command: Any = hiredis.pack_command
-    packed: bytes = pack_command(
-        tuple(
-            argument.encode(errors="surrogateescape") if isinstance(argument, str) else argument
-            for argument in arguments
-        )
-    )
+    words = [w.encode(errors="surrogateescape") if isinstance(w, str) else w for w in arguments]
+    packed: bytes = pack_command(tuple(words))
     return packed
 
 
@@ -98,9 +96,21 @@ def text_or_none(argument: Any) -> str | None:
     raise ProtocolError(f"the server answered {argument!r}, which is not a string")
 
 
+def from_json(data: bytes) -> Any:
+    """Return the value that a server wrote as JSON, without spaces around it; or ValueError."""
+    # json.loads would first guess the encoding, and search for spaces twice.
+    text = data.decode()
+    value, end = _decoder.raw_decode(text)
+    if end < len(text):
+        raise ValueError("something follows the value")
+    return value
+
+
 def _result(result: bytes) -> Any:
+    if result == b"true":
+        return True  # The result of most writes.
     try:
-        return as_given(result_from_plain(json.loads(result)))
+        return as_given(result_from_plain(from_json(result)))
     except (ValueError, RecursionError) as error:
         raise ProtocolError(f"the server answered {result!r}, which is not a result") from error
 

@@ -161,7 +161,7 @@ class Configuration(BaseConfiguration):
     ) -> None:
         """Read the current settings, and follow changes until :meth:`close`."""
         super().__init__(value, prefix=prefix, on_change=on_change)
-        self.runner.job(self._load()).run()
+        self.runner.run(self._load())
         self._start()
 
     def close(self) -> None:

@@ -361,7 +361,8 @@ class Leases:
         They are no longer trusted from this call on. In an outage, a job finishes the release.
         """
         trusted = list(filter(self.is_held, holds))
-        self.abandon(*set(holds).difference(trusted))
+        if len(trusted) < len(holds):
+            self.abandon(*set(holds).difference(trusted))
         try:
             was_held = yield from self.release_now(trusted, deadline, by)
         except MultipaxosError as error:

@@ -29,6 +29,7 @@ from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.lock_record import (
     OLDER_LEASE_SECONDS,
     LockRecord,
+    free_text,
     freeing,
     parse_record,
     wait_out,
@@ -185,7 +186,7 @@ class BaseLock(Fenced):
         )
         listing = LockRecord(token=token, readers=(*others, name)).text
         if not others:
-            hold.release += (("CAS", self.key, listing, LockRecord(token=token).text),)
+            hold.release += (("CAS", self.key, listing, free_text(token)),)
         return hold, [("SET", self.key, listing)]
 
     def _reader_key(self, name: str) -> str:

@@ -70,9 +70,14 @@ def parse_record(text: str | None) -> LockRecord:
     raise ValueError(f"this is not a lock, but another value: {text[:80]!r}")
 
 
+def free_text(token: int) -> str:
+    """Return the record of a free lock whose newest token is *token*."""
+    return f'{{"token": {token}, "owner": null, "renewals": 0}}'
+
+
 def freeing(hold: Hold) -> Command:
     """Return the command that frees the lock of the exclusive *hold*."""
-    return ("SET", hold.key, LockRecord(token=hold.token).text)
+    return ("SET", hold.key, free_text(hold.token))
 
 
 def wait_out(key: str, text: str, *, lease_seconds: float, deadline: Deadline) -> Steps[Blocked]:
@@ -94,7 +99,7 @@ def wait_out(key: str, text: str, *, lease_seconds: float, deadline: Deadline) -
         start = [("SET", copy, timing), ("SET", timer, "1", "PX", str(milliseconds))]
         yield from transact({key: text}, *start, deadline=deadline)
     elif running is None:
-        free = [("SET", key, LockRecord(token=record.token).text), ("DEL", copy)]
+        free = [("SET", key, free_text(record.token)), ("DEL", copy)]
         yield from transact({key: text, copy: copied, timer: None}, *free, deadline=deadline)
     else:
         return Blocked(link, {key: text, timer: running})

@@ -88,38 +88,71 @@ class ThreadRunner(Runner):
     def job(self, steps: Steps[None]) -> "ThreadJob":
         return ThreadJob(self, steps)
 
+    def run(self, steps: Steps[A]) -> A:
+        """Perform *steps* in this thread, and return their result."""
+        return _Call(self).run(steps)
+
     def execute(self, step: Execute) -> Any:
         """Return the outcome of the command in *step*."""
         return self.store.execute(*step.command, **self._timeout_of(step))
+
+
+class _Call:
+    """One run of steps. State: its *watch*, if any."""
+
+    def __init__(self, runner: ThreadRunner) -> None:
+        self._runner = runner
+        self._watch: Any = None
+
+    def run(self, steps: Steps[A]) -> A:
+        try:
+            return follow(steps, self._perform)
+        finally:
+            steps.close()
+            self._end_watch()
+
+    def _perform(self, step: RecipeStep) -> Any:  # noqa: PLR0911 - a case for each step
+        match step:
+            case Execute():
+                return self._runner.execute(step)
+            case NextChange():
+                seconds = None if step.timeout_seconds == inf else step.timeout_seconds
+                return (step.watch or self._watch).next(seconds)
+            case ListKeys(prefix=prefix):
+                return self._runner.store.keys(f"{literal(prefix)}*")
+            case Watch(key=key, prefix=prefix, from_link=link):
+                self._end_watch()
+                self._watch = self._runner.store.watch(key, prefix=prefix, from_link=link)
+                return None
+            case OpenWatch(key=key, from_link=link):
+                return self._runner.store.watch(key, prefix=None, from_link=link)
+            case CloseWatch(watch=watch):
+                return watch.close()
+            case Sleep(seconds=seconds):
+                return self._sleep(min(seconds, threading.TIMEOUT_MAX))
+
+    def _sleep(self, seconds: float) -> None:
+        # gevent may replace this class after the import, so it is looked up only now.
+        threading.Event().wait(seconds)
+
+    def _end_watch(self) -> None:
+        if self._watch is not None:
+            self._watch.close()
 
 
 class _Stopped(BaseException):
     """Ends the thread of a job that was stopped."""
 
 
-class ThreadJob:
-    """
-    One run of *steps*, in the calling thread or in a new one.
+class ThreadJob(_Call):
+    """A run of *steps* in a new thread. State: whether it was stopped."""
 
-    State: its *watch*, if any, and whether it was stopped.
-    """
-
-    def __init__(self, runner: ThreadRunner, steps: Steps[Any]) -> None:
+    def __init__(self, runner: ThreadRunner, steps: Steps[None]) -> None:
         """Perform nothing yet."""
-        self._runner = runner
+        super().__init__(runner)
         self._steps = steps
-        self._watch: Any = None
-        # gevent may replace this class after the import, so it is looked up only now.
         self._is_stopped = threading.Event()
         self._thread: threading.Thread | None = None
-
-    def run(self) -> Any:
-        """Perform the steps in this thread, and return their result."""
-        try:
-            with closing(self._steps):
-                return follow(self._steps, self._perform_unless_stopped)
-        finally:
-            self._end_watch()
 
     def start(self) -> None:
         """Perform the steps in a new thread."""
@@ -138,37 +171,19 @@ class ThreadJob:
 
     def _run(self) -> None:
         with suppress(_Stopped):
-            self.run()
+            self.run(self._steps)
 
-    def _perform_unless_stopped(self, step: RecipeStep) -> Any:
+    @override
+    def _perform(self, step: RecipeStep) -> Any:
         try:
-            return None if self._is_stopped.is_set() else self._perform(step)
+            return None if self._is_stopped.is_set() else super()._perform(step)
         finally:
             if self._is_stopped.is_set():
                 raise _Stopped
 
-    def _perform(self, step: RecipeStep) -> Any:  # noqa: PLR0911 - a case for each step
-        match step:
-            case Execute():
-                return self._runner.execute(step)
-            case ListKeys(prefix=prefix):
-                return self._runner.store.keys(f"{literal(prefix)}*")
-            case Watch(key=key, prefix=prefix, from_link=link):
-                self._end_watch()
-                self._watch = self._runner.store.watch(key, prefix=prefix, from_link=link)
-                return None
-            case OpenWatch(key=key, from_link=link):
-                return self._runner.store.watch(key, prefix=None, from_link=link)
-            case CloseWatch(watch=watch):
-                return watch.close()
-            case NextChange(timeout_seconds=seconds, watch=watch):
-                return (watch or self._watch).next(None if seconds == inf else seconds)
-            case Sleep(seconds=seconds):
-                return self._is_stopped.wait(min(seconds, threading.TIMEOUT_MAX))
-
-    def _end_watch(self) -> None:
-        if self._watch is not None:
-            self._watch.close()
+    @override
+    def _sleep(self, seconds: float) -> None:
+        self._is_stopped.wait(seconds)
 
 
 _restarts: dict[Job, Callable[[], None]] = {}
@@ -290,7 +305,7 @@ def blocking(steps_of: Callable[Concatenate[R, P], Steps[A]]) -> Callable[Concat
     """Turn a method that returns steps into one that blocks."""
 
     def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
-        result: A = self.runner.job(_own(steps_of, self)(*arguments, **options)).run()
+        result: A = self.runner.run(_own(steps_of, self)(*arguments, **options))
         return result
 
     return _described(method, steps_of)

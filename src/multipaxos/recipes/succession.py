@@ -17,7 +17,7 @@ from multipaxos.machines.lines import HEIR, WAITING, bell_key
 from multipaxos.recipes.bells import Bell, Bells
 from multipaxos.recipes.leases import Hold, Leases, OnLost
 from multipaxos.recipes.line import Attempt, Blocked, Line, line_key, ticket_key
-from multipaxos.recipes.lock_record import LockRecord, freeing
+from multipaxos.recipes.lock_record import free_text, freeing
 from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Reply, Steps, execute, is_outage
 
 BELL_SECONDS = 0.25
@@ -27,7 +27,7 @@ WRITES_PER_TURN = 5
 BELL_WAITS_PER_LEASE = 8
 """It leaves its bell long before its ticket is due for renewal."""
 
-_FREE = LockRecord().text
+_FREE = free_text(0)
 
 
 def _offer(*command: str, deadline: Deadline = NO_DEADLINE) -> Steps[Reply | None]:
@@ -68,7 +68,7 @@ class Succession:
     def pass_on(self, hold: Hold) -> Steps[bool]:
         """Release *hold*, to the next waiter if possible; return whether that was done."""
         self.has_held = True
-        line, free = line_key(self.key), LockRecord(token=hold.token).text
+        line, free = line_key(self.key), free_text(hold.token)
         ticket = hold.ticket_key or ticket_key(self.key, "")
         reply = yield from _offer("UNLOCK", self.key, line, ticket, hold.text, free)
         return reply is not None and reply.result is True
