@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from immutables import Map
 
-from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.dictionary import KEY_CHARACTERS_MAX, Dictionary, SecondDictionary
 from multipaxos.machines.expiry import TIED
 from multipaxos.machines.state_machine import Failure, apply_safely, changes_of
 
@@ -81,3 +81,39 @@ def test_lock_refuses_an_invalid_lease(milliseconds: str) -> None:
     state, result = apply_safely(MACHINE, Map(), (*LOCK[:-1], milliseconds))
 
     assert (state, type(result)) == (Map(), Failure)
+
+
+@pytest.mark.parametrize("name", ["LOCK", "UNLOCK", "MGET", "GETEX"])
+@pytest.mark.parametrize(
+    "key", ["", "k", "k" * KEY_CHARACTERS_MAX, "k" * (KEY_CHARACTERS_MAX + 1)], ids=len
+)
+@pytest.mark.parametrize(
+    "last", ["1", "9" * 10, "9" * 11, "9" * 18, "0", "01", "1\n", "\u0661", ""]
+)
+def test_the_quick_check_refuses_what_the_full_one_does(name: str, key: str, last: str) -> None:
+    """Only the built-in dictionary of this version takes it; a subclass looks closely."""
+
+    class Careful(Dictionary):
+        pass
+
+    command = (name, key, *LOCK[2:-1], last)
+
+    assert MACHINE.refusal(command) == Careful().refusal(command)
+    assert SecondDictionary().refusal(LOCK) == "ERR unknown command 'LOCK'"
+
+
+@pytest.mark.parametrize(
+    "state, command, can_wait",
+    [
+        (HELD, LOCK, True),
+        ({"k": FREE}, LOCK, False),
+        ({}, LOCK, False),
+        (HELD, UNLOCK, False),
+        (HELD, ("LOCK",), False),
+    ],
+)
+def test_only_a_waiter_for_a_held_lock_can_wait(
+    state: dict[str, Any], command: tuple[str, ...], *, can_wait: bool
+) -> None:
+    """Any other client would be kept from its work."""
+    assert MACHINE.can_wait(Map(state), command) is can_wait

@@ -223,6 +223,16 @@ def test_a_machine_may_limit_the_size_that_a_command_produces(
     assert Divider().bounded(("BY", "1"), 100) == ("BY", "1")
 
 
+@pytest.mark.parametrize("divisor, can_wait", [("1", True), ("2", False), ("0", False)])
+def test_a_command_can_wait_only_if_the_machine_says_so(
+    divisor: str, monkeypatch: pytest.MonkeyPatch, *, can_wait: bool
+) -> None:
+    """If the machine fails to say, the command is proposed at once."""
+    monkeypatch.setattr(Returning, "can_wait", lambda _, state, command: state // int(command[1]))
+
+    assert GuardedMachine(Returning()).can_wait(1, ("BY", divisor)) is can_wait
+
+
 @pytest.mark.parametrize(
     "result", [1.5, [1.5], {"a": 1}, b"x", 2**63, "\ud800", Failure("\ud800"), (1, {2}), DEEP_TUPLE]
 )

@@ -99,7 +99,7 @@ def test_large_values_are_dropped_sooner(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_a_waiter_is_woken_until_it_unregisters() -> None:
     """Every change and every gap wakes it."""
     log, woken = log_of(), list[int]()
-    log.wake("one", woken.append)
+    log.wake("one", lambda first, _: woken.append(first))
     log.take(Changes(link=1, changes=((None, "a"),)))
     log.take(Changes(link=3, changes=None))
     log.wake("one", None)
@@ -109,21 +109,21 @@ def test_a_waiter_is_woken_until_it_unregisters() -> None:
 
 
 def test_a_waiter_on_a_key_is_not_woken_by_other_keys() -> None:
-    """A gap or the closing of the log does wake it."""
-    log, woken = log_of(), list[int]()
-    log.wake("one", woken.append, "k")
-    log.wake("two", woken.append, "k")
+    """A gap or the closing of the log does wake it. It hears how many are woken with it."""
+    log, woken = log_of(), list[tuple[int, ...]]()
+    for who in ("one", "two"):
+        log.wake(who, lambda *news: woken.append(news), "k")
     log.take(Changes(link=1, changes=(("j", "a"), ("l", "b"))))
     assert woken == []
     log.take(Changes(link=2, changes=(("j", "a"), ("k", "b"))))
-    assert woken == [2, 2]
+    assert woken == [(2, 2)] * 2
     log.wake("two", None, "k")
     log.take(Changes(link=4, changes=None))
     log.close()
     log.wake("one", None, "k")
     log.close()
 
-    assert woken == [2, 2, 4, 5]
+    assert woken[2:] == [(4, 1), (5, 1)]
 
 
 # -- changes that are found out later --------------------------------------------------------------
@@ -211,7 +211,7 @@ def test_a_waiter_is_woken_only_when_the_change_is_readable() -> None:
     chain, woken = Chain(), list[int]()
     chain.apply(("SET", "k", "a"))
     number = chain.log.number_after(Position(1, END_OF_LINK))
-    chain.log.wake("me", lambda _: woken.extend(p.position.link for p in chain.log.since(number)))
+    chain.log.wake("me", lambda *_: woken.extend(p.position.link for p in chain.log.since(number)))
 
     chain.apply(("SET", "k", "b"))
 

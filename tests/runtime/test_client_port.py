@@ -718,19 +718,19 @@ def test_watchers_take_turns_and_get_batched_changes() -> None:
     """Thousands may watch one key; one that is behind gets several changes at once."""
     service = Service()
     service.change_log = ChangeLog(7)
-    watchers = [service.connect() for _ in range(3)]
+    watchers = [service.connect() for _ in range(6)]
     for connection, transport in watchers:
         connection.dataReceived(request("MULTIPAXOS", "WATCH", "7", "0", "k"))
         assert transport.take() == b"+OK\r\n"
 
     for link in (8, 9):
         service.change_log.take(Changes(link=link, changes=(("k", str(link)),)))
-    assert [transport.take() for _, transport in watchers] == [b""] * 3
+    assert [transport.take() for _, transport in watchers] == [b""] * 6
     watchers[1][0].abort()
     service.clock.advance(0)
 
     told = [transport.take().count(b"change") for _, transport in watchers]
-    assert told == [2, 0, 2]
+    assert told == [2, 0, 2, 2, 2, 2]
     service.change_log.take(Changes(link=10, changes=(("k", "10"),)))
     service.clock.advance(0)
     assert watchers[0][1].take().count(b"change") == 1

@@ -8,7 +8,7 @@ import pytest
 from typing_extensions import override
 
 from composable_paxos import Message, Prepare, ProposalID
-from multipaxos.chain.effects import Answer, LocalRead, Outbox, Save, Timer
+from multipaxos.chain.effects import Answer, Changes, LocalRead, Outbox, Save, Timer
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.links import Chosen, DecidedLink, DurableState, RequestID, Update
 from multipaxos.chain.messages import ChainMessage, Envelope, OtherChain, Sync
@@ -124,6 +124,7 @@ class Stage:
             clock=self.clock,
             observer=self,
             on_answer=lambda answer: self.log.append(f"tell {answer.request_id}"),
+            on_changes=lambda changes: self.log.append(f"changes {changes.link}"),
             on_halt=lambda reason: self.log.append(f"stop: {reason}"),
         )
 
@@ -231,6 +232,20 @@ def test_effects_happen_in_a_fixed_order() -> None:
         "answered client/1",
         "tell client/1",
     ]
+
+
+def test_watchers_are_told_before_clients_are_answered() -> None:
+    """The heir of a lock goes before the client that released it."""
+    stage = Stage()
+
+    def decide() -> None:
+        stage.value.answer(ASKED, Chosen(link=1, result=None))
+        stage.value.outbox.changes += (Changes(link=1, changes=()),)
+
+    stage.on_next_event(decide)
+    stage.driver.submit(ASKED, ("SET", "x"))
+
+    assert stage.log == ["changes 1", "answered client/1", "tell client/1"]
 
 
 def test_messages_that_waited_together_are_saved_together() -> None:

@@ -17,7 +17,12 @@ from multipaxos.runtime.node.change_log import (
 )
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import Watch
-from multipaxos.runtime.redis.port.watch_feed import BEAT_SECONDS, BYTES_TOGETHER, WatchFeed
+from multipaxos.runtime.redis.port.watch_feed import (
+    AT_ONCE_MAX,
+    BEAT_SECONDS,
+    BYTES_TOGETHER,
+    WatchFeed,
+)
 
 
 class Watcher:
@@ -159,12 +164,29 @@ def test_a_heartbeat_is_sent_every_second() -> None:
     assert watcher.clock.getDelayedCalls() == []
 
 
+@pytest.mark.parametrize("count, at_once", [(AT_ONCE_MAX, AT_ONCE_MAX), (AT_ONCE_MAX + 1, 0)])
+def test_only_a_few_watchers_are_told_without_waiting_their_turn(count: int, at_once: int) -> None:
+    """All watchers of a link count, whichever of its keys they watch."""
+    log, keys = ChangeLog(6), [f"key-{number}" for number in range(count)]
+    turns: list[Callable[[], None]] = []
+    watchers = [Watcher(log, Position(5, END_OF_LINK), key, soon=turns.append) for key in keys]
+
+    change(log, 6, *((key, "a") for key in keys))
+
+    assert sum(len(watcher.told) for watcher in watchers) == at_once
+    for turn in turns:
+        turn()
+    assert [len(watcher.told) for watcher in watchers] == [1] * count
+
+
 @pytest.mark.parametrize("beat_first", [False, True])
 def test_a_beat_never_overtakes_a_change(*, beat_first: bool) -> None:
     """A watcher skips all links below a beat's, so it would drop a change that waits its turn."""
     log = ChangeLog(6)
     turns: list[Callable[[], None]] = []
-    watcher = Watcher(log, Position(5, END_OF_LINK), soon=turns.append)
+    watcher, *_ = (
+        Watcher(log, Position(5, END_OF_LINK), soon=turns.append) for _ in range(AT_ONCE_MAX + 1)
+    )
     events: list[Callable[[], object]] = [
         lambda: change(log, 6, (None, "a")),
         lambda: watcher.clock.advance(BEAT_SECONDS),

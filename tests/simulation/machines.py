@@ -54,3 +54,13 @@ class Mute(Bids):
     @override
     def refusal(self, command: Command) -> str | None:
         return "ERR not today"
+
+
+class PatientBids(Bids):
+    """Lets every bid wait for another write."""
+
+    kind = "patient-bids"
+
+    @override
+    def can_wait(self, state: Any, command: Command) -> bool:
+        return command[0] == "BID"

@@ -1,4 +1,4 @@
-"""Batching: a link takes all that waits, in order, up to a bound, and nobody waits for company."""
+"""Batching: a link takes all that waits, in order, up to a bound."""
 
 import pytest
 from tests.chain.support import Hand, link_of, read, request, write

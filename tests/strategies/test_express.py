@@ -28,7 +28,7 @@ from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot
 
 Ts = TypeVarTuple("Ts")
 
-OWN = {"_covers_server", "_has_begun", "_complete", "_in_flight", "save_decides"}
+OWN = {"_covers_server", "_has_begun", "_complete", "_in_flight", "_foreseen", "save_decides"}
 OWN |= {"take_outbox", "roles"}
 """What the twin lacks: the lane's state, and what this test and the audit have replaced."""
 CACHED = {"_durable", "_keys_by_link", "rng", "outbox"}

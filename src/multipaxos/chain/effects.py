@@ -123,13 +123,15 @@ class Applied:
     """
     The *commands* that *link* applied to the state *before*, with *machine*.
 
-    :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand.
+    :func:`multipaxos.machines.state_machine.changes_of` computes their changes on demand. That is
+    quicker with the state *after* them, which is None if it is not at hand.
     """
 
     link: int
     commands: tuple[Command, ...]
     before: State
     machine: StateMachine
+    after: State = None
 
 
 @dataclass(slots=True, kw_only=True)

@@ -104,7 +104,9 @@ def _apply_updates(
     snapshot: Snapshot, number: int, link: Updates, newest: StateMachine, sessions_max: int
 ) -> Effect:
     value, charter, forgotten_before = snapshot.value, snapshot.charter, snapshot.forgotten_before
-    sessions = dict(snapshot.sessions)
+    known = snapshot.sessions
+    # dict() would insert each of a thousand sessions anew, because some were taken out before.
+    sessions = known.copy() if type(known) is dict else dict(known)
     time = snapshot.time + link.passed
     machine = newest.of_version(1 if charter is None else charter.rules.machine_version).at(time)
     sessions_max = sessions_max if charter is None else charter.rules.sessions_max

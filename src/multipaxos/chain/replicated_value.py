@@ -29,7 +29,7 @@ from multipaxos.chain.effects import Applied, Changes, Outbox, Timer, timer_meth
 from multipaxos.chain.events import EventKind, Reason, Refusal, literally
 from multipaxos.chain.joining_hooks import JoiningHooks
 from multipaxos.chain.leader_hooks import LeaderHooks
-from multipaxos.chain.ledger import apply_link
+from multipaxos.chain.ledger import Effect, apply_link
 from multipaxos.chain.links import (
     DecidedLink,
     Founding,
@@ -303,13 +303,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         """Apply *link*, which this instance has chosen, and go on to the next instance."""
         number = self.instance
         try:
-            effect = apply_link(
-                self.snapshot,
-                number,
-                link,
-                machine=self.newest_machine,
-                sessions_max=self.sessions_max,
-            )
+            effect = self._effect_of(link)
         except UnknownVersionError as error:
             # The link is not applied. After an upgrade, the server learns it again.
             self.halt(f"At link {number}, {error}")
@@ -319,13 +313,26 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
         if isinstance(link, Founding):
             self.founding = link
         if effect.applied:
-            before, machine = self.snapshot.value, self.machine.at(effect.snapshot.time)
-            applied = Applied(link=number, commands=effect.applied, before=before, machine=machine)
-            self.outbox.changes += (applied,)
+            self.outbox.changes += (self._applied_in(effect),)
         for request_id, outcome in effect.outcomes:
             self.queue.pop(request_id, None)
             self.answer(request_id, outcome)
         self.advance_instance(number + 1, effect.snapshot, learned=link)
+
+    def _effect_of(self, link: Link) -> Effect:
+        machine, most = self.newest_machine, self.sessions_max
+        return apply_link(self.snapshot, self.instance, link, machine=machine, sessions_max=most)
+
+    def _applied_in(self, effect: Effect) -> Applied:
+        before, after = self.snapshot, effect.snapshot
+        return Applied(
+            link=self.instance,
+            commands=effect.applied,
+            before=before.value,
+            machine=self.machine.at(after.time),
+            # New rules may have converted the state.
+            after=after.value if after.charter is before.charter else None,
+        )
 
     def install(self, instance: int, founding: Founding, snapshot: Snapshot) -> None:
         """Take over the state before a later *instance*, without the links that led to it."""

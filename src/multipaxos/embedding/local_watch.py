@@ -100,7 +100,7 @@ class LocalWatch(AsyncIterator[Change]):
 
     async def _woken(self) -> None:
         promise = self._promise = self._event_loop.promise()
-        self._log.wake(self, lambda _: promise.keep(None))
+        self._log.wake(self, lambda *_: promise.keep(None))
         try:
             await promise
         finally:

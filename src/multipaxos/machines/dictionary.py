@@ -18,7 +18,7 @@ from multipaxos.machines.expiry import (
     text_at,
 )
 from multipaxos.machines.holds import TIE, flushed
-from multipaxos.machines.lines import LOCK, UNLOCK, rings
+from multipaxos.machines.lines import LOCK, UNLOCK, is_plainly_valid, rings, would_wait
 from multipaxos.machines.lock_scripts import EVALSHA, script_fault
 from multipaxos.machines.moments import apply_dated, dated, is_dated, with_duration
 from multipaxos.machines.state_machine import (
@@ -204,6 +204,8 @@ class Dictionary(FirstDictionary):
         """Return what is wrong with the form of *command*, its options included."""
         if _PLAIN.get(command[0]) == len(command) and len(command[1]) <= KEY_CHARACTERS_MAX:
             return None
+        if type(self) is Dictionary and is_plainly_valid(command, KEY_CHARACTERS_MAX):
+            return None
         is_third = self.version >= THIRD_VERSION
         return super().refusal(with_duration(command) if is_third else command)
 
@@ -233,6 +235,11 @@ class Dictionary(FirstDictionary):
         if is_dated(command):
             return apply_dated(self.time, state, command)
         return timed.apply(self.time, state, command[1:])
+
+    @override
+    def can_wait(self, state: Entries, command: Command) -> bool:
+        """Tell whether *command* enters the line of a held lock. A subclass may have its own."""
+        return command[0] == "LOCK" and type(self) is Dictionary and would_wait(state, command)
 
     @override
     def ends(self, state: Entries, keys: Iterable[str] | None = None) -> Sequence[End]:

@@ -118,6 +118,13 @@ class GuardedMachine(StateMachine):
         )
 
     @override
+    def can_wait(self, state: State, command: Command) -> bool:
+        """Tell whether *command* can wait for another write; not if the machine fails to say."""
+        return _guarded(
+            lambda: bool(self.machine.can_wait(state, command)), is_good=bool, otherwise=False
+        )
+
+    @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return what changed; if the machine fails to say, report the whole state."""
         return _guarded(

@@ -21,12 +21,29 @@ HEIR = ":"
 COUNTER = "#token"
 """A lock has a key with this ending if its tokens are not link numbers. It is then never given."""
 
+_HELD = '{"holder"'
+_WORDS = 6
+_USUAL_LEASE = re.compile("[1-9][0-9]{,9}")
+_NAME = re.compile(r"\S+")
 _FREE = re.compile(r'\{"token": \d+, "owner": null, "renewals": \d+\}')
 
 
 def bell_key(key: str, heir: str) -> str:
     """Return the key that *heir* watches while it waits for the lock *key*."""
     return f"{key}#bell/{heir.partition(HEIR)[0]}"
+
+
+def is_plainly_valid(command: Command, key_characters_max: int) -> bool:
+    """Tell whether *command* is a LOCK or an UNLOCK that needs no closer look."""
+    if len(command) != _WORDS or sum(map(len, command)) > key_characters_max:
+        return False
+    name, last = command[0], command[-1]
+    return name == "UNLOCK" or (name == "LOCK" and bool(_USUAL_LEASE.fullmatch(last)))
+
+
+def would_wait(entries: Entries, lock: Command) -> bool:
+    """Tell whether the key of a *lock* command has an exclusive holder, if only an expired one."""
+    return len(lock) == _WORDS and (text_at(0, entries.get(lock[1])) or "").startswith(_HELD)
 
 
 def rings(before: Entries, after: Entries, command: Command) -> tuple[Change, ...]:
@@ -49,7 +66,7 @@ def _lock(time: int, entries: Entries, arguments: Command) -> tuple[Entries, Res
         waiting = [name for name in listing.split() if _ticket(time, entries, line, name)]
         listing = "".join(f"{name} " for name in waiting)
     ahead = listing.count(" ")
-    will_ring = held.startswith('{"holder"') and listing.count(HEIR) == ahead
+    will_ring = held.startswith(_HELD) and listing.count(HEIR) == ahead
     listing += f"{ticket.removeprefix(f'{line}/')} "
     after = entries.set(line, listing).set(ticket, (WAITING + text, end))
     return after, ahead if will_ring else None
@@ -73,7 +90,7 @@ def _unlock(time: int, entries: Entries, arguments: Command) -> tuple[Entries, R
 def _from_first(time: int, entries: Entries, line: str) -> str:
     """Return the listing of *line* from the first waiter on that is still there."""
     listing = text_at(time, entries.get(line)) or ""
-    for name in re.finditer(r"\S+", listing):
+    for name in _NAME.finditer(listing):
         if _ticket(time, entries, line, name[0]):
             return listing[name.start() :]
     return ""

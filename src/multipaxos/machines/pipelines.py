@@ -306,6 +306,11 @@ class Pipelining(StateMachine):
         return command[0] == READS or self.machine.is_read(command)
 
     @override
+    def can_wait(self, state: State, command: Command) -> bool:
+        """Tell whether *command* can wait for another write; a pipeline cannot."""
+        return command[0] not in self._names and self.machine.can_wait(state, command)
+
+    @override
     def keys(self, command: Command) -> tuple[str, ...]:
         """Return the keys that *command* names, each once."""
         if command[0] not in self._names:

@@ -32,6 +32,7 @@ ITEM_BYTES = 8
 """What an item of a tuple counts beside its content."""
 
 _SET_WORDS = 3
+_EXPIRING_PARTS = 2
 _OVER_QUOTA = "OOM the state would exceed its quota"
 _NEVER_GROWING = frozenset(
     {
@@ -169,8 +170,10 @@ def _remember(state: Map[str, State], size: int) -> int:
 
 
 def _size_of_entry(key: str, item: State) -> int:
-    if type(item) is str and item.isascii() and key.isascii():
-        return ENTRY_BYTES + len(key) + len(item)
+    is_expiring = type(item) is tuple and len(item) == _EXPIRING_PARTS and type(item[1]) is int
+    text = item[0] if is_expiring else item
+    if type(text) is str and text.isascii() and key.isascii():
+        return ENTRY_BYTES + len(key) + len(text)
     return ENTRY_BYTES + _size_of_item(key) + _size_of_item(item)
 
 

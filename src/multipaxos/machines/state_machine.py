@@ -277,6 +277,14 @@ class StateMachine(ABC):
         form = self.forms.get(command[0])
         return form is not None and form.reads
 
+    def can_wait(self, state: State, command: Command) -> bool:  # noqa: ARG002 - for others
+        """
+        Tell whether the client of *command* has to wait in *state* for another's write anyway.
+
+        A master then gives that write a few milliseconds to share the link. False by default.
+        """
+        return False
+
     def keys(self, command: Command) -> tuple[str, ...]:
         """Return the keys that *command* names, each once."""
         form = self.forms.get(command[0])
@@ -322,12 +330,18 @@ def apply_safely(machine: StateMachine, state: State, command: Command) -> tuple
 
 
 def changes_of(
-    commands: Iterable[Command], before: State, machine: StateMachine
+    commands: Iterable[Command], before: State, machine: StateMachine, last: State = None
 ) -> tuple[Change, ...]:
-    """Return what *commands*, applied one after the other, changed from *before* on."""
+    """
+    Return what *commands*, applied one after the other, changed from *before* on.
+
+    They are applied again for that; except for the last one, if the *last* state is given.
+    """
     changes: list[Change] = []
-    for command in chain.from_iterable(map(machine.steps, commands)):
-        after, _ = apply_safely(machine, before, command)
+    steps = [*chain.from_iterable(map(machine.steps, commands))]
+    for place, command in enumerate(steps, 1):
+        is_known = place == len(steps) and last is not None
+        after = last if is_known else apply_safely(machine, before, command)[0]
         changes += machine.changes(before, after, command)
         before = after
     return tuple(changes)

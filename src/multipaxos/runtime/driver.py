@@ -237,7 +237,10 @@ class Driver:
         started_at = self.event_began = self.replica.now = self.clock.seconds()
         try:
             event(*arguments)
-            self._perform(self.replica.take_outbox(), started_at)
+            outbox = self.replica.take_outbox()
+            self._perform(outbox, started_at)
+            if outbox.save is not None and self._express is not None and not self.halted:
+                self._express.work_ahead()
         except Exception:
             self._stop_for_fault()
             raise
@@ -280,10 +283,11 @@ class Driver:
             self.messenger.send(envelope)
         for timer, seconds in outbox.timers.items():
             self._change_timer(timer, seconds, started_at)
-        for answer in outbox.answers:
-            self._answer(answer)
+        # Watchers first: one may have been handed a lock, for which many others wait.
         for changes in outbox.changes:
             self.on_changes(changes)
+        for answer in outbox.answers:
+            self._answer(answer)
         if outbox.reads:
             self._check_reads(outbox.reads)
         if outbox.warning is not None:

@@ -2,10 +2,12 @@
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from math import inf
 from typing import Any, ClassVar
 
 from typing_extensions import override
 
+from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, Update, Updates
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
@@ -21,13 +23,22 @@ STREAM_CHARACTERS_MIN = 3 * DATAGRAM_CHARACTERS
 """A smaller link does not repay the round trips that a TCP connection needs to get up to speed."""
 SLOW_START_ROUND_TRIPS = 8
 """A new TCP connection needs about this many to carry a window of large links."""
+LINGER_SECONDS = 0.005
+"""How long a master keeps updates that can wait, so that they share the next write's link."""
+BUSY_SECONDS = 0.02
+"""For this long after such an update, it expects one link soon after the other."""
+
+LINGER = Timer("linger")
 
 
 class Batching(SpeedHooks):
     """
     Combines waiting updates into one link, oldest first, up to a limit that grows with the load.
 
-    While a link is in flight, updates gather for the next one; a lone update waits for nobody.
+    While a link is in flight, updates gather for the next one. A lone update waits for nobody,
+    unless its client could do nothing before another write anyway, like a waiter for a held lock.
+    A master lets such updates *linger* until that write comes, or a timer fires (Progress). They
+    keep their order, and need no link of their own, which would delay the write that they wait for.
 
     A link may always fill a datagram. A larger one travels by TCP, and a master's renewal has to
     wait behind it. So links grow only as far as the network has just shown that it can carry them:
@@ -35,7 +46,8 @@ class Batching(SpeedHooks):
     After a pause or a retransmission that rate is low, and links start small again.
     A distant master that keeps a window in flight stays with datagrams.
 
-    State: the size of the previous link and when it was proposed, if it was large enough to matter.
+    State: the size of the previous link and when it was proposed, if it was large enough to matter;
+    whether the timer runs for lingering updates, or has fired; until when links are busy.
     """
 
     strategy = Strategy("batching", is_plain=False, for_masters=True)
@@ -45,14 +57,51 @@ class Batching(SpeedHooks):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._previous_batch: tuple[int, float] | None = None
+        self._is_lingering = self._has_lingered = False
+        self._busy_until = -inf
 
     @override
     def next_link(self) -> Link | None:
         link = super().next_link()
         if not isinstance(link, Updates):
             return link
+        if self._lingers():
+            return None
         batch = tuple(self._first_that_fit(self.waiting_updates()))
         return replace(link, updates=batch) if len(self.queue) > len(link.updates) else link
+
+    @override
+    def seconds_to_tell(self, decided: Link) -> float:
+        """Wait longer while a lock is busy: its next link follows soon, and carries the news."""
+        seconds = super().seconds_to_tell(decided)
+        updates = decided.updates if isinstance(decided, Updates) else ()
+        if self._is_lingering or any(map(self._can_wait, updates)):
+            self._busy_until = self.now + BUSY_SECONDS
+        return max(seconds, LINGER_SECONDS) if self.now < self._busy_until else seconds
+
+    def timeout_linger(self) -> None:
+        """Propose the updates that have waited in vain for another write."""
+        self._is_lingering, self._has_lingered = False, bool(self.queue)
+        self.propose_next()
+
+    def _lingers(self) -> bool:
+        """Tell whether the queued updates get no link yet, and start or stop the timer for that."""
+        lingers = (
+            self.master == self.uid
+            and not self._has_lingered
+            and all(map(self._can_wait, self.queue.values()))
+            # A link in flight may hold the write that they wait for.
+            and not self.links_in_flight()
+        )
+        if lingers and not self._is_lingering:
+            self.set_timer(LINGER, LINGER_SECONDS)
+        elif self._is_lingering and not lingers:
+            self.cancel_timer(LINGER)
+        self._is_lingering, self._has_lingered = lingers, False
+        return lingers
+
+    def _can_wait(self, update: Update) -> bool:
+        return self.machine.can_wait(self.snapshot.value, update.command)
 
     def _first_that_fit(self, updates: Iterable[Update]) -> Iterator[Update]:
         """Yield the updates of the next link, and remember its size."""

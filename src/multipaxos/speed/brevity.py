@@ -106,7 +106,7 @@ class DistinguishedLearner(SpeedHooks):
             if others_wait:
                 self._tell_all()
             else:
-                self.set_timer(Timer.TELL, self.settings.tell_seconds)
+                self.set_timer(Timer.TELL, self.seconds_to_tell(link))
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:

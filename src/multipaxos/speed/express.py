@@ -19,9 +19,17 @@ from typing import Any, TypeVar
 from typing_extensions import override
 
 from composable_paxos import LOWEST, Accept, Accepted, AcceptorState, ProposalID, Resolution
-from multipaxos.chain.effects import Applied, Outbox, Save, Timer
-from multipaxos.chain.ledger import apply_link, outcome_so_far
-from multipaxos.chain.links import DecidedLink, DurableState, Link, RequestID, Update, Updates
+from multipaxos.chain.effects import Outbox, Save, Timer
+from multipaxos.chain.ledger import Effect, outcome_so_far
+from multipaxos.chain.links import (
+    DecidedLink,
+    DurableState,
+    Link,
+    RequestID,
+    Snapshot,
+    Update,
+    Updates,
+)
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
@@ -92,6 +100,7 @@ class Express(
       event, the fast path takes only the first and any late votes.
     - *_complete*: the rest of the fast path's step, which completes the outbox; None if the
       strategies do that.
+    - *_foreseen*: what the accepted link would do, after the three things that this depends on.
     """
 
     strategy = Strategy(
@@ -117,6 +126,7 @@ class Express(
         self.save_decides = True
         """Whether the newest save holds a vote that helped to decide a link."""
         self._complete: Callable[[], None] | None = None
+        self._foreseen: tuple[int, Snapshot, Link, Effect] | None = None
 
     # -- recognizing the common case ---------------------------------------------------------------
 
@@ -227,7 +237,8 @@ class Express(
             else:
                 self.take_update(update, origin=self.uid)
         if self._has_updates_only():
-            self._propose()
+            if not self._lingers():
+                self._propose()
         elif self.has_open_window or not self.driving:
             self.propose_next()
 
@@ -263,6 +274,28 @@ class Express(
     def take_save(self) -> Save | None:
         self.save_decides = self.has_unsaved_vote
         return super().take_save()
+
+    # -- working ahead between events --------------------------------------------------------------
+
+    def work_ahead(self) -> None:
+        """
+        Compute what the accepted link will do if it is chosen, while the votes travel.
+
+        Nobody sees the result unless that very link is decided in this instance
+        (ResolvedMeansChosen). A user's own machine is left alone: it may be slow, or print.
+        """
+        link = self.paxos.state.accepted_value
+        if self.machine.is_built_in and self._is_routine_link(link) and self._is_steady():
+            self._foreseen = self.instance, self.snapshot, link, self._effect_of(link)
+
+    @override
+    def _effect_of(self, link: Link) -> Effect:
+        foreseen, self._foreseen = self._foreseen, None
+        if foreseen is not None:
+            instance, snapshot, accepted, effect = foreseen
+            if accepted is link and snapshot is self.snapshot and instance == self.instance:
+                return effect
+        return super()._effect_of(link)
 
     # -- reading between events --------------------------------------------------------------------
 
@@ -349,10 +382,11 @@ class Express(
         self._learn(resolution, first_seen_at=self._proposed_at)
         if self.reads:
             self._read_all()
-        if self._has_updates_only():
+        has_updates_only = self._has_updates_only()
+        if has_updates_only and not self._lingers():
             self._propose()
             return
-        if self.queue or self.wanted:
+        if not has_updates_only and (self.queue or self.wanted):
             self.propose_next()
         elif self.decided_links_max:
             self._complete = self._save_later
@@ -361,7 +395,7 @@ class Express(
             if others_wait:
                 self._tell_all()
             else:
-                self.set_timer(Timer.TELL, self.settings.tell_seconds)
+                self.set_timer(Timer.TELL, self.seconds_to_tell(link))
 
     # -- what they have in common ------------------------------------------------------------------
 
@@ -396,10 +430,8 @@ class Express(
         """Apply the link that was decided, and move on to the next instance."""
         if self.is_watched:
             self._note_resolution(resolution)
-        number, link, before = self.instance, resolution.value, self.snapshot
-        effect = apply_link(
-            before, number, link, machine=self.newest_machine, sessions_max=self.sessions_max
-        )
+        number, link = self.instance, resolution.value
+        effect = self._effect_of(link)
         after, outbox = effect.snapshot, self.outbox
         self._last_at = first_seen_at
         if link.tag:
@@ -409,14 +441,7 @@ class Express(
         self.unsaved_links.append(decided)
         outbox.learned += (link,)
         if effect.applied:
-            outbox.changes += (
-                Applied(
-                    link=number,
-                    commands=effect.applied,
-                    before=before.value,
-                    machine=self.machine.at(after.time),
-                ),
-            )
+            outbox.changes += (self._applied_in(effect),)
         for request_id, outcome in effect.outcomes:
             self.queue.pop(request_id, None)
             self.answer(request_id, outcome)

@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Message, PeerID
 from multipaxos.chain.effects import Outbox, Save
-from multipaxos.chain.links import DurableState, EarlyVote, Update
+from multipaxos.chain.links import DurableState, EarlyVote, Link, Update
 from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import MULTIPAXOS
@@ -82,6 +82,10 @@ class SpeedHooks(BaseReplicatedValue):
         return save
 
     # -- shorter messages --------------------------------------------------------------------------
+
+    def seconds_to_tell(self, decided: Link) -> float:  # noqa: ARG002 - for strategies
+        """Return how long the news of the *decided* link waits for a message to carry it."""
+        return self.settings.tell_seconds
 
     def speaks_plainly(self, uid: PeerID) -> bool:  # noqa: ARG002 - for strategies
         """Return whether *uid* needs textbook messages. False by default."""

@@ -38,7 +38,7 @@ from multipaxos.instruments.bugs.overtaking import (
     TakesItsValueForDecided,
     UsesNumberOneOfAnEarlierLife,
 )
-from multipaxos.instruments.bugs.progress import BacksOffInStep, NeverRepeats
+from multipaxos.instruments.bugs.progress import BacksOffInStep, NeverRepeats, WaitsForCompany
 from multipaxos.instruments.bugs.reads import (
     ReadsFromAnybody,
     ReadsPastTheLinkInFlight,
@@ -419,6 +419,14 @@ BUGS_OF_CHAINS = (
         BacksOffInStep,
         breaks=(PROGRESS,),
         plan={"faults": "none", "rate": 8.0, "seconds": 1.0},
+        not_explored=_NOTHING_COMES,
+    ),
+    bug(
+        "batch-without-timer",
+        WaitsForCompany,
+        breaks=(PROGRESS,),
+        master=True,
+        plan={"faults": "none", "seconds": 1.0},
         not_explored=_NOTHING_COMES,
     ),
 )

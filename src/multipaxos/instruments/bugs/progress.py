@@ -4,6 +4,7 @@ from typing_extensions import override
 
 from composable_paxos import LOWEST, Prepare
 from multipaxos.chain.effects import Timer
+from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 
@@ -55,3 +56,22 @@ class BacksOffInStep(BaseReplicatedValue):
         """Wait a fixed time, instead of super()'s random, growing backoff."""
         self.cancel_timer(Timer.RETRANSMIT)
         self.set_timer(Timer.BACKOFF, self.settings.backoff_seconds_min / 10)
+
+
+class WaitsForCompany(BaseReplicatedValue):
+    """
+    Lets a lone update wait for ever for company.
+
+    Mistake: under load a batch is always full in an instant, so tests of throughput pass. But the
+    last write before a pause is never proposed.
+
+    Rule: a proposed value is eventually chosen (Paxos Made Simple, 2.1), so whatever is held back
+    to share a link needs a deadline.
+
+    Met: wherever output is flushed only when a buffer is full.
+    """
+
+    @override
+    def next_link(self) -> Link | None:
+        link = super().next_link()
+        return None if isinstance(link, Updates) and len(self.queue) == 1 else link

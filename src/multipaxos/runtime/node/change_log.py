@@ -6,10 +6,10 @@ on all servers, so a watcher can resume on another server.
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain, islice
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from immutables import Map
 
@@ -24,6 +24,9 @@ CHARACTERS_MAX = 16 * 2**20
 """The approximate limit on their total size."""
 WORDS_PER_CHANGE = 8
 """A long command, such as MSET or a pipeline, counts as one change for this many words."""
+
+Wake: TypeAlias = Callable[[int, int], None]
+"""Gets the number of a link's first change, and how many watchers that link wakes."""
 
 
 class Position(NamedTuple):
@@ -75,7 +78,7 @@ class ChangeLog:
         self._changes: deque[PlacedChange] = deque()
         self._first = 0
         self._characters = 0
-        self._wake: dict[str | None, dict[object, Callable[[int], None]]] = {}
+        self._wake: dict[str | None, dict[object, Wake]] = {}
         self._listeners: dict[object, Callable[[Changes], None]] = {}
         self.on_link: Callable[[Changes | Applied], None] | None = None
         """If set, it gets each link's news as it comes, before any changes are computed."""
@@ -107,7 +110,7 @@ class ChangeLog:
     def close(self) -> None:
         """Close the log and wake all watchers."""
         self.is_closed = True
-        self._wake_all(self.next_number)
+        self._wake_those(self._wake, self.next_number)
 
     @property
     def complete_after(self) -> Position:
@@ -118,7 +121,8 @@ class ChangeLog:
     @property
     def next_number(self) -> int:
         """The number that the next change will have."""
-        self._find_out()
+        if self._applied:
+            self._find_out()
         return self._first + len(self._changes)
 
     def number_after(self, position: Position) -> int:
@@ -141,23 +145,19 @@ class ChangeLog:
 
     def since(self, number: int) -> Iterator[PlacedChange]:
         """Yield the change with *number* and all after it; ChangesMissingError if it is gone."""
-        self._find_out()
+        count = self.next_number - number
         if number < self._first:
             raise ChangesMissingError(
                 f"the changes up to link {self.complete_after.link} are no longer kept"
             )
-        count = self.next_number - number
         # Copy first: the consumer may cause more changes.
         yield from reversed([*islice(reversed(self._changes), max(0, count))])
 
-    def wake(
-        self, who: object, action: Callable[[int], None] | None, key: str | None = None
-    ) -> None:
+    def wake(self, who: object, action: Wake | None, key: str | None = None) -> None:
         """
         Call *action* for *who* after each link that changes *key*, or any key if that is None.
 
-        *action* receives the number of the link's first change; pass None to unregister. Watchers
-        of one key add no cost to links that change other keys.
+        Pass None to unregister. Watchers of one key add no cost to links that change other keys.
         """
         if action is not None:
             self._wake.setdefault(key, {})[who] = action
@@ -184,7 +184,7 @@ class ChangeLog:
         newest = Changes(link=0, changes=())
         while self._applied:
             applied, _ = self._applied.popleft()
-            found = changes_of(applied.commands, applied.before, applied.machine)
+            found = changes_of(applied.commands, applied.before, applied.machine, applied.after)
             newest = Changes(link=applied.link, changes=found)
             self._remember(newest)
         self._applied_commands = self._applied_characters = 0
@@ -202,19 +202,14 @@ class ChangeLog:
 
     def _wake_for(self, news: Changes) -> None:
         if news.changes is None:
-            self._wake_all(self.next_number - 1)
-            return
-        first = self.next_number - len(news.changes)
-        for key in {None, *(key for key, _ in news.changes)}:
-            self._wake_those(key, first)
+            self._wake_those(self._wake, self.next_number - 1)
+        else:
+            self._wake_those({None, *dict(news.changes)}, self.next_number - len(news.changes))
 
-    def _wake_all(self, first: int) -> None:
-        for key in tuple(self._wake):
-            self._wake_those(key, first)
-
-    def _wake_those(self, key: str | None, first: int) -> None:
-        for wake in tuple(self._wake.get(key, {}).values()):
-            wake(first)
+    def _wake_those(self, keys: Iterable[str | None], first: int) -> None:
+        woken = [wake for key in keys if key in self._wake for wake in self._wake[key].values()]
+        for wake in woken:
+            wake(first, len(woken))
 
     def _append(self, change: PlacedChange) -> None:
         self._changes.append(change)

@@ -67,6 +67,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "early-renewal-late": ("propose-early", "lease-began"),
     "no-retransmission": ("retransmission", "network"),
     "backoff-in-step": ("backoff",),
+    "batch-without-timer": ("request",),
 }
 """
 The rules that each bug suspends, by the bug's name.

@@ -17,6 +17,8 @@ from multipaxos.runtime.redis.commands.actions import Watch
 
 BYTES_TOGETHER = 4096
 """The approximate size of each write to a lagging watcher; a change is never split."""
+AT_ONCE_MAX = 4
+"""So many watchers of a link are told before its writers are answered. More would hold them up."""
 BEAT_SECONDS = 1.0
 """The heartbeat interval."""
 
@@ -86,10 +88,12 @@ class WatchFeed:
         self._is_paused = False
         self._tell()
 
-    def _hear(self, first: int) -> None:
-        """Schedule a push for the link whose changes start at number *first*."""
+    def _hear(self, first: int, watchers: int) -> None:
+        """Push the link whose changes start at number *first*; in turn, if it has many watchers."""
         self._lag_from(first)
-        if not self._is_due:
+        if watchers <= AT_ONCE_MAX:
+            self._tell()
+        elif not self._is_due:
             self._is_due = True
             self._soon(self._take_turn)
 

@@ -1,0 +1,181 @@
+"""A master lets the waiter for a held lock share the next write's link, but never waits long."""
+
+from itertools import cycle
+from typing import Any
+
+import pytest
+from tests.strategies.support import MASTER, link_of_call, master_of, messages, others, result_of
+from tests.strategies.test_express import TwinDriver
+
+from multipaxos.composition import strategy_names
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.recipes.leases import text_of_hold
+from multipaxos.recipes.lock_record import free_text
+from multipaxos.runtime.driver import Driver
+from multipaxos.speed.batching import BUSY_SECONDS, LINGER, LINGER_SECONDS
+
+DELAY_SECONDS = 0.0002
+PATIENT = "tests.simulation.machines:PatientBids"
+
+
+class PromptTwinDriver(TwinDriver):
+    """Compares the express lane with a twin, but holds no message back."""
+
+    def __init__(self, *arguments: Any, **ports: Any) -> None:
+        super().__init__(*arguments, **ports)
+        self.together = cycle([1])
+
+
+class Contest:
+    """Three servers, and a lock that ann holds."""
+
+    def __init__(self, strategies: tuple[str, ...], delay_seconds: float = DELAY_SECONDS) -> None:
+        self.cluster = SimulatedCluster(
+            strategies=strategies,
+            founded=True,
+            machine=Dictionary(),
+            weather=NetworkModel(delay_seconds_min=delay_seconds, delay_seconds_max=delay_seconds),
+            driver_class=PromptTwinDriver if strategies == MASTER else Driver,
+        )
+        self.cluster.start()
+        self.cluster.run_for(2.2)  # Between two renewals.
+        self.master = master_of(self.cluster)
+        self.follower = others(self.cluster, self.master)[0]
+        self.finish(self.cluster.submit(self.master, ("SET", "k", free_text(0))))
+        self.first = self.finish(self.lock("ann"))
+        self.cluster.run_for(2 * BUSY_SECONDS)
+
+    def lock(self, name: str, uid: str | None = None) -> ClientCall:
+        """Let *name* ask the master, or *uid*, for the lock."""
+        command = ("LOCK", "k", "k#line", f"k#line/{name}:1", text_of_hold(name, "1"), "60000")
+        return self.cluster.submit(uid or self.master, command)
+
+    def unlock(self, name: str) -> ClientCall:
+        """Let *name* release the lock."""
+        ticket, text = f"k#line/{name}:1", text_of_hold(name, "1")
+        return self.cluster.submit(
+            self.master, ("UNLOCK", "k", "k#line", ticket, text, free_text(1))
+        )
+
+    def finish(self, call: ClientCall) -> ClientCall:
+        """Run until *call* is answered."""
+        assert self.cluster.run_until(lambda: call.answered, limit_seconds=10)
+        return call
+
+    def seconds_of(self, call: ClientCall) -> float:
+        """Return how long *call* takes."""
+        return (self.finish(call).returned_at or 0) - call.called_at
+
+
+@pytest.fixture(
+    params=[MASTER, strategy_names(master=True, without=["express"])], ids=["express", "slow"]
+)
+def contest(request: pytest.FixtureRequest) -> Contest:
+    """Return a contest with the express lane, which is compared with a twin, or without it."""
+    return Contest(request.param)
+
+
+def test_waiters_share_the_link_of_the_release_in_their_order(contest: Contest) -> None:
+    """Also one that asked a follower. The first of them has the lock after that single link."""
+    waiters = [contest.lock("bob", contest.follower)]
+    contest.cluster.run_for(LINGER_SECONDS / 2)
+    waiters.append(contest.lock("cid"))
+
+    release = contest.finish(contest.unlock("ann"))
+
+    assert {link_of_call(contest.finish(call)) for call in waiters} == {link_of_call(release)}
+    assert [result_of(call) for call in waiters] == [0, 1]
+    server = contest.cluster.servers[contest.master]
+    assert server.replica.snapshot.value["k"][0] == text_of_hold("bob", "1")
+    assert server.driver is not None
+    assert server.driver.seconds_left(LINGER) == 0
+
+
+def test_later_waiters_do_not_prolong_the_wait(contest: Contest) -> None:
+    """The timer runs from the first of them."""
+    first = contest.lock("bob")
+    contest.cluster.run_for(LINGER_SECONDS * 0.9)
+    second = contest.lock("cid")
+
+    assert LINGER_SECONDS <= contest.seconds_of(first) < LINGER_SECONDS * 1.5
+    assert link_of_call(second) == link_of_call(first)
+
+
+def test_a_free_lock_is_taken_at_once(contest: Contest) -> None:
+    """No other write would follow."""
+    assert contest.seconds_of(contest.first) < LINGER_SECONDS / 2
+
+
+def test_a_waiter_behind_a_release_that_frees_the_lock_does_not_linger(contest: Contest) -> None:
+    """When it arrived, the lock was still held."""
+    contest.unlock("ann")
+    waiter = contest.lock("bob")
+
+    assert contest.seconds_of(waiter) < LINGER_SECONDS / 2
+    assert result_of(waiter) is True
+
+
+def test_a_distant_master_proposes_a_waiter_early_behind_a_link_in_flight() -> None:
+    """To wait for that link would cost a round trip."""
+    contest = Contest(strategy_names(master=True, without=["express"]), delay_seconds=0.02)
+    contest.unlock("ann")
+
+    assert contest.seconds_of(contest.lock("bob")) < 0.04 + LINGER_SECONDS
+
+
+def test_a_busy_lock_takes_one_link_a_turn_and_no_news_between(contest: Contest) -> None:
+    """Each link tells the followers of the one before. They hear of the last one, too."""
+    cluster, names = contest.cluster, ["ann", "bob", "cid"]
+    for name in names[1:]:
+        contest.lock(name)
+    since, links = cluster.time.now, []
+
+    for turn in range(6):
+        links.append(link_of_call(contest.finish(contest.unlock(names[turn % 3]))))
+        if turn < 5:
+            contest.lock(names[turn % 3])
+        cluster.run_for(LINGER_SECONDS / 2)
+
+    assert links == list(range(links[0], links[0] + 6))
+    assert messages(cluster, since=since)["Sync"] == 0
+    cluster.run_for(LINGER_SECONDS)
+    assert cluster.servers[contest.follower].replica.instance == links[-1] + 1
+
+
+def test_news_is_prompt_again_once_the_lock_is_quiet(contest: Contest) -> None:
+    """Watchers at the followers wait for it."""
+    write = contest.finish(contest.cluster.submit(contest.master, ("SET", "other", "1")))
+
+    contest.cluster.run_for(LINGER_SECONDS / 2)
+
+    assert contest.cluster.servers[contest.follower].replica.instance > link_of_call(write)
+
+
+def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(contest: Contest) -> None:
+    """Its own server forwards it to the next master."""
+    waiter = contest.lock("bob", contest.follower)
+    contest.cluster.run_for(LINGER_SECONDS / 2)
+
+    contest.cluster.crash(contest.master)
+
+    assert result_of(contest.finish(waiter)) == 0
+
+
+@pytest.mark.parametrize("seed, faults", [(1, "none"), (2, "calm"), (3, "rough"), (4, "cruel")])
+def test_random_runs_in_which_every_write_lingers_keep_all_invariants(
+    seed: int, faults: str
+) -> None:
+    """Progress is one of them. The express lane does as the strategies do."""
+    plan = RunPlan(
+        seed=seed, faults=faults, master=True, state=PATIENT, seconds=4, rate=30, traced=True
+    )
+    run = RandomRun(plan, driver_class=TwinDriver)
+
+    run.play()
+
+    fired = [e for e in run.cluster.trace.events if e.fields.get("timer") == LINGER]
+    assert fired

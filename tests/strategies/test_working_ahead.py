@@ -1,0 +1,87 @@
+"""A server computes a link's effect while the votes travel, and uses it only for that link."""
+
+from typing import Any
+
+import pytest
+from tests.simulation.machines import Bids
+from tests.strategies.support import MASTER, master_of, others, result_of
+
+from multipaxos.chain import replicated_value
+from multipaxos.chain.ledger import Effect, apply_link
+from multipaxos.chain.links import Link, Updates
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.network_model import NetworkModel
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.speed.express import Express
+
+DELAY_SECONDS = 0.0002
+
+
+def cluster_of(machine: StateMachine) -> tuple[SimulatedCluster, str]:
+    """Return three near servers, and their master."""
+    near = NetworkModel(delay_seconds_min=DELAY_SECONDS, delay_seconds_max=DELAY_SECONDS)
+    cluster = SimulatedCluster(strategies=MASTER, founded=True, machine=machine, weather=near)
+    cluster.start()
+    cluster.run_for(2)
+    return cluster, master_of(cluster)
+
+
+@pytest.mark.parametrize(
+    "machine, command, ahead",
+    [(Dictionary(), ("INCR", "n"), 3), (Bids(), ("BID", "1"), 0)],
+    ids=["built in", "a user's own"],
+)
+def test_each_server_applies_a_link_once_and_only_a_built_in_machine_before_the_decision(
+    machine: StateMachine, command: Command, ahead: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until the decision, the state is as before."""
+    cluster, master = cluster_of(machine)
+    applied: list[Link] = []
+
+    def counting(*arguments: Any, **options: Any) -> Effect:
+        applied.extend(each for each in arguments if isinstance(each, Updates))
+        return apply_link(*arguments, **options)
+
+    monkeypatch.setattr(replicated_value, "apply_link", counting)
+    call = cluster.submit(master, command)
+    cluster.run_for(1.5 * DELAY_SECONDS)
+
+    assert len(applied) == ahead
+    assert [server.replica.snapshot.value for server in cluster.live()] == [machine.initial()] * 3
+    cluster.run_for(0.01)
+    assert (result_of(call), len(applied)) == (1, 3)
+
+
+def outvote_the_master() -> list[object]:
+    """Let a master foresee a link that the others decide differently; return all states."""
+    cluster, master = cluster_of(Dictionary())
+    cluster.partition([master], others(cluster, master))
+    cluster.submit(master, ("INCR", "k"))
+    cluster.submit(others(cluster, master)[0], ("SET", "k", "10"))
+    cluster.run_for(5)
+    cluster.heal()
+    cluster.run_for(5)
+    return [server.replica.snapshot.value.get("k") for server in cluster.live()]
+
+
+def test_a_foreseen_link_that_is_not_chosen_leaves_no_trace() -> None:
+    """The server applies the link that won, and its own update after that."""
+    assert outvote_the_master() == ["11"] * 3
+
+
+def test_the_checker_notices_a_foreseen_effect_that_is_used_for_another_link(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """So random runs, in which all servers work ahead, would too."""
+    effect_of = Express._effect_of  # noqa: SLF001
+
+    def carelessly(self: Any, link: Link) -> Effect:
+        foreseen = vars(self)["_foreseen"]
+        return effect_of(self, foreseen[2] if foreseen else link)
+
+    monkeypatch.setattr(Express, "_effect_of", carelessly)
+
+    with pytest.raises(InvariantViolation, match="ResolvedMeansChosen"):
+        outvote_the_master()
