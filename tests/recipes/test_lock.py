@@ -1,7 +1,7 @@
 """Locks in a simulated cluster: one holder at a time, whatever the others believe."""
 
 from functools import partial
-from math import inf
+from math import inf, remainder
 from typing import Any
 
 import pytest
@@ -9,7 +9,7 @@ from tests.recipes.stage import Call, Stage
 
 from multipaxos.instruments.simulation.recipes.programs import Program
 from multipaxos.recipes import AsyncLock, AsyncReadLock, AsyncSession, LockLostError
-from multipaxos.recipes.leases import holder_in
+from multipaxos.recipes.leases import TICK_SECONDS_MAX, holder_in
 from multipaxos.recipes.lock_record import OLDER_LEASE_SECONDS, LockRecord
 from multipaxos.recipes.steps import GRACE_SECONDS
 
@@ -279,6 +279,22 @@ def test_waiters_only_renew_their_places(stage: Stage) -> None:
         stage.wait(10)
 
     assert len(requests) <= 11 * 6
+
+
+def test_waiters_renew_together_whenever_they_came(stage: Stage) -> None:
+    """Their requests can then share links. Each still renews within a quarter of its lease."""
+    hold(stage, 100)
+    for _ in range(30):
+        hold(stage, 0)
+        stage.wait(0.013)
+    since = stage.now
+
+    stage.wait(10)
+
+    calls = [call for call in stage.cluster.calls.values() if call.called_at > since]
+    moments = [call.called_at for call in calls if "PEXPIRE" in call.command]
+    assert 31 * 4 <= len(moments) <= 31 * 5
+    assert max(abs(remainder(moment, TICK_SECONDS_MAX)) for moment in moments) < 0.04
 
 
 def test_a_standby_waits_through_an_outage(stage: Stage) -> None:

@@ -164,6 +164,17 @@ def test_a_heartbeat_is_sent_every_second() -> None:
     assert watcher.clock.getDelayedCalls() == []
 
 
+def test_watchers_that_began_at_about_the_same_time_get_their_beats_together() -> None:
+    """So the server wakes up a few times a second for them, however many there are."""
+    watchers = [Watcher(ChangeLog(1), Position(0, END_OF_LINK)) for _ in range(2)]
+
+    for watcher, late_seconds in zip(watchers, (0.01, 0.2), strict=True):
+        watcher.clock.advance(BEAT_SECONDS + late_seconds)
+
+    due = [call.getTime() for watcher in watchers for call in watcher.clock.getDelayedCalls()]
+    assert due == pytest.approx([2 * BEAT_SECONDS] * 2)
+
+
 @pytest.mark.parametrize("count, at_once", [(AT_ONCE_MAX, AT_ONCE_MAX), (AT_ONCE_MAX + 1, 0)])
 def test_only_a_few_watchers_are_told_without_waiting_their_turn(count: int, at_once: int) -> None:
     """All watchers of a link count, whichever of its keys they watch."""

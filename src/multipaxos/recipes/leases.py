@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from math import ceil, inf
+from math import ceil, floor, inf, log2
 from typing import Any, TypeAlias
 
 from multipaxos.errors import MultipaxosError
@@ -40,6 +40,13 @@ from multipaxos.system.forking import tell_after_fork
 
 RENEWALS_PER_LEASE = 4
 """A hold is renewed after a quarter of its lease, and given up when only a quarter is left."""
+TICK_SECONDS_MAX = 0.25
+"""
+A renewal is brought forward to a multiple of this in the time of day, or less with a short lease.
+
+So the renewals of many programs share links. Nothing else depends on their clocks agreeing.
+"""
+TICKS_PER_RENEWAL_MIN = 8
 HOLDS_PER_REQUEST = 1000
 """The most holds that one transaction renews or releases; a request has a limit on its words."""
 ANCHOR = "anchor"
@@ -137,6 +144,9 @@ class Leases:
         self._on_doubt = on_doubt
         self.milliseconds = str(ceil(lease_seconds * 1000))
         self._renewal_seconds = self.trusted_seconds / RENEWALS_PER_LEASE
+        # A power of two, so that the ticks of different leases coincide.
+        tick_seconds = 2.0 ** floor(log2(self._renewal_seconds / TICKS_PER_RENEWAL_MIN))
+        self._tick_seconds = min(tick_seconds, TICK_SECONDS_MAX)
         self.after_fork()
         tell_after_fork(self)
 
@@ -300,13 +310,18 @@ class Leases:
             renewal_at = min(map(self._renewal_time, kept), default=inf)
             # A hold that is taken from now on needs nothing for this long, so nobody must wake us.
             look_at = min([now + self._renewal_seconds, *map(self._loss_time, holds)])
-            if now < renewal_at:
-                yield Sleep(min(renewal_at, look_at) - now)
+            if now < renewal_at - self._tick_seconds:
+                yield Sleep(min(self._until_last_tick(renewal_at - now), look_at - now))
                 continue
             try:
                 yield from self._renew_kept(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
             except MultipaxosError:
                 yield Sleep(min(RETRY_SECONDS, max(0.0, look_at - self.now())))
+
+    def _until_last_tick(self, seconds: float) -> float:
+        """Return the time until the last tick within so many *seconds*."""
+        past = (self.runner.time_of_day() + seconds) % self._tick_seconds if seconds < inf else 0
+        return seconds - past
 
     def is_due(self, hold: Hold) -> bool:
         """Tell whether *hold* is due for renewal."""

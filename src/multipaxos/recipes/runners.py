@@ -29,7 +29,7 @@ from multipaxos.recipes.steps import (
     Steps,
     Watch,
 )
-from multipaxos.system.clock import boot_seconds
+from multipaxos.system.clock import boot_seconds, wall_milliseconds
 
 A = TypeVar("A")
 P = ParamSpec("P")
@@ -56,6 +56,10 @@ class Runner(ABC):
     def now(self) -> float:
         """Return the boot time, so that a holder sees its lease end while its machine sleeps."""
         return boot_seconds()
+
+    def time_of_day(self) -> float:
+        """Return the seconds on a clock that other machines roughly share. It may jump."""
+        return wall_milliseconds() / 1000
 
     def new_id(self) -> str:
         """Return a text that nobody else will ever draw."""

@@ -146,6 +146,10 @@ class Program(AsyncRunner):
         return self._origin + self.time.now * self._rate
 
     @override
+    def time_of_day(self) -> float:
+        return self.time.now
+
+    @override
     def new_id(self) -> str:
         return f"{self.rng.getrandbits(48):012x}"
 

@@ -21,6 +21,8 @@ AT_ONCE_MAX = 4
 """So many watchers of a link are told before its writers are answered. More would hold them up."""
 BEAT_SECONDS = 1.0
 """The heartbeat interval."""
+TICK_SECONDS = 0.25
+"""Heartbeats are sent at multiples of this, so that many watchers wake the server only once."""
 
 
 class WatchFeed:
@@ -138,7 +140,8 @@ class WatchFeed:
         return not (self._is_paused or self._is_over)
 
     def _plan_beat(self) -> None:
-        self._beat.set(self._clock, BEAT_SECONDS, self._queue_beat)
+        seconds = BEAT_SECONDS - self._clock.seconds() % TICK_SECONDS
+        self._beat.set(self._clock, seconds, self._queue_beat)
 
     def _queue_beat(self) -> None:
         self._plan_beat()
