@@ -237,7 +237,9 @@ class Express(
             else:
                 self.take_update(update, origin=self.uid)
         if self._has_updates_only():
-            if not self._lingers():
+            if self._lingers():
+                self._complete = _do_nothing
+            else:
                 self._propose()
         elif self.has_open_window or not self.driving:
             self.propose_next()
