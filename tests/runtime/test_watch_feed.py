@@ -171,7 +171,7 @@ def test_watchers_that_began_at_about_the_same_time_get_their_beats_together() -
     for watcher, late_seconds in zip(watchers, (0.01, 0.2), strict=True):
         watcher.clock.advance(BEAT_SECONDS + late_seconds)
 
-    due = [call.getTime() for watcher in watchers for call in watcher.clock.getDelayedCalls()]
+    due = [call.time for watcher in watchers for call in watcher.clock.calls]
     assert due == pytest.approx([2 * BEAT_SECONDS] * 2)
 
 

@@ -99,7 +99,7 @@ def text_or_none(argument: Any) -> str | None:
 def from_json(data: bytes) -> Any:
     """Return the value that a server wrote as JSON, without spaces around it; or ValueError."""
     # json.loads would first guess the encoding, and search for spaces twice.
-    text = data.decode()
+    text = data.decode("utf-8", "surrogatepass")
     value, end = _decoder.raw_decode(text)
     if end < len(text):
         raise ValueError("something follows the value")

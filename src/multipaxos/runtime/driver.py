@@ -239,8 +239,8 @@ class Driver:
             event(*arguments)
             outbox = self.replica.take_outbox()
             self._perform(outbox, started_at)
-            if outbox.save is not None and self._express is not None and not self.halted:
-                self._express.work_ahead()
+            if outbox.save is not None:
+                self._work_ahead()
         except Exception:
             self._stop_for_fault()
             raise
@@ -261,6 +261,11 @@ class Driver:
         """Return when no save runs in the background."""
         while self._background is not None:
             self._finish_save(self._background[0])
+
+    def _work_ahead(self) -> None:
+        # Not during a save in the background, whose thread would have to wait for it.
+        if self._express is not None and not (self.halted or self.is_saving):
+            self._express.work_ahead()
 
     def _stop_for_fault(self) -> None:
         # A bug has left an event half done. Nothing may be built on that state.
