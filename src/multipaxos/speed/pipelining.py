@@ -337,9 +337,11 @@ class Pipelining(SpeedHooks):
     def foreign_lease_ended(self) -> None:
         """Also tell the peers of the early votes, so that they need no round for each link."""
         number = self.paxos.state.accepted_id
-        if self.early_votes and number != LOWEST:
+        # A server that does not vote now may have these from an old copy of its disk (PromiseKept).
+        votes = [vote for vote in self.early_votes if self.vote_refusal(vote.proposal_id) is None]
+        if votes and number != LOWEST:
             self.broadcast(Accepted(acceptor=self.uid, proposal_id=number, value=None))
-        for vote, uid in product(self.early_votes, self.peers):
+        for vote, uid in product(votes, self.peers):
             self.send(uid, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
         super().foreign_lease_ended()
 
