@@ -42,7 +42,7 @@ def is_plainly_valid(command: Command, key_characters_max: int) -> bool:
 
 
 def would_wait(entries: Entries, lock: Command) -> bool:
-    """Tell whether the key of a *lock* command has an exclusive holder, if only an expired one."""
+    """Tell whether the command *lock* finds an exclusive holder, whose lease may be over."""
     return len(lock) == _WORDS and (text_at(0, entries.get(lock[1])) or "").startswith(_HELD)
 
 

@@ -71,7 +71,7 @@ def parse_record(text: str | None) -> LockRecord:
 
 
 def free_text(token: int) -> str:
-    """Return the record of a free lock whose newest token is *token*."""
+    """Return ``LockRecord(token=token).text``, more quickly: each hand-over needs it twice."""
     return f'{{"token": {token}, "owner": null, "renewals": 0}}'
 
 

@@ -100,7 +100,7 @@ class Express(
       event, the fast path takes only the first and any late votes.
     - *_complete*: the rest of the fast path's step, which completes the outbox; None if the
       strategies do that.
-    - *_foreseen*: what the accepted link would do, after the three things that this depends on.
+    - *_foreseen*: an instance, its snapshot, the accepted link, and what that link would do.
     """
 
     strategy = Strategy(
