@@ -17,13 +17,13 @@ from multipaxos.chain.fields import Limits, Natural
 from multipaxos.chain.links import DecidedLink, Founders, Founding, RequestID, Snapshot, Update
 from multipaxos.machines.state_machine import Result
 
-RELEASE = 3
+RELEASE = 4
 """
 The protocol release that servers announce to each other.
 
 Release 0 has no charter; 1 reports no clock and cannot found a chain from a backup; 2 has no quota,
-only version 2 of the built-in machines, and names no voters. New messages and links are sent only
-if all their receivers understand them.
+only version 2 of the built-in machines, and names no voters; 3 has only their version 3. New
+messages and links are sent only if all their receivers understand them.
 """
 CHARTER_RELEASE = 1
 CLOCK_RELEASE = 2
