@@ -3,7 +3,7 @@ Single-decree Paxos: servers agree on one value. Read it beside "Paxos Made Simp
 
 From the top: proposal numbers, messages, quorums, then the three roles, then one object that plays
 all of them. Messages go in by method call and come out as returned objects. Networks, files and
-clocks are the caller's concern.
+clocks are the caller's concern. Numbers such as 2.2 are sections of that paper.
 """
 
 from collections.abc import Collection
@@ -22,7 +22,7 @@ class ProposalID(NamedTuple):
     A proposal number, made unique by the name of the server that issues it.
 
     Ordered by *number*, then by *uid*: any two proposals compare, and no two servers can issue the
-    same one. (2.2: "different proposals have different numbers")
+    same one (2.2).
     """
 
     number: int
@@ -113,9 +113,8 @@ class Quorums:
     """
     How many of the *acceptors* suffice for each phase.
 
-    Invariant (QuorumsIntersect): every quorum that promises shares an acceptor with every quorum
-    that accepts. Two quorums of the same phase need not meet. (Howard et al., "Flexible Paxos",
-    2016, section 3)
+    A quorum is usually a majority. All that matters is that every quorum that promises shares an
+    acceptor with every quorum that accepts (Howard et al., "Flexible Paxos", 2016, section 3).
     """
 
     acceptors: frozenset[PeerID]
@@ -125,7 +124,7 @@ class Quorums:
     def __post_init__(self) -> None:
         """Raise ValueError if two quorums could have no acceptor in common."""
         size = len(self.acceptors)
-        if not (1 <= self.promise_size <= size and 1 <= self.accept_size <= size):
+        if not all(1 <= needed <= size for needed in (self.promise_size, self.accept_size)):
             raise ValueError(f"a quorum has between 1 and {size} of the {size} acceptors")
         if self.promise_size + self.accept_size <= size:
             raise ValueError(
@@ -165,8 +164,7 @@ class AcceptorState:
     """
     What an acceptor must remember across a crash.
 
-    Invariants: *promised_id* never decreases (PromiseKept); *accepted_id* is at most *promised_id*
-    (AcceptedWithinPromise).
+    *promised_id* never decreases, and *accepted_id* is never above it.
     """
 
     promised_id: ProposalID = LOWEST
@@ -174,7 +172,7 @@ class AcceptorState:
     accepted_value: Value = None
 
     def __post_init__(self) -> None:
-        """Assert the invariant AcceptedWithinPromise."""
+        """Refuse a state that no acceptor can reach."""
         assert self.accepted_id <= self.promised_id, "AcceptedWithinPromise: accepted above promise"
 
 
@@ -182,7 +180,8 @@ class Acceptor:
     """
     Answers :class:`Prepare` and :class:`Accept`, as in 2.2.
 
-    The caller must make :attr:`state` durable before it releases a reply (SavedBeforeSent).
+    The caller must put :attr:`state` on disk before it sends a reply: a proposer relies on a
+    promise or an acceptance even if the acceptor crashes a moment later.
     """
 
     def __init__(self, uid: PeerID, state: AcceptorState) -> None:
@@ -212,7 +211,7 @@ class Acceptor:
 
     def receive_accept(self, message: Accept) -> Accepted | Nack:
         """Accept *message.value* unless a higher proposal is promised."""
-        # P1a: an acceptor accepts n if it has not responded to a prepare request above n.
+        # This keeps the promise. (The paper calls the rule P1a.)
         if message.proposal_id < self.state.promised_id:
             return self.nack(message.proposal_id)
         # To accept n is also to promise n. Remembering the acceptance without the promise would
@@ -240,9 +239,8 @@ class Proposer:
     the current round: its *proposal_id* (``LOWEST`` before the first), who promised, who refused,
     the highest acceptance reported, and whether the Accept was sent.
 
-    Invariant (OneValuePerNumber): one proposal id stands for one value. So the caller must save its
-    own acceptor's promise of a number before the Prepare leaves; after a crash, rounds are numbered
-    above it.
+    One proposal id must never stand for two values. So the caller puts a number on disk before it
+    sends it, and after a crash begins above it, with *lowest_number* or *highest_seen*.
     """
 
     def __init__(
@@ -251,8 +249,7 @@ class Proposer:
         """
         Begin without a round.
 
-        Rounds are numbered above *highest_seen*, which is at least what this server's own acceptor
-        promised, and from *lowest_number* on.
+        Rounds are numbered above *highest_seen*, and from *lowest_number* on.
         """
         self.uid = uid
         self.quorums = quorums
@@ -295,7 +292,7 @@ class Proposer:
 
         The caller's duty: nobody else may issue this number, nothing can have been accepted below
         it, and it is used once, for one value, also across crashes. Then phase 1 could report
-        nothing that binds the proposer. (3: a new leader executes phase 1 once)
+        nothing that binds the proposer. A master uses this with the lowest number of all.
         """
         assert self.wish is None or self.wish == value, "OneValuePerNumber: another value is set"
         self._begin_round(proposal_id)
@@ -311,12 +308,12 @@ class Proposer:
         propose (then :meth:`propose_value` returns the Accept).
         """
         self.note_proposal(message.accepted_id)
-        if self.asked_to_accept or not LOWEST < message.proposal_id == self.proposal_id:
+        if self.asked_to_accept or not self._is_current(message.proposal_id):
             return None
         # A set of names, not a count: a duplicated promise is still one promise.
         self.promised_by.add(message.acceptor)
-        # P2c: the value of the highest-numbered acceptance in the quorum binds us; our own value is
-        # free only if none was reported.
+        # A reported value may be chosen already, so the one with the highest number replaces our
+        # own. (The paper calls the rule P2c.)
         if message.accepted_id > self.adopted_id:
             self.adopted_id = message.accepted_id
             self._adopted_value = message.accepted_value
@@ -329,16 +326,15 @@ class Proposer:
         Returns its Prepare, which the caller may hold back and replace by a later one (backoff).
         """
         self.note_proposal(message.promised_id)
-        if not LOWEST < message.proposal_id == self.proposal_id:
+        if not self._is_current(message.proposal_id):
             return None
         self.refused_by.add(message.acceptor)
         remaining = self.quorums.acceptors - self.refused_by
-        possible = (
-            self.quorums.have_accepted(remaining)
-            if self.asked_to_accept
-            else self.quorums.have_promised(remaining)
-        )
-        return None if possible else self.prepare()
+        if self.asked_to_accept:
+            can_succeed = self.quorums.have_accepted(remaining)
+        else:
+            can_succeed = self.quorums.have_promised(remaining)
+        return None if can_succeed else self.prepare()
 
     def request_in_flight(self) -> Prepare | Accept | None:
         """Return the current round's request, to be repeated; None before the first round."""
@@ -352,6 +348,10 @@ class Proposer:
         """Remember that *proposal_id* exists, to number the next round above it."""
         self.highest_seen = max(self.highest_seen, proposal_id)
 
+    def _is_current(self, proposal_id: ProposalID) -> bool:
+        has_begun = self.proposal_id > LOWEST
+        return has_begun and proposal_id == self.proposal_id
+
     def _begin_round(self, proposal_id: ProposalID) -> None:
         self.note_proposal(proposal_id)
         self.proposal_id = proposal_id
@@ -361,11 +361,8 @@ class Proposer:
         self.asked_to_accept = False
 
     def _accept_if_due(self) -> Accept | None:
-        if (
-            self.asked_to_accept
-            or self.value is None
-            or not self.quorums.have_promised(self.promised_by)
-        ):
+        is_ready = self.value is not None and self.quorums.have_promised(self.promised_by)
+        if self.asked_to_accept or not is_ready:
             return None
         self.asked_to_accept = True
         return Accept(proposal_id=self.proposal_id, value=self.value)
@@ -390,9 +387,8 @@ class Learner:
         """
         Count an acceptance; return the resolution when it completes a quorum, and from then on.
 
-        Only acceptances of the same proposal add up, and only each acceptor's newest counts. (Older
-        ones would be sound, too: what a quorum accepted under one number is chosen, whatever its
-        members accept afterwards. Counting the newest needs no history.)
+        Only acceptances under the same number add up. To save memory, only each acceptor's newest
+        one is kept.
         """
         if self.resolution is not None:
             return self.resolution
@@ -414,7 +410,7 @@ class Learner:
         return frozenset(uid for uid, newest in self._newest.items() if newest == proposal_id)
 
     def value_of(self, proposal_id: ProposalID) -> Value:
-        """Return the value of *proposal_id* if this server knows it, else None."""
+        """Return the value that was chosen under *proposal_id*, if that is known, else None."""
         chosen = self.resolution
         return chosen.value if chosen is not None and chosen.proposal_id == proposal_id else None
 
