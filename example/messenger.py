@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import fields, replace
 from random import Random
+from socket import gethostbyname
 from typing import Any, NoReturn, get_type_hints
 
 import msgspec
@@ -31,7 +32,11 @@ else:
     from fcntl import LOCK_EX, LOCK_NB, flock
 
 reactor: Any = default_reactor  # Twisted picks its class at run time, to suit the system.
-UID_AT = {address: uid for uid, address in config.PEERS.items()}
+try:  # Twisted knows senders and receivers by IP address, not by a name such as "localhost".
+    ADDRESSES = {uid: (gethostbyname(host), port) for uid, (host, port) in config.PEERS.items()}
+except (OSError, UnicodeError) as error:
+    sys.exit(f"A host in config.py has no IPv4 address: {error}.")
+UID_AT = {address: uid for uid, address in ADDRESSES.items()}
 DECODING_ERRORS = (msgspec.MsgspecError, AssertionError, RecursionError, ValueError)
 
 
@@ -96,11 +101,11 @@ class Messenger(DatagramProtocol):
         """Run a server of *server_class* until Ctrl+C."""
         self._lock()
         self.server = server_class(self.uid, list(config.PEERS), self, self._load())
-        ip, port = config.PEERS[self.uid]
+        ip, port = ADDRESSES[self.uid]
         try:
             self.udp = reactor.listenUDP(port, self, interface=ip)
-        except CannotListenError as error:
-            halt(f"Cannot listen on {ip}:{port}: {error.socketError}. See config.py.")
+        except (CannotListenError, OverflowError) as error:
+            halt(f"Cannot listen on {ip}:{port}: {error.__context__ or error}. See config.py.")
         self.log(f"server {self.uid} is listening on {ip}:{port}")
         reactor.seconds = self.now  # By default, its timers would jump with the time of day.
         self.set_timer("start", 0, self.server.start)
@@ -132,8 +137,8 @@ class Messenger(DatagramProtocol):
         self._show(self.uid, receiver, instance, message)
         ip, _, port = receiver.rpartition(":")
         try:
-            self.udp.write(encode(instance, message), config.PEERS.get(receiver) or (ip, int(port)))
-        except (OSError, MessageLengthError) as error:
+            self.udp.write(encode(instance, message), ADDRESSES.get(receiver) or (ip, int(port)))
+        except (OSError, OverflowError, MessageLengthError) as error:
             self.log(f"could not send to {receiver}: {error}")
 
     def _lock(self) -> None:

@@ -13,7 +13,7 @@ class Server(ResolutionStrategy, SyncStrategy):
     """Any server may propose, and each link takes two round trips."""
 
 
-class MasterServer(MasterStrategy, Server):
+class MasterServer(Server, MasterStrategy):
     """One server proposes, and each link takes one round trip."""
 
 

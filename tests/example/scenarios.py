@@ -8,9 +8,8 @@ concern the messenger, and are in tests/live/test_example.py. Defect 23 lists th
 from collections.abc import Callable
 from typing import Any
 
-from tests.example.cluster import Cluster
-
 from composable_paxos import Accept, Accepted, Nack, Prepare, ProposalID
+from multipaxos.instruments.example.cluster import Cluster
 
 SCENARIOS: dict[str, Callable[[Any], None]] = {}
 

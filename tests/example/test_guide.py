@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from tests.example.failures import failures
 from tests.example.guide import GUIDE, blocks, solution
-from tests.example.loading import load
-from tests.example.random_runs import failures
+from tests.example.loading import Edit, load
 
 from multipaxos.cli import main
 from multipaxos.instruments.example import FILES, example_folder
@@ -76,11 +76,62 @@ def test_a_solution_survives_random_runs(file_name: str, mixin: str) -> None:
         extra=solution(file_name)
         + "import server\n"
         + f"class Server({mixin}, server.Server): pass\n"
-        + "class MasterServer(server.MasterStrategy, Server): pass\n"
+        + "class MasterServer(Server, server.MasterStrategy): pass\n"
     )
 
     for master in (False, True):
         assert list(failures(example, master=master, seeds=range(3))) == []
+
+
+def test_a_mixin_that_is_first_in_line_comes_before_the_master_too() -> None:
+    """MasterStrategy does not pass every call on."""
+    example = load(
+        Edit("class Server(", "class Mine(SyncStrategy): pass\nclass Server(Mine, "),
+    )
+
+    line = example.MasterServer.mro()
+
+    assert line.index(example.Mine) < line.index(example.MasterStrategy)
+
+
+def check(copy: Path) -> tuple[int, str]:
+    """Check *copy* in a process of its own, which imports it; return the exit code and output."""
+    program = (
+        "from multipaxos.instruments.example import checking; checking.RUNS = 4\n"
+        "from multipaxos.cli import main; main()"
+    )
+    command = [sys.executable, "-c", program, "example", "--check", str(copy)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    "edit, code, said",
+    [
+        (Edit("", ""), 0, "4 random runs"),
+        (Edit("Hello(self", "Hello(slef"), 1, 'greeting.py", line 15, in start'),
+        (Edit("message: Hello", "message"), 1, "no 'receive_hello' takes a message of the class"),
+        (Edit("self.host.save(state)", "pass"), 1, "\nSavedBeforeSent: "),
+    ],
+)
+def test_one_command_checks_a_copy(tmp_path: Path, edit: Edit, code: int, said: str) -> None:
+    """With the reader's own files, as server.py combines them."""
+    CliRunner().invoke(main, ["example", str(tmp_path)])
+    (tmp_path / "greeting.py").write_text(solution("greeting.py"))
+    first = Edit("class Server(", "from greeting import Greeting\nclass Server(Greeting, ")
+    for path in tmp_path.glob("*.py"):
+        path.write_text(path.read_text("utf-8").replace(*first).replace(*edit), "utf-8")
+
+    result = check(tmp_path)
+
+    assert (result[0], said in result[1]) == (code, True), result[1]
+
+
+def test_a_folder_without_the_example_is_not_checked(tmp_path: Path) -> None:
+    """With a sentence."""
+    refused = CliRunner().invoke(main, ["example", "--check", str(tmp_path)])
+
+    assert (refused.exit_code, "is no copy of the example" in refused.output) == (2, True)
 
 
 def test_a_copy_never_overwrites_a_change(tmp_path: Path) -> None:

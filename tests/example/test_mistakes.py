@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 from tests.example import scenarios
+from tests.example.failures import SEEDS, failures
 from tests.example.loading import Edit, load
 from tests.example.model import EXPLORATIONS, ExampleModel
-from tests.example.random_runs import SEEDS, failures
 
 from multipaxos.instruments.exploration.engine import explore
 
@@ -155,7 +155,7 @@ MISTAKES = {
     ),
     "the lease has no margin": (
         Edit("0.9 * LEASE_SECONDS", "LEASE_SECONDS"),
-        random_runs("OneMaster", master=True),
+        random_runs("OneReader", master=True),
     ),
     "an old bid starts a lease": (
         Edit("if self.state.last_number == 0:", "if True:"),
@@ -163,15 +163,15 @@ MISTAKES = {
     ),
     "a rival does not wait": (
         Edit("LEASE_SECONDS if master else 0", "0"),
-        random_runs("OneMaster", master=True),
+        random_runs("OneReader", master=True),
     ),
     "a follower takes values": (
         Edit("if self.is_master:", "if True:"),
-        random_runs("OneMaster", master=True),
+        random_runs("OneReader", master=True),
     ),
     "a deposed master goes on": (
         Edit("while self.waiting:", "while False:"),
-        random_runs("OneMaster", master=True),
+        random_runs("OneReader", master=True),
     ),
     "no renewal": (
         Edit("max(0, self.trusted_until - self.host.now()) / 2", "LEASE_SECONDS"),

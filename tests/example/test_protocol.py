@@ -1,11 +1,12 @@
 """The example's protocol under random faults, in every order of events, and in directed runs."""
 
 import pytest
+from tests.example.failures import SEEDS
 from tests.example.loading import load
 from tests.example.model import EXPLORATIONS, ExampleModel
-from tests.example.random_runs import SEEDS, RandomRun
 from tests.example.scenarios import SCENARIOS
 
+from multipaxos.instruments.example.random_runs import RandomRun
 from multipaxos.instruments.exploration.engine import explore
 
 

@@ -265,6 +265,32 @@ def test_a_second_server_on_one_file_or_port_is_refused(copy: Copy) -> None:
     assert f"Cannot listen on 127.0.0.1:{copy.ports['A']}" in on_port[1]
 
 
+def test_a_host_may_be_given_by_name(copy: Copy) -> None:
+    """The servers still know each other's datagrams."""
+    copy.edit("config.py", '"127.0.0.1"', '"localhost"')
+    copy.start("AB")
+
+    assert copy.run("client.py", "A", "x")[0] == 0
+
+    copy.expect("AB", "link 1 = 'x'")
+
+
+@pytest.mark.parametrize(
+    "old, new, sentence",
+    [
+        ('"127.0.0.1"', '"a..b"', "A host in config.py has no IPv4 address"),
+        ('"7401"', '"many"', "PAXOS_PORT must be a port number"),
+        ("[uid])", "[uid] + 65536)", "port must be 0-65535"),
+    ],
+)
+def test_a_bad_address_gets_a_sentence(copy: Copy, old: str, new: str, sentence: str) -> None:
+    """From the server and from the client."""
+    copy.edit("config.py", old, new)
+
+    for code, printed in (copy.run("server.py", "A"), copy.run("client.py", "A", "x")):
+        assert (code, sentence in printed) == (1, True), printed
+
+
 def test_a_failed_save_stops_the_server_before_it_votes(copy: Copy) -> None:
     """Defect 7."""
     (copy.folder / "B.new").mkdir()

@@ -1,4 +1,4 @@
-"""``multipaxos example``: write a copy of the example, to run and to change."""
+"""``multipaxos example``: write a copy of the example, or check one that was changed."""
 
 import os
 import sys
@@ -12,13 +12,32 @@ from multipaxos.instruments.example import FILES, example_folder
 
 @click.command(short_help="Write a copy of the small example, to run and change.")
 @click.argument("directory", metavar="DIR")
-def example(directory: str) -> None:
+@click.option("--check", is_flag=True, help="Check the copy in DIR under random faults instead.")
+def example(directory: str, check: bool) -> None:
     """
     Write a copy of the example into DIR: a whole multi-Paxos, small enough for one sitting.
 
     DIR is created if it does not exist. No file is overwritten. The copy's README.md is the guide.
+    --check runs the copy's code, with all your rights, and exits with 1 if it breaks a rule.
     """
     target = Path(os.path.expanduser(directory))  # noqa: PTH111 - Path's raises for an unknown user.
+    if check:
+        _check(target.resolve())
+    else:
+        _write(target)
+
+
+def _check(copy: Path) -> None:
+    from multipaxos.instruments.example.checking import RUNS, first_failure
+
+    if missing := [name for name in FILES if name.endswith(".py") and not (copy / name).is_file()]:
+        raise BadInputError(f"{copy} is no copy of the example: it has no {missing[0]}.")
+    if failure := first_failure(copy):
+        raise FailedError(failure)
+    click.echo(f"No rule was broken in {RUNS} random runs, with and without --master.")
+
+
+def _write(target: Path) -> None:
     if taken := [name for name in FILES if os.path.lexists(target / name)]:
         raise BadInputError(
             f"{target} has {taken[0]} already, so nothing was written. Name another directory."

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from composable_paxos import Accept, Accepted, PeerID, Promise, ProposalID
+from composable_paxos import Accept, Accepted, PeerID, Prepare, Promise, ProposalID
 from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.clock import Gate, SimulatedClock, VirtualTime
 from multipaxos.instruments.simulation.network import SimulatedNetwork
@@ -38,6 +38,7 @@ class Cluster:
         self.sent: list[Envelope] = []
         self.links: dict[int, Any] = {}
         self.proposals: dict[tuple[int, ProposalID], Any] = {}
+        self.users: dict[tuple[int, ProposalID], Any] = {}
         self.acceptors: dict[tuple[int, ProposalID], set[PeerID]] = defaultdict(set)
         self.chosen: dict[int, Any] = {}
 
@@ -77,6 +78,8 @@ class Cluster:
         if isinstance(message, Promise | Accepted):
             assert disk.instance == instance, "SavedBeforeSent: the instance is not saved"
             assert disk.acceptor.promised_id >= message.proposal_id, "SavedBeforeSent: no promise"
+        if isinstance(message, Prepare | Accept):
+            self._note_number(envelope, disk.last_link.master)
         if isinstance(message, Accept):
             first = self.proposals.setdefault((instance, message.proposal_id), message.value)
             assert first == message.value, f"OneValuePerNumber: {first} and {message.value}"
@@ -85,15 +88,29 @@ class Cluster:
             acceptors.add(envelope.sender)
             if 2 * len(acceptors) > len(self.hosts):
                 first = self.chosen.setdefault(instance, message.value)
-                assert first == message.value, f"Agreement: {first} and {message.value}"
+                assert first == message.value, f"Agreement: {first} and {message.value} are chosen"
+
+    def _note_number(self, envelope: Envelope, master: PeerID | None) -> None:
+        """Check the rules about numbers, whose breach does damage in very few runs."""
+        uid, link, number = envelope.sender, envelope.instance, envelope.message.proposal_id
+        if number.uid == uid:
+            user = self.users.setdefault((link, number), self.hosts[uid].server)
+            assert user is self.hosts[uid].server, (
+                f"OneValuePerNumber: {uid} uses {number} again in link {link}, after a restart"
+            )
+            assert number.number > 1 or master in (None, uid), (
+                f"NumberOne: {uid} uses {number} in link {link}, where the master is {master}"
+            )
 
     def note_saved(self, old: Any, new: Any) -> None:
         """Check a change of a server's disk."""
         before, after = ((each.instance, each.acceptor.promised_id) for each in (old, new))
-        assert before <= after, f"PromiseKept: {before} became {after}"
+        assert before <= after, f"PromiseKept: (link, promise) went from {before} back to {after}"
         if new.instance > old.instance:
             number = new.instance - 1
-            assert self.chosen.get(number) == new.last_link, f"ResolvedMeansChosen: link {number}"
+            assert self.chosen.get(number) == new.last_link, (
+                f"ResolvedMeansChosen: no majority has accepted {new.last_link} as link {number}"
+            )
             self.links[number] = new.last_link
 
     def dropped(self, envelope: Envelope, reason: str) -> None:
@@ -140,7 +157,7 @@ class SimulatedHost:
         event()
         assert self.server.state == self.disk, "SavedBeforeSent: memory is ahead of the disk"
         # Only an event makes a server master, so this sees every overlap.
-        assert len(self.cluster.masters()) <= 1, f"OneMaster: {self.cluster.masters()}"
+        assert len(self.cluster.masters()) <= 1, f"OneReader: {self.cluster.masters()} hold a lease"
 
     def send(self, receiver: PeerID, instance: int, message: Any) -> None:
         """Check *message*, and hand it to the network."""

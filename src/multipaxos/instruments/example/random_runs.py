@@ -1,18 +1,15 @@
 """A seeded run of the example: faults and clients at random, then calm, and progress."""
 
 from collections import Counter
-from collections.abc import Iterator
 from itertools import pairwise
 from random import Random
 from typing import Any
 
-from tests.example.cluster import Cluster
-
 from composable_paxos import LOWEST
+from multipaxos.instruments.example.cluster import Cluster
 from multipaxos.instruments.simulation.network_model import CALM, CRUEL, ROUGH, NetworkModel
 
 SLOW = NetworkModel(loss=0.1, duplication=0.1, delay_seconds_max=1.5)
-SEEDS = range(40)
 MOVES = 60
 DRIFT = 0.05
 CALM_SECONDS = 30
@@ -93,7 +90,8 @@ class RandomRun:
         cluster = self.cluster
         history = ["", *(link.value for _, link in sorted(cluster.chosen.items()))]
         writes = Counter(new for old, new in pairwise(history) if new != old)
-        assert set(writes.values()) <= {1}, f"AppliedOnce: {writes.most_common(1)}"
+        for value, count in writes.items():
+            assert count == 1, f"AppliedOnce: {value!r} is written again after a later value"
         offered = {link.value for link in cluster.proposals.values()}
         for uid, values in self.owed.items():
             console = "\n".join(cluster.hosts[uid].lines)
@@ -101,13 +99,17 @@ class RandomRun:
                 is_reported = f"refused {value!r}" in console or (
                     f"gave up {value!r}" in console and value in offered
                 )
-                assert value in writes or is_reported, f"NothingVanishes: {value} at {uid}"
+                assert value in writes or is_reported, (
+                    f"NothingVanishes: {uid} has neither written {value!r} nor refused it"
+                )
 
     def _check_progress(self) -> None:
         cluster = self.cluster
         running = [host for host in cluster.hosts.values() if host.server]
         if cluster.server_class is self.classes[0]:
-            assert len({host.disk.instance for host in running}) == 1, "Progress: one is behind"
+            assert len({host.disk.instance for host in running}) == 1, (
+                "Progress: a server stays behind"
+            )
             pending = [host.uid for host in running if host.disk.acceptor.accepted_id != LOWEST]
             assert not pending, f"Progress: what {pending} accepted stays undecided"
             writers = [self.random.choice(running).uid]
@@ -117,12 +119,3 @@ class RandomRun:
         cluster.propose(writers[0], "last")
         cluster.run(5)
         assert set(cluster.values().values()) == {"last"}, "Progress: the last write is undecided"
-
-
-def failures(example: Any, *, master: bool, seeds: range) -> Iterator[str]:
-    """Yield the name of the broken invariant for each of *seeds* whose run fails."""
-    for seed in seeds:
-        try:
-            RandomRun(example, seed, master=master).play()
-        except AssertionError as error:
-            yield str(error).partition(":")[0]

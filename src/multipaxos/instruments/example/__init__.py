@@ -1,4 +1,4 @@
-"""Where the example's files are: inside an installed wheel, or at the root of a checkout."""
+"""Where the example's files are, and how a copy is checked: cluster, random_runs, checking."""
 
 from pathlib import Path
 
@@ -17,7 +17,7 @@ FILES = (
 
 
 def example_folder() -> Path:
-    """Return the folder that holds :data:`FILES`."""
-    here = Path(__file__).resolve().parent
+    """Return the folder that holds :data:`FILES`: inside a wheel, or at the root of a checkout."""
+    here = Path(__file__).resolve().parents[1]
     installed = here / "example-files"
     return installed if installed.is_dir() else here.parents[2] / "example"
