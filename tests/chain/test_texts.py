@@ -7,10 +7,25 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from multipaxos.machines.texts import as_given, bytes_of, text_from, text_of
+from multipaxos.machines import escapes
+from multipaxos.machines.sizes import bytes_in_message, size_of_value
+from multipaxos.machines.texts import (
+    PACKED,
+    as_given,
+    as_text,
+    as_value,
+    bytes_of,
+    length_of,
+    text_from,
+    text_of,
+    value_of,
+)
 
 PIECES = st.sampled_from(
-    [b"a", b"\xff", b"\x80", "é".encode(), "é".encode()[:1], "\U0010ffff".encode(), b"\xf4\x8f"]
+    [
+        *(b"a", b"\0", b"\xff", b"\x80", b"\xbe", b"\xc3", b"\xf4\x8f", b"\xed\xb2", b"QUJD"),
+        *map(str.encode, ("é", "\U0010ffff", "\U0010ff80", "\U0010ff7f", PACKED)),
+    ]
 )
 DATA = st.one_of(st.binary(), st.lists(PIECES).map(b"".join))
 
@@ -59,3 +74,45 @@ def test_any_other_surrogate_is_an_error() -> None:
     """It stands for no bytes at all."""
     with pytest.raises(UnicodeEncodeError):
         text_from("\ud800")
+
+
+@given(DATA)
+def test_equal_bytes_are_one_value_in_whatever_form_they_came(data: bytes) -> None:
+    """CAS and WATCH compare texts."""
+    value, text = value_of(data), text_of(data)
+
+    assert bytes_of(value) == data
+    assert as_value(text) == value
+    assert as_value(value) is value
+    assert as_text(value) == as_text(text) == text
+    assert length_of(value) == length_of(text) == len(data)
+    assert as_given(value) == data.decode(errors="surrogateescape")
+
+
+@given(DATA)
+def test_a_value_that_fitted_escaped_fits_packed(data: bytes) -> None:
+    """Base64 is longer than a text with few escapes, but does not count."""
+    assert size_of_value(value_of(data)) <= bytes_in_message(escapes.text_of(data))
+
+
+def test_random_bytes_take_a_third_more_than_text() -> None:
+    """In a message, and in memory, where a text that is ASCII takes one byte a character."""
+    value = value_of(bytes(range(256)) * 3)
+
+    assert value.isascii()
+    assert bytes_in_message(value) == 1024 + bytes_in_message(PACKED)
+
+
+def test_escapes_are_those_of_the_stored_links() -> None:
+    """A broken sequence is escaped byte by byte, and so is a character that is an escape."""
+    data = b"\xc3\xa9\xc3 \xed\xb2\x80" + "\U0010ff80\U0010ff7f".encode()
+
+    assert escapes.text_of(data) == (
+        "é\U0010ffc3 \U0010ffed\U0010ffb2\U0010ff80"
+        "\U0010fff4\U0010ff8f\U0010ffbe\U0010ff80\U0010ff7f"
+    )
+
+
+def test_a_stored_text_that_only_looks_packed_is_read_as_it_is() -> None:
+    """Earlier releases stored it."""
+    assert bytes_of(PACKED + "é?") == (PACKED + "é?").encode()

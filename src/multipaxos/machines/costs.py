@@ -7,13 +7,13 @@ a request is proposed, and whether at all, so servers need not agree on it.
 
 from operator import itemgetter
 
+from multipaxos.machines.escapes import count_escaped
 from multipaxos.machines.expiry import Entries, text_at
 from multipaxos.machines.pipelines import EXPECT, NAMES, unpack
 from multipaxos.machines.quota import padding_of
 from multipaxos.machines.register import by_key
 from multipaxos.machines.state_machine import Command, State
 from multipaxos.machines.strings import integer
-from multipaxos.machines.texts import count_escaped
 from multipaxos.machines.walks import WALKING
 
 COST_MAX = 16 * 2**30

@@ -1,6 +1,7 @@
 """How large commands and results are in a message, and the limits on both."""
 
 from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.machines.texts import is_packed, length_of
 
 COMMAND_BYTES_MAX = 72 * 2**20
 """The limit on a command's arguments in total, which leaves room for the rest of its message."""
@@ -37,6 +38,11 @@ def bytes_in_message(text: str) -> int:
     encoded = text.encode(errors="surrogatepass")
     escaped = encoded.translate(None, _UNESCAPED)
     return len(encoded) + len(escaped) + 4 * len(escaped.translate(None, SHORT_ESCAPES)) + 2
+
+
+def size_of_value(text: str) -> int:
+    """Return what *text* counts against the limit on values: packing counts for nothing."""
+    return length_of(text) + len('""') if is_packed(text) else bytes_in_message(text)
 
 
 def fits_message(content: Result, bytes_max: int) -> bool:

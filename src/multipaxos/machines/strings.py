@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeAlias
 
 from immutables import Map
 
+from multipaxos.machines.escapes import bytes_of, text_of
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.sizes import (
     ESCAPE_BYTES_MAX,
@@ -22,7 +23,6 @@ from multipaxos.machines.sizes import (
     bytes_in_message,
 )
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result
-from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.machines.usage import form_of
 
 INTEGER_MAX = 2**63 - 1

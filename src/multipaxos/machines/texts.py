@@ -1,63 +1,96 @@
 """
-Encodes arbitrary bytes as text: clients send bytes, but the chain holds text.
+Bytes as text: clients send bytes, but commands, states and messages hold text.
 
-Valid UTF-8 is unchanged, so it stays readable everywhere. Any other byte becomes one of the last
-128 Unicode code points, from U+10FF80 on, which are practically unused. If a client sends one of
-those, its four bytes are escaped in the same way. So different bytes give different texts, and code
-that stores, sends, sorts or shows texts need not know about the encoding.
+There are two forms. Keys, patterns and all that a user's machine gets are *escaped*
+(:mod:`multipaxos.machines.escapes`), which keeps their order and prefixes, but takes four bytes for
+one. So a built-in machine holds a binary value *packed*: :data:`PACKED`, then its bytes in base64.
+Equal bytes give equal texts in each form, and code that stores or sends texts knows of neither.
 """
 
-import codecs
-import re
+from contextlib import suppress
 from typing import Any
 
-FIRST = 0x10FF00
-"""The offset from a byte to its code point."""
+from multipaxos.machines import escapes
 
-_BEGINNING = b"\xf4\x8f"
-_CHARACTER = re.compile(rb"\xf4\x8f[\xbe\xbf][\x80-\xbf]")
-"""One of these characters, in UTF-8."""
+try:
+    from pybase64 import b64decode, b64encode
+except ImportError:  # pragma: no cover - the same results, fifty times as slow
+    from base64 import b64decode, b64encode  # type: ignore[assignment]
 
-_ERRORS = "multipaxos.bytes"
+PACKED = "\0mpx64:"
+"""Begins a packed text. Bytes that begin like this are always packed, so nothing else does."""
+
+_PACKED_BYTES = PACKED.encode()
 
 
 def text_of(data: bytes) -> str:
     r"""
-    Return the text that stands for *data*.
+    Return the escaped text that stands for *data*.
 
-    >>> text_of("é".encode())
-    'é'
     >>> text_of(b"\xff!")
     '\U0010ffff!'
     """
-    if data.isascii() or _BEGINNING not in data:
-        return data.decode(errors=_ERRORS)
-    parts, place = [], 0
-    for taken in _CHARACTER.finditer(data):
-        parts += [data[place : taken.start()].decode(errors=_ERRORS), _characters(taken[0])]
-        place = taken.end()
-    return "".join(parts) + data[place:].decode(errors=_ERRORS)
+    return _pack(data) if data.startswith(_PACKED_BYTES) else escapes.text_of(data)
+
+
+def value_of(data: bytes) -> str:
+    r"""
+    Return the value that stands for *data*: packed, unless it is UTF-8 without a zero byte.
+
+    A zero would take six bytes in a message, and marks binary data that happens to be UTF-8.
+
+    >>> value_of("é".encode()), value_of(b"\xff!")
+    ('é', '\x00mpx64:/yE=')
+    """
+    if 0 in data:
+        return _pack(data)
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return _pack(data)
+    return text if len(text) == len(data) or escapes.BEGINNING not in data else _pack(data)
 
 
 def bytes_of(text: str) -> bytes:
     r"""
     Return the bytes that *text* stands for; UnicodeEncodeError for one with lone surrogates.
 
-    >>> bytes_of("\U0010ffff!")
-    b'\xff!'
+    >>> bytes_of("\U0010ffff!"), bytes_of("\0mpx64:/yE=")
+    (b'\xff!', b'\xff!')
     """
-    data = text.encode()
-    return data if _BEGINNING not in data else _CHARACTER.sub(_byte, data)
+    if text.startswith(PACKED):
+        with suppress(ValueError):  # An earlier release stored any text as it came.
+            return b64decode(text[len(PACKED) :], validate=True)
+    return escapes.bytes_of(text)
 
 
-def count_escaped(text: str) -> int:
-    """Return about how many characters of *text* stand for a byte that is not UTF-8."""
-    return 0 if text.isascii() else text.encode(errors="surrogatepass").count(_BEGINNING)
+def length_of(text: str) -> int:
+    """Return how many bytes *text* stands for; at once, if it is packed or ASCII."""
+    if text.startswith(PACKED):
+        return (len(text) - len(PACKED)) // 4 * 3 - text.count("=", -2)
+    return len(text if text.isascii() else escapes.bytes_of(text))
+
+
+def is_packed(text: str) -> bool:
+    """Tell whether *text* is packed."""
+    return text.startswith(PACKED)
+
+
+def as_value(text: str) -> str:
+    """Return the value for the bytes of *text*; *text* itself, if it is that."""
+    if "\0" in text:
+        return text if text.startswith(PACKED) else _pack(escapes.bytes_of(text))
+    return _pack(escapes.bytes_of(text)) if escapes.count_escaped(text) else text
+
+
+def as_text(text: str) -> str:
+    """Return the escaped text for the bytes of *text*; *text* itself, unless it is packed."""
+    return text_of(bytes_of(text)) if text.startswith(PACKED) else text
 
 
 def text_from(given: str) -> str:
     r"""
-    Convert the Python string *given* to the chain's encoding.
+    Return the escaped text for the Python string *given*.
 
     Python represents an undecodable byte as a lone surrogate (PEP 383). Any other surrogate raises
     UnicodeEncodeError.
@@ -65,14 +98,14 @@ def text_from(given: str) -> str:
     >>> text_from("\udcff") == text_of(b"\xff")
     True
     """
-    return given if given.isascii() else text_of(given.encode(errors="surrogateescape"))
+    return text_of(given.encode(errors="surrogateescape"))
 
 
 def as_given(value: Any) -> Any:
-    """Return *value* with :func:`text_from` applied to each string in it."""
+    """Return *value* with the inverse of :func:`text_from` applied to each string in it."""
     match value:
         case str():
-            is_plain = value.isascii()
+            is_plain = value.isascii() and not value.startswith(PACKED)
             return value if is_plain else bytes_of(value).decode(errors="surrogateescape")
         case list() | tuple():
             return type(value)(map(as_given, value))
@@ -82,18 +115,5 @@ def as_given(value: Any) -> Any:
             return value
 
 
-def _characters(data: bytes) -> str:
-    return "".join(chr(FIRST + byte) for byte in data)
-
-
-def _byte(character: re.Match[bytes]) -> bytes:
-    *_, high, low = character[0]
-    return bytes([0x80 | (high & 1) << 6 | low & 0x3F])
-
-
-def _decode_wrong(error: UnicodeError) -> tuple[str, int]:
-    assert isinstance(error, UnicodeDecodeError), "nothing else is asked of this"
-    return _characters(error.object[error.start : error.end]), error.end
-
-
-codecs.register_error(_ERRORS, _decode_wrong)
+def _pack(data: bytes) -> str:
+    return PACKED + b64encode(data).decode()

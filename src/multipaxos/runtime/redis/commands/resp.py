@@ -13,7 +13,7 @@ from typing_extensions import override
 
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.texts import PACKED, bytes_of
 from multipaxos.machines.values import result_to_plain
 
 Reply: TypeAlias = bytes
@@ -48,7 +48,7 @@ def integer(number: int) -> Reply:
 def bulk(content: str | bytes) -> Reply:
     """Encode a bulk string."""
     if isinstance(content, str):
-        content = content.encode() if content.isascii() else bytes_of(content)
+        content = bytes_of(content)
     return b"$%d\r\n%b\r\n" % (len(content), content)
 
 
@@ -131,7 +131,7 @@ class Encoding:
         if {*map(type, told)} == {str}:
             # The fast path for the most common list takes a third of the time.
             texts = "".join([f"${len(text)}\r\n{text}\r\n" for text in told])  # type: ignore[arg-type]
-            if texts.isascii():
+            if texts.isascii() and PACKED not in texts:
                 return texts.encode()
         return b"".join(map(self.result, told))
 
