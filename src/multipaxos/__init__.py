@@ -31,6 +31,7 @@ if TYPE_CHECKING:
         Unknown,
         UnknownOutcomeError,
         Value,
+        Version,
         connect,
         connect_async,
     )
@@ -73,6 +74,7 @@ __all__ = [
     "Unknown",
     "UnknownOutcomeError",
     "Value",
+    "Version",
     "connect",
     "connect_async",
 ]

@@ -27,7 +27,7 @@ The asyncio part is loaded on first use, so that other programs start quickly.
 from typing import TYPE_CHECKING, Any
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
-from multipaxos.client.calls import Snapshot, StaleValue
+from multipaxos.client.calls import Snapshot, StaleValue, Version
 from multipaxos.client.client import Client, HistoryLink
 from multipaxos.client.errors import (
     AuthenticationError,
@@ -85,6 +85,7 @@ __all__ = [
     "Unknown",
     "UnknownOutcomeError",
     "Value",
+    "Version",
     "Watch",
     "connect",
     "connect_async",

@@ -6,6 +6,7 @@ The methods of a store, written once, as coroutines. All of them build on ``exec
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
+from itertools import chain, starmap
 from math import inf
 from types import NoneType
 from typing import Any, AnyStr
@@ -15,6 +16,8 @@ from multipaxos.client.calls import (
     Argument,
     Snapshot,
     Text,
+    Timeout,
+    Version,
     as_texts,
     checked,
     checked_scan,
@@ -22,15 +25,18 @@ from multipaxos.client.calls import (
     checked_texts,
     chosen_in,
     compare_and_set_command,
+    condition,
+    countdown,
     get_command,
     milliseconds,
     result_of,
+    stamping,
 )
 from multipaxos.client.member_list import Member, MemberList, members_of, rules_of
 from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.machines.expiry import NO_END, NO_KEY
 from multipaxos.machines.patterns import literal
-from multipaxos.machines.pipelines import pack_transaction
+from multipaxos.machines.pipelines import pack_conditional
 
 DELETED_TOGETHER = 1000
 """This many keys of the greatest length fit into one request."""
@@ -45,11 +51,12 @@ class AsyncMethods(ABC):
     Methods that return the results of :meth:`execute`, and raise its failed outcomes as errors.
 
     All may raise RefusedError, CommandError and UnknownOutcomeError, and whatever :meth:`execute`
-    raises. They call no public method, because the blocking class shares their code.
+    raises. *timeout_seconds* replaces the store's timeout for one call. They call no public method,
+    because the blocking class shares their code.
     """
 
     @abstractmethod
-    async def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
+    async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
 
     @abstractmethod
@@ -60,15 +67,15 @@ class AsyncMethods(ABC):
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         """Make *change*; return the link that holds it."""
 
-    async def _execute(self, command: Sequence[Argument]) -> Outcome:
-        return await self.execute(*command)
+    async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
+        return await self.execute(*command, timeout_seconds=seconds)
 
-    async def _result(self, command: Sequence[Argument], *kinds: type) -> Any:
+    async def _result(self, command: Sequence[Argument], seconds: Timeout, *kinds: type) -> Any:
         """Return the result of *command*, which must be of one of these *kinds*."""
-        return checked(result_of(await self._execute(command)), *kinds)
+        return checked(result_of(await self._execute(command, seconds)), *kinds)
 
-    async def _count(self, *command: Argument) -> int:
-        return int(await self._result(command, int))
+    async def _count(self, command: Sequence[Argument], seconds: Timeout) -> int:
+        return int(await self._result(command, seconds, int))
 
     # -- one value, or one key ---------------------------------------------------------------------
 
@@ -78,6 +85,7 @@ class AsyncMethods(ABC):
         nx: bool = False,
         xx: bool = False,
         expires_seconds: float | None = None,
+        timeout_seconds: Timeout = None,
     ) -> bool:
         """
         Set the value, or the value of a key; return whether it was set.
@@ -98,19 +106,22 @@ class AsyncMethods(ABC):
             raise TypeError(
                 "set takes a value, or a key and a value; nx, xx and expires_seconds need a key"
             )
-        return bool(await self._result(("SET", *arguments, *options), bool))
+        return bool(await self._result(("SET", *arguments, *options), timeout_seconds, bool))
 
-    async def get(self, *key: AnyStr) -> AnyStr | None:
+    async def get(self, *key: AnyStr, timeout_seconds: Timeout = None) -> AnyStr | None:
         """
         Return the value, or the value of *key*; None if there is none.
 
         >>> dictionary.get("shape") is None
         True
         """
-        found: AnyStr | None = await self._result(get_command("get", key), str, bytes, NoneType)
+        command = get_command("get", key)
+        found: AnyStr | None = await self._result(command, timeout_seconds, str, bytes, NoneType)
         return found
 
-    async def compare_and_set(self, *arguments: Argument | None) -> bool:
+    async def compare_and_set(
+        self, *arguments: Argument | None, timeout_seconds: Timeout = None
+    ) -> bool:
         """
         Set the value, or that of a key, to *new* if it is *expected*; return whether it was.
 
@@ -121,11 +132,11 @@ class AsyncMethods(ABC):
         >>> dictionary.compare_and_set("turn", "bob", "ann")
         False
         """
-        return bool(await self._result(compare_and_set_command(*arguments), bool))
+        return bool(await self._result(compare_and_set_command(*arguments), timeout_seconds, bool))
 
     # -- many keys --------------------------------------------------------------------------------
 
-    async def delete(self, *keys: Text) -> int:
+    async def delete(self, *keys: Text, timeout_seconds: Timeout = None) -> int:
         """
         Delete *keys*; return how many existed.
 
@@ -133,13 +144,15 @@ class AsyncMethods(ABC):
         >>> dictionary.delete("a", "b", "c")
         2
         """
-        return await self._count("DEL", *keys) if keys else 0
+        return await self._count(("DEL", *keys), timeout_seconds) if keys else 0
 
-    async def exists(self, *keys: Text) -> int:
+    async def exists(self, *keys: Text, timeout_seconds: Timeout = None) -> int:
         """Return how many of *keys* exist; a repeated key counts each time."""
-        return await self._count("EXISTS", *keys) if keys else 0
+        return await self._count(("EXISTS", *keys), timeout_seconds) if keys else 0
 
-    async def expire(self, key: Text, seconds: float | None) -> bool:
+    async def expire(
+        self, key: Text, seconds: float | None, *, timeout_seconds: Timeout = None
+    ) -> bool:
         """
         Expire *key* in *seconds*, or never if that is None; tell whether that changed anything.
 
@@ -150,16 +163,17 @@ class AsyncMethods(ABC):
         >>> dictionary.seconds_left("session")
         inf
         """
-        if seconds is None:
-            return await self._count("PERSIST", key) > 0
-        return await self._count("PEXPIRE", key, milliseconds(seconds)) > 0
+        command = ("PERSIST", key) if seconds is None else ("PEXPIRE", key, milliseconds(seconds))
+        return await self._count(command, timeout_seconds) > 0
 
-    async def seconds_left(self, key: Text) -> float | None:
+    async def seconds_left(self, key: Text, *, timeout_seconds: Timeout = None) -> float | None:
         """Return the time to live of *key*: inf without an expiry, None if it does not exist."""
-        left = await self._count("PTTL", key)
+        left = await self._count(("PTTL", key), timeout_seconds)
         return {NO_KEY: None, NO_END: inf}.get(left, left / 1000)
 
-    async def increment(self, key: Text, amount: int = 1) -> int:
+    async def increment(
+        self, key: Text, amount: int = 1, *, timeout_seconds: Timeout = None
+    ) -> int:
         """
         Add *amount* to the whole number at *key*, or to 0 if there is none; return the sum.
 
@@ -175,22 +189,41 @@ class AsyncMethods(ABC):
         """
         if type(amount) is not int:
             raise TypeError(f"amount must be a whole number, not {amount!r}")
-        return await self._count("INCRBY", key, str(amount))
+        return await self._count(("INCRBY", key, str(amount)), timeout_seconds)
 
-    async def append(self, key: Text, text: Text) -> int:
+    async def append(self, key: Text, text: Text, *, timeout_seconds: Timeout = None) -> int:
         """Append *text* to the value of *key*; return the new length in bytes."""
-        return await self._count("APPEND", key, text)
+        return await self._count(("APPEND", key, text), timeout_seconds)
 
-    async def set_many(self, texts: Mapping[AnyStr, Argument]) -> None:
+    async def set_many(
+        self, texts: Mapping[AnyStr, Argument], *, timeout_seconds: Timeout = None
+    ) -> None:
         """Set all these keys in one step: no reader sees only some of them set."""
         if texts:
-            await self._result(("MSET", *(part for item in texts.items() for part in item)), bool)
+            await self._result(("MSET", *chain.from_iterable(texts.items())), timeout_seconds, bool)
 
-    async def get_many(self, *keys: AnyStr) -> list[AnyStr | None]:
+    async def get_many(self, *keys: AnyStr, timeout_seconds: Timeout = None) -> list[AnyStr | None]:
         """Return the values of *keys* at one moment; None for each key that does not exist."""
-        return [*map(checked_text, await self._result(("MGET", *keys), tuple))] if keys else []
+        found = await self._result(("MGET", *keys), timeout_seconds, tuple) if keys else ()
+        return [*map(checked_text, found)]
 
-    async def get_prefix(self, prefix: AnyStr) -> Snapshot[AnyStr]:
+    async def get_versions(
+        self, *keys: AnyStr, timeout_seconds: Timeout = None
+    ) -> dict[AnyStr, Version]:
+        """
+        Return the versions of *keys* at one moment, to pass to :meth:`transaction`.
+
+        This counts as a write: it stamps each key that was written since anybody last asked.
+        """
+        if not keys:
+            return {}
+        command = pack_conditional((), [("MGET", *keys), *map(stamping, keys)])  # type: ignore[list-item]
+        values, *stamps = await self._result(command, timeout_seconds, tuple)
+        return dict(zip(keys, map(Version, values, as_texts(stamps)), strict=True))
+
+    async def get_prefix(
+        self, prefix: AnyStr, *, timeout_seconds: Timeout = None
+    ) -> Snapshot[AnyStr]:
         """
         Return the keys that begin with *prefix* and their values, all at one moment, as a dict.
 
@@ -200,13 +233,13 @@ class AsyncMethods(ABC):
         >>> dictionary.get_prefix("db/")
         {'db/host': 'alpha', 'db/port': '5432'}
         """
-        chosen = chosen_in(await self._execute(("GETPREFIX", prefix)))
+        chosen = chosen_in(await self._execute(("GETPREFIX", prefix), timeout_seconds))
         texts = checked_texts(chosen.result)
         snapshot = Snapshot(zip(texts[::2], texts[1::2], strict=True))
         snapshot.link = chosen.link
         return snapshot
 
-    async def delete_prefix(self, prefix: Text) -> int:
+    async def delete_prefix(self, prefix: Text, *, timeout_seconds: Timeout = None) -> int:
         """
         Delete the keys that begin with *prefix*; return how many were deleted.
 
@@ -216,19 +249,21 @@ class AsyncMethods(ABC):
         >>> dictionary.delete_prefix("job[1]/")
         2
         """
-        keys = await self._result(("KEYS", literal(*as_texts([prefix])) + "*"), tuple)
+        left = countdown(timeout_seconds)
+        keys = await self._result(("KEYS", literal(*as_texts([prefix])) + "*"), left(), tuple)
         deleted = 0
         for first in range(0, len(keys), DELETED_TOGETHER):
-            deleted += await self._count("DEL", *keys[first : first + DELETED_TOGETHER])
+            deleted += await self._count(("DEL", *keys[first : first + DELETED_TOGETHER]), left())
         return deleted
 
     async def transaction(
         self,
-        watched: Mapping[AnyStr, Argument | None],
+        watched: Mapping[AnyStr, Argument | Version | None],
         *commands: Sequence[Argument],
+        timeout_seconds: Timeout = None,
     ) -> list[Any] | None:
         """
-        Run *commands* atomically and once, if each *watched* key still has its value.
+        Run *commands* atomically and once, if each *watched* key still has its value or version.
 
         Return their results, or None if a key differs and nothing was done. Watch for None to
         require that a key does not exist.
@@ -240,19 +275,22 @@ class AsyncMethods(ABC):
         >>> dictionary.transaction({"stock": "3"}, ("DECR", "stock")) is None
         True
         """
-        command = pack_transaction(watched, commands)  # type: ignore[arg-type]
-        results = await self._result(command, tuple, NoneType)
+        command = pack_conditional(starmap(condition, watched.items()), commands)  # type: ignore[arg-type]
+        results = await self._result(command, timeout_seconds, tuple, NoneType)
         return None if results is None else list(results)
 
-    async def keys(self, pattern: Text = "*") -> list[Any]:
+    async def keys(self, pattern: Text = "*", *, timeout_seconds: Timeout = None) -> list[Any]:
         """Return the keys that match *pattern*: ``*``, ``?``, ``[abc]``, as in Redis."""
-        return checked_texts(await self._result(("KEYS", pattern), tuple))
+        return checked_texts(await self._result(("KEYS", pattern), timeout_seconds, tuple))
 
-    async def scan(self, pattern: Text = "*") -> AsyncIterator[Any]:
+    async def scan(
+        self, pattern: Text = "*", *, timeout_seconds: Timeout = None
+    ) -> AsyncIterator[Any]:
         """
         Yield the keys that match *pattern*, fetched in batches.
 
         A key that exists throughout is yielded; one that is added or deleted meanwhile may be.
+        Each batch has the whole timeout.
 
         >>> dictionary.set_many({"user:1": "ann", "user:2": "bob"})
         >>> sorted(dictionary.scan("user:*"))
@@ -261,17 +299,17 @@ class AsyncMethods(ABC):
         cursor = ""
         while cursor != SCAN_END:
             command = ("SCAN", cursor or SCAN_END, "MATCH", pattern, "COUNT", str(SCAN_COUNT))
-            cursor, found = checked_scan(await self._result(command, tuple))
+            cursor, found = checked_scan(await self._result(command, timeout_seconds, tuple))
             for key in found:
                 yield key
 
-    async def size(self) -> int:
+    async def size(self, *, timeout_seconds: Timeout = None) -> int:
         """Return the number of keys."""
-        return await self._count("DBSIZE")
+        return await self._count(("DBSIZE",), timeout_seconds)
 
     # -- anything ----------------------------------------------------------------------------------
 
-    async def call(self, *command: Argument) -> Any:
+    async def call(self, *command: Argument, timeout_seconds: Timeout = None) -> Any:
         """
         Return the result of any *command*, such as one of your own state machine.
 
@@ -283,7 +321,7 @@ class AsyncMethods(ABC):
         Traceback (most recent call last):
         multipaxos.client.errors.CommandError: value is not an integer or out of range
         """
-        return result_of(await self._execute(command))
+        return result_of(await self._execute(command, timeout_seconds))
 
     # -- members and rules -------------------------------------------------------------------------
 

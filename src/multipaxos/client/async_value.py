@@ -12,7 +12,7 @@ from multipaxos.client import calls
 from multipaxos.client.async_coalescing import AsyncCoalescer, run
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_streams
-from multipaxos.client.calls import Argument, StaleValue, Text
+from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
 from multipaxos.client.cluster import File, Where, find_cluster
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.member_list import MemberList
@@ -106,22 +106,21 @@ class AsyncValue(AsyncMethods):
     # -- anything ----------------------------------------------------------------------------------
 
     @override
-    async def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
+    async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
         texts = calls.as_texts(command)
         if timeout_seconds is None:
             return calls.told(await self._coalescer.execute(texts, self.timeout_seconds), command)
-        deadline = self._pool.seconds() + check_timeout(timeout_seconds)
-        outcome = await run(self._pool, lambda session: session.execute(texts, deadline=deadline))
+        outcome = await self._run(ClientSession.execute, texts, seconds=timeout_seconds)
         return calls.told(outcome, command)
 
-    async def stale_get(self, *key: Text) -> StaleValue:
+    async def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
         """Return the value that one server has, without asking others: it may be out of date."""
-        return await self._run(calls.stale_get, key)
+        return await self._run(calls.stale_get, key, seconds=timeout_seconds)
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        return await self._run(calls.status)
+        return await self._run(calls.status, seconds=timeout_seconds)
 
     def watch(
         self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
@@ -176,8 +175,11 @@ class AsyncValue(AsyncMethods):
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         return await self._run(partial(reconfigure_through, force=force), change)
 
-    async def _run(self, steps_of: Callable[..., Steps[A]], *arguments: object) -> A:
-        deadline = self._pool.seconds() + self.timeout_seconds
+    async def _run(
+        self, steps_of: Callable[..., Steps[A]], *arguments: object, seconds: Timeout = None
+    ) -> A:
+        seconds = self.timeout_seconds if seconds is None else check_timeout(seconds)
+        deadline = self._pool.seconds() + seconds
         return await run(
             self._pool, lambda session: steps_of(session, *arguments, deadline=deadline)
         )

@@ -7,7 +7,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from multipaxos.chain.links import Outcome
 from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.calls import Argument, Text
+from multipaxos.client.calls import Argument, Text, Timeout
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.reconfiguration import Reconfiguration
 
@@ -41,7 +41,7 @@ class BlockingMethods(ABC):
     """The methods of :class:`AsyncMethods`, for a store whose :meth:`execute` blocks."""
 
     @abstractmethod
-    def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
+    def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
 
     @abstractmethod
@@ -52,15 +52,15 @@ class BlockingMethods(ABC):
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         """Make *change*; return the link that holds it. It blocks."""
 
-    async def _execute(self, command: Sequence[Argument]) -> Outcome:
-        return self.execute(*command)
+    async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
+        return self.execute(*command, timeout_seconds=seconds)
 
     _result = AsyncMethods._result  # noqa: SLF001 - the methods below call them
     _count = AsyncMethods._count  # noqa: SLF001
 
-    def scan(self, pattern: Text = "*") -> Iterator[Any]:
+    def scan(self, pattern: Text = "*", *, timeout_seconds: Timeout = None) -> Iterator[Any]:
         """Yield the keys that match *pattern*, fetched in batches."""
-        keys = AsyncMethods.scan(self, pattern)  # type: ignore[arg-type]
+        keys = AsyncMethods.scan(self, pattern, timeout_seconds=timeout_seconds)  # type: ignore[arg-type]
         while (key := _finish(anext(keys, None))) is not None:
             yield key
 
@@ -75,6 +75,7 @@ class BlockingMethods(ABC):
     append = _blocking(AsyncMethods.append)
     set_many = _blocking(AsyncMethods.set_many)
     get_many = _blocking(AsyncMethods.get_many)
+    get_versions = _blocking(AsyncMethods.get_versions)
     get_prefix = _blocking(AsyncMethods.get_prefix)
     delete_prefix = _blocking(AsyncMethods.delete_prefix)
     transaction = _blocking(AsyncMethods.transaction)

@@ -1,7 +1,9 @@
 """The arguments and results of a store's methods: how they are converted and checked."""
 
 import json
-from collections.abc import Sequence
+import secrets
+import time
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import repeat
 from math import ceil, inf
@@ -17,10 +19,11 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
-from multipaxos.client.servers import shown
+from multipaxos.client.servers import check_timeout, shown
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Steps
 from multipaxos.client.wire import outcome_of, pack, text_or_none
+from multipaxos.machines.pipelines import expect, expect_value
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure, Result
 
@@ -30,6 +33,12 @@ Text: TypeAlias = str | bytes
 Argument: TypeAlias = Text | int | float
 """An argument. A number is sent as its digits, so it comes back as a text."""
 
+Timeout: TypeAlias = float | None
+"""The seconds that one call may take; None for the store's own timeout."""
+
+SECONDS_MIN = 0.001
+"""The timeout of a request whose call has run out of time."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaleValue:
@@ -38,6 +47,18 @@ class StaleValue:
     value: Any
     link: int
     server: str
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """
+    A key's *value*, and a *stamp* that tells it from every other write, even of the same value.
+
+    Stamps are random, so they have no order. Both are None if the key does not exist.
+    """
+
+    value: Any
+    stamp: str | None
 
 
 class Snapshot(dict[AnyStr, AnyStr]):
@@ -117,6 +138,28 @@ def compare_and_set_command(*arguments: Argument | None) -> tuple[Any, ...]:
     raise TypeError(
         "compare_and_set takes the expected and the new value, with or without a key before them"
     )
+
+
+def stamping(key: Any) -> Command:
+    """Return the command that gives *key* a new stamp unless it has one, and returns its stamp."""
+    return ("STAMP", key, secrets.token_hex(12))
+
+
+def condition(key: Any, expected: Any) -> Command:
+    """Return a transaction's condition that *key* has the *expected* value or version."""
+    if not isinstance(expected, Version):
+        return expect_value(key, expected)
+    if expected.stamp is None:
+        return expect_value(key, None)
+    return expect(("GETSTAMP", key), expected.stamp)
+
+
+def countdown(timeout: Timeout) -> Callable[[], Timeout]:
+    """Return a function that tells what is left of *timeout*, for a call of several requests."""
+    if timeout is None:
+        return lambda: None
+    deadline = time.monotonic() + check_timeout(timeout)
+    return lambda: max(deadline - time.monotonic(), SECONDS_MIN)
 
 
 def milliseconds(seconds: float) -> str:

@@ -12,13 +12,13 @@ from multipaxos.chain.links import Outcome
 from multipaxos.client import calls
 from multipaxos.client.blocking import BlockingShell, Connect
 from multipaxos.client.blocking_methods import BlockingMethods
-from multipaxos.client.calls import Argument, StaleValue, Text
+from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
 from multipaxos.client.cluster import File, Where, find_cluster
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.member_list import MemberList
 from multipaxos.client.pool import Pool, Slot
 from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
-from multipaxos.client.servers import Identity, check_timeout
+from multipaxos.client.servers import Identity, check_timeout, shown
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps, cut_short
 from multipaxos.client.thread_coalescing import ThreadCoalescer, run
@@ -112,8 +112,13 @@ class Value(BlockingMethods):
         self._pool = lanes
         self._coalescer = ThreadCoalescer(lanes)
 
+    @property
+    def addresses(self) -> list[str]:
+        """The servers that this client knows, each as ``host:port``."""
+        return [*map(shown, self._pool.servers.endpoints)]
+
     @override
-    def execute(self, *command: Argument, timeout_seconds: float | None = None) -> Outcome:
+    def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """
         Return the outcome of any *command* as a value, even if it failed.
 
@@ -134,11 +139,10 @@ class Value(BlockingMethods):
         texts = calls.as_texts(command)
         if timeout_seconds is None:
             return calls.told(self._coalescer.execute(texts, self.timeout_seconds), command)
-        deadline = self._pool.seconds() + check_timeout(timeout_seconds)
-        outcome = run(self._pool, lambda session: session.execute(texts, deadline=deadline))
+        outcome = self._run(ClientSession.execute, texts, seconds=timeout_seconds)
         return calls.told(outcome, command)
 
-    def stale_get(self, *key: Text) -> StaleValue:
+    def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
         """
         Return the value that one server has, without asking the others: it may be out of date.
 
@@ -149,11 +153,11 @@ class Value(BlockingMethods):
         >>> value.stale_get()
         StaleValue(value='hello', link=1, server='127.0.0.1:7001')
         """
-        return self._run(calls.stale_get, key)
+        return self._run(calls.stale_get, key, seconds=timeout_seconds)
 
-    def status(self) -> dict[str, Any]:
+    def status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
-        return self._run(calls.status)
+        return self._run(calls.status, seconds=timeout_seconds)
 
     # -- changes -----------------------------------------------------------------------------------
 
@@ -209,8 +213,11 @@ class Value(BlockingMethods):
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         return self._run(partial(reconfigure_through, force=force), change)
 
-    def _run(self, steps_of: Callable[..., Steps[A]], *arguments: object) -> A:
-        deadline = self._pool.seconds() + self.timeout_seconds
+    def _run(
+        self, steps_of: Callable[..., Steps[A]], *arguments: object, seconds: Timeout = None
+    ) -> A:
+        seconds = self.timeout_seconds if seconds is None else check_timeout(seconds)
+        deadline = self._pool.seconds() + seconds
         return run(self._pool, lambda session: steps_of(session, *arguments, deadline=deadline))
 
 
