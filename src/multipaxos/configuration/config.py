@@ -144,7 +144,7 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
     """
     try:
         file = user_path(path)
-        return _read_config(tomllib.loads(read_text(file)), file, reads_password=reads_password)
+        return read_config(tomllib.loads(read_text(file)), file, reads_password=reads_password)
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from error
     except TextFileError as error:
@@ -159,7 +159,8 @@ def load_config(path: Path | str, *, reads_password: bool = True) -> Config:
 # ----------------------------------------------------------------------------------------- the file
 
 
-def _read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
+def read_config(document: Mapping[str, object], path: Path, *, reads_password: bool) -> Config:
+    """Return the cluster that *document*, the content of the file *path*, describes."""
     read_table(document, "", keys_under(""))
     history = read_table(document.get("history", {}), "history", keys_under("history."))
     limits = read_table(document.get("limits", {}), "limits", keys_under("limits."))

@@ -1,0 +1,76 @@
+"""Patroni's calls to the servers: one at a time, and each over in time for a primary to demote."""
+
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from math import inf
+
+from multipaxos.client import NotReachableError, OtherServerError, Value
+from multipaxos.client.calls import Timeout, countdown
+
+MARGIN_SHARE = 0.5
+"""A leader stops waiting this share of ``retry_timeout`` before its key can expire ..."""
+LAST_SHARE = 0.1
+"""... and from then on gives each call only this share."""
+
+
+class Connection:
+    """
+    A client that connects on first use, and that Patroni's threads use in turn.
+
+    Taking turns gives all requests one client name, so each write settles the earlier ones: a
+    delayed deletion of the leader key cannot hit a key that was acquired afterwards.
+
+    State: *retry_seconds*, Patroni's ``retry_timeout``; and *leads_until*, the earliest time at
+    which the leader key that this Patroni wrote can expire.
+    """
+
+    def __init__(
+        self,
+        connect: Callable[..., Value],
+        retry_seconds: float,
+        seconds: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self.retry_seconds = retry_seconds
+        self.leads_until = -inf
+        self.seconds = seconds
+        self._connect = connect
+        self._store: Value | None = None
+        self._turn = threading.Lock()
+
+    def timeout_seconds(self) -> float:
+        """
+        Return how long a call may take if it begins now.
+
+        A primary demotes only when a read or a renewal fails. Between a renewal and the next read
+        it makes several lesser writes, whose whole timeouts would add up to more than ``ttl``.
+        """
+        left = self.leads_until - self.seconds()
+        if left <= 0:
+            return self.retry_seconds
+        before_margin = left - MARGIN_SHARE * self.retry_seconds
+        return min(self.retry_seconds, max(before_margin, LAST_SHARE * self.retry_seconds))
+
+    @contextmanager
+    def call(self) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
+        """Yield the client, and a function that tells the time left. Raises ClientError."""
+        seconds = self.timeout_seconds()
+        left = countdown(seconds)
+        if not self._turn.acquire(timeout=seconds):
+            raise NotReachableError("an earlier call is still waiting for the servers")
+        try:
+            self._store = self._store or self._connect(timeout_seconds=left())
+            yield self._store, left
+        except OtherServerError:
+            # The servers began anew, without their data. Patroni writes its keys again.
+            self.close()
+            raise
+        finally:
+            self._turn.release()
+
+    def close(self) -> None:
+        """Close the client; the next call makes a new one."""
+        store, self._store = self._store, None
+        if store is not None:
+            store.close()

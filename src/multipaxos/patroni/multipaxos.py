@@ -1,0 +1,294 @@
+"""
+Patroni's ``AbstractDCS``, whose docstrings say what each method is for.
+
+A timeout, a refusal and an unknown outcome are all failures. Loading the cluster, and acquiring or
+renewing the leader key, then raise DCSError: False would claim that somebody else leads, and
+failsafe mode could not keep the primary. All other methods return False, and Patroni tries again.
+"""
+
+import atexit
+import json
+import logging
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from math import inf
+from typing import Any
+
+from patroni import dcs
+from patroni.exceptions import DCSError, PatroniFatalException
+from typing_extensions import override
+
+import multipaxos
+from multipaxos.client import Change, ClientError, Value, Version
+from multipaxos.client.calls import Timeout, stamping
+from multipaxos.errors import MultipaxosError
+from multipaxos.patroni.connection import Connection
+from multipaxos.patroni.section import Section, read_section
+
+_log = logging.getLogger(__name__)
+
+TTL_SECONDS, RETRY_SECONDS = 30, 10
+"""Patroni's defaults."""
+RECONNECT_SECONDS = 1.0
+REPLICA_DELAY_SECONDS = 0.5
+"""A replica sleeps this much longer than the leader, whose next write then wakes it."""
+
+
+class Multipaxos(dcs.AbstractDCS):
+    """Keeps Patroni's keys in a multipaxos cluster, and runs one of its servers if told to."""
+
+    def __init__(self, config: dict[str, Any], mpp: Any) -> None:
+        """Read our section, *config*. Raises PatroniFatalException if it cannot be used."""
+        super().__init__(config, mpp)
+        self._ttl = int(config.get("ttl") or TTL_SECONDS)
+        try:
+            section = read_section(config)
+            retry_seconds = config.get("retry_timeout") or RETRY_SECONDS
+            self._connection = Connection(section.connect, retry_seconds)
+            if self._ctl:
+                # Only here does patronictl turn an error into a sentence.
+                with self._connection.call() as (store, left):
+                    store.exists(self.leader_path, timeout_seconds=left())
+                return
+            self._server = _start_server(section)
+        except (MultipaxosError, ImportError) as error:
+            raise PatroniFatalException(f"multipaxos: {error}") from None
+        threading.Thread(target=self._follow, args=[section.connect], daemon=True).start()
+
+    # -- settings ----------------------------------------------------------------------------------
+
+    @property
+    @override
+    def ttl(self) -> int:
+        return self._ttl
+
+    @override
+    def set_ttl(self, ttl: int) -> None:
+        if self._ttl != int(ttl):
+            self._ttl = int(ttl)
+            self.event.set()  # Renew now: the old keys may not outlast a longer loop_wait.
+
+    @override
+    def set_retry_timeout(self, retry_timeout: int) -> None:
+        self._connection.retry_seconds = retry_timeout
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    @override
+    def _load_cluster(self, path: str, loader: Callable[[str], Any]) -> Any:
+        return loader(path)
+
+    @override
+    def _postgresql_cluster_loader(self, path: str) -> dcs.Cluster:
+        return self._cluster_of(self._read(path))
+
+    @override
+    def _mpp_cluster_loader(self, path: str) -> dict[int, dcs.Cluster]:
+        groups: dict[int, dict[str, Version]] = defaultdict(dict)
+        for key, version in self._read(path).items():
+            group, _, name = key.partition("/")
+            if name and self._mpp.group_re.match(group):
+                groups[int(group)][name] = version
+        return {group: self._cluster_of(keys) for group, keys in groups.items()}
+
+    def _read(self, path: str) -> dict[str, Version]:
+        """Return the keys below *path*; those that Patroni compares and sets have a stamp."""
+        compared = (self.config_path, self.failover_path, self.sync_path)
+        keys = [key for key in compared if key.startswith(path)]
+        with self._call("read the cluster") as (store, left):
+            while True:
+                # In this order, a stamp is never newer than the rest of what Patroni sees.
+                stamped = store.get_versions(*keys, timeout_seconds=left())
+                values = store.get_prefix(path, timeout_seconds=left())
+                if all(values.get(key) == stamped[key].value for key in keys):
+                    break
+        return {
+            key.removeprefix(path): stamped.get(key, Version(value, None))
+            for key, value in values.items()
+        }
+
+    def _cluster_of(self, keys: Mapping[str, Version]) -> dcs.Cluster:
+        def value(name: str) -> Any:
+            return keys[name].value if name in keys else None
+
+        def parsed(name: str, kind: Any) -> Any:
+            return kind.from_node(keys[name], value(name)) if name in keys else None
+
+        members = {
+            name: dcs.Member.from_node(keys[key], name, None, value(key))  # type: ignore[arg-type]
+            for key in keys
+            if (name := key.removeprefix(self._MEMBERS)) != key and "/" not in name
+        }
+        leader = failsafe = None
+        if name := value(self._LEADER):
+            leader = dcs.Leader(name, None, members.get(name, dcs.Member(-1, name, None, {})))
+        with suppress(TypeError, ValueError):
+            failsafe = json.loads(value(self._FAILSAFE))
+        return dcs.Cluster(
+            value(self._INITIALIZE),
+            parsed(self._CONFIG, dcs.ClusterConfig),
+            leader,
+            dcs.Status.from_node(value(self._STATUS) or value(self._LEADER_OPTIME)),
+            list(members.values()),
+            parsed(self._FAILOVER, dcs.Failover),
+            parsed(self._SYNC, dcs.SyncState) or dcs.SyncState.empty(),
+            parsed(self._HISTORY, dcs.TimelineHistory),
+            failsafe,
+        )
+
+    # -- the leader key ----------------------------------------------------------------------------
+
+    @override
+    def attempt_to_acquire_leader(self) -> bool:
+        return self._lead({self.leader_path: None})
+
+    @override
+    def _update_leader(self, leader: dcs.Leader) -> bool:
+        # If the key has expired and nobody took it, this server is still the only primary.
+        return self._lead({self.leader_path: self._name}, {self.leader_path: None})
+
+    @override
+    def take_leader(self) -> bool:
+        with suppress(DCSError):
+            return self._lead({})
+        return False
+
+    @override
+    def _delete_leader(self, leader: dcs.Leader) -> bool:
+        self._connection.leads_until = -inf
+        return bool(self._write({self.leader_path: self._name}, ("DEL", self.leader_path)))
+
+    def _lead(self, *alternatives: Mapping[str, str | None]) -> bool:
+        """Write the leader key if one of these conditions holds; tell whether one did."""
+        ttl, began = self._ttl, self._connection.seconds()
+        write = ("SET", self.leader_path, self._name, "EX", ttl)
+        with self._call("write the leader key") as (store, left):
+            leads = any(
+                store.transaction(one, write, timeout_seconds=left()) for one in alternatives
+            )
+        self._connection.leads_until = began + ttl if leads else -inf
+        return leads
+
+    # -- the other keys ----------------------------------------------------------------------------
+
+    @override
+    def touch_member(self, data: dict[str, Any]) -> bool:
+        value = json.dumps(data, separators=(",", ":"))
+        return bool(self._write({}, ("SET", self.member_path, value, "EX", self._ttl)))
+
+    @override
+    def initialize(self, create_new: bool = True, sysid: str = "") -> bool:
+        watched = {self.initialize_path: None} if create_new else {}
+        return bool(self._write(watched, ("SET", self.initialize_path, sysid)))
+
+    @override
+    def cancel_initialization(self) -> bool:
+        return bool(self._write({}, ("DEL", self.initialize_path)))
+
+    @override
+    def delete_cluster(self) -> bool:
+        with suppress(DCSError), self._call("delete the cluster") as (store, left):
+            store.delete_prefix(self.client_path(""), timeout_seconds=left())
+            return True
+        return False
+
+    @override
+    def set_config_value(self, value: str, version: Version | None = None) -> bool:
+        return self._set(self.config_path, value, version)
+
+    @override
+    def set_failover_value(self, value: str, version: Version | None = None) -> bool:
+        return self._set(self.failover_path, value, version)
+
+    @override
+    def set_sync_state_value(self, value: str, version: Version | None = None) -> Version | bool:
+        key = self.sync_path
+        results = self._write(_watching(key, version), ("SET", key, value), stamping(key))
+        return Version(value, results[-1]) if results else False
+
+    @override
+    def delete_sync_state(self, version: Version | None = None) -> bool:
+        return bool(self._write(_watching(self.sync_path, version), ("DEL", self.sync_path)))
+
+    @override
+    def set_history_value(self, value: str) -> bool:
+        return self._set(self.history_path, value)
+
+    @override
+    def _write_status(self, value: str) -> bool:
+        return self._set(self.status_path, value)
+
+    @override
+    def _write_failsafe(self, value: str) -> bool:
+        return self._set(self.failsafe_path, value)
+
+    @override
+    def _write_leader_optime(self, last_lsn: str) -> bool:
+        return self._set(self.leader_optime_path, last_lsn)
+
+    def _set(self, key: str, value: str, version: Version | None = None) -> bool:
+        return bool(self._write(_watching(key, version), ("SET", key, value)))
+
+    def _write(self, watched: Mapping[str, Any], *commands: tuple[Any, ...]) -> list[Any] | None:
+        """Return the results of *commands*; None unless they were certainly applied."""
+        with suppress(DCSError), self._call(f"write {commands[0][1]}") as (store, left):
+            return store.transaction(watched, *commands, timeout_seconds=left())
+        return None
+
+    @contextmanager
+    def _call(self, purpose: str) -> Iterator[tuple[Value, Callable[[], Timeout]]]:
+        try:
+            with self._connection.call() as call:
+                yield call
+        except ClientError as error:
+            reason = f"multipaxos could not {purpose}: {error}"
+            _log.warning("%s", reason)  # Patroni does not log the text of a DCSError.
+            raise DCSError(reason) from None
+
+    # -- waking Patroni's loop ---------------------------------------------------------------------
+
+    @override
+    def watch(self, leader_version: Any, timeout: float) -> bool:
+        try:
+            return super().watch(None, timeout + REPLICA_DELAY_SECONDS * bool(leader_version))
+        finally:
+            self.event.clear()
+
+    def _follow(self, connect: Callable[..., Value]) -> None:
+        # A change that is missed here is seen within loop_wait, and other calls log the errors.
+        while True:
+            with suppress(ClientError), connect() as store:
+                for change in store.watch(prefix=self.client_path("")):
+                    if self._is_urgent(change):
+                        self.event.set()
+            time.sleep(RECONNECT_SECONDS)
+
+    def _is_urgent(self, change: Change) -> bool:
+        if change.key == self.leader_path:
+            return bool(change.value != self._name)
+        if change.key in (self.status_path, self.sync_path):
+            return self._connection.leads_until < self._connection.seconds()
+        return change.missed or change.key == self.config_path
+
+
+def _watching(key: str, version: Version | None) -> dict[str, Version]:
+    return {} if version is None else {key: version}
+
+
+def _start_server(section: Section) -> Any:
+    """Start the server that *section* embeds, if any; it stops when Patroni exits."""
+    if section.directory is None:
+        return None
+    server = multipaxos.BlockingReplicatedValue(
+        section.uid,
+        section.config,
+        directory=section.directory,
+        master=True,
+        on_halt=lambda reason: _log.error("this Patroni's multipaxos server stopped: %s", reason),
+    )
+    server.start()
+    atexit.register(server.stop)
+    return server

@@ -1,0 +1,176 @@
+"""
+What Patroni's suite needs of a store: three servers that it can start, suspend and query.
+
+The scenarios run between none and five Patronis. So in the embedded set-up, the first three each
+take over one server and its state while they run, and a process of its own stands in otherwise.
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+import multipaxos
+
+UIDS = "ABC"
+PORT = int(os.environ["SUITE_PORT"])
+ADDRESSES = {uid: f"127.0.0.1:{PORT + place}" for place, uid in enumerate(UIDS)}
+DOWN_SECONDS = 2
+SUSPENDS_ALL = "dcs_failsafe_mode"
+"""This feature suspends the store while the Patronis run on, so it cannot embed it."""
+
+
+class Servers:
+    """
+    Three servers, whose master is killed at intervals.
+
+    State: each server's own process, or else the Patroni that embeds it (*hosts*); the *kills*.
+    """
+
+    def __init__(self, directory: Path, log: Any) -> None:
+        self.directory, self.log = directory, log
+        self.config = directory / "cluster.toml"
+        self.config.write_text(
+            'cluster = "main"\n'
+            + "".join(
+                f'[servers.{uid}]\npeer = "127.0.0.1:{PORT + 3 + place}"\nclient = "{address}"\n'
+                for place, (uid, address) in enumerate(ADDRESSES.items())
+            )
+        )
+        self.processes = {uid: self._start(uid) for uid in UIDS}
+        self.hosts: dict[str, subprocess.Popen[bytes]] = {}
+        self.kills = {"external": 0, "embedded": 0}
+        self.is_suspended = False
+        self.lock = threading.Lock()
+        self.store = multipaxos.connect(self.config, timeout_seconds=60)
+        self.store.size()
+        self._ended = threading.Event()
+        threading.Thread(target=self._kill_masters, daemon=True).start()
+        threading.Thread(target=self._stand_in, daemon=True).start()
+
+    def hand_to(self, uid: str, start_patroni: Any) -> subprocess.Popen[bytes]:
+        """Stop the process of server *uid*, and start the Patroni that runs it from now on."""
+        with self.lock:
+            if (process := self.processes.pop(uid, None)) is not None:
+                process.terminate()
+                process.wait()
+            self.hosts[uid] = start_patroni()
+            return self.hosts[uid]
+
+    def suspend(self, *, is_suspended: bool) -> None:
+        """Suspend or resume all processes."""
+        with self.lock:
+            self.is_suspended = is_suspended
+            for process in self.processes.values():
+                process.send_signal(signal.SIGSTOP if is_suspended else signal.SIGCONT)
+
+    def end(self) -> None:
+        """End all processes, and say how often a master was killed."""
+        self._ended.set()
+        with self.lock:
+            for process in self.processes.values():
+                process.kill()
+                process.wait()
+        print(f"Masters killed: {self.kills}", file=sys.__stdout__)
+
+    def _start(self, uid: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "multipaxos", "server", uid, "--config", self.config]
+        command += ["--state-dir", self.directory, "--elect-master", "--quiet", "--end-with-stdin"]
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=self.log, stderr=self.log)  # noqa: S603
+
+    def _stand_in(self) -> None:
+        while not self._ended.wait(0.1):
+            with self.lock:
+                for uid in [uid for uid, host in self.hosts.items() if host.poll() is not None]:
+                    del self.hosts[uid]
+                    self.processes[uid] = self._start(uid)
+
+    def _kill_masters(self) -> None:
+        interval = float(os.environ["SUITE_KILL_SECONDS"])
+        due = time.monotonic() + interval
+        while not self._ended.wait(0.5):
+            # While another server is down, a kill would take away the majority.
+            if time.monotonic() >= due and (uid := self._master_of_all()):
+                due = time.monotonic() + interval
+                with self.lock:
+                    if not (self.is_suspended or self._ended.is_set()):
+                        self._kill(uid)
+
+    def _master_of_all(self) -> str | None:
+        """Return the master, if all servers answer and agree on one."""
+        masters = set()
+        with suppress(multipaxos.ClientError):
+            for address in ADDRESSES.values():
+                with multipaxos.connect(address, timeout_seconds=1) as store:
+                    masters.add(store.status()["master"])
+            return masters.pop() if len(masters) == 1 else None
+        return None
+
+    def _kill(self, uid: str) -> None:
+        kind = "embedded" if uid in self.hosts else "external"
+        self.kills[kind] += 1
+        print(time.strftime("%X"), "killing the", kind, "master", uid, file=self.log, flush=True)
+        if uid in self.hosts:
+            self.hosts[uid].send_signal(signal.SIGUSR2)
+        else:
+            self.processes[uid].kill()
+            self.processes[uid].wait()
+            time.sleep(DOWN_SECONDS)
+            self.processes[uid] = self._start(uid)
+
+
+def add_to(store_controller: type, patroni_controller: Any) -> type:
+    """Return our subclass of the suite's *store_controller*; give each Patroni our section."""
+    start_patroni = patroni_controller._start  # noqa: SLF001 - the suite has no hook
+
+    def start_with_section(self: Any) -> Any:
+        servers = self._context.dcs_ctl.servers
+        uid = dict(zip("012", UIDS, strict=True)).get(self._name[-1])
+        host = servers.hosts.get(uid)
+        section, embeds = {"config": str(servers.config)}, False
+        if os.environ["SUITE_EMBEDDED"] and not self._output_dir.endswith(SUSPENDS_ALL):
+            embeds = uid is not None and (host is None or host.poll() is not None)
+        if embeds:
+            section |= {"server": uid, "data_dir": str(servers.directory)}
+        path = Path(self._config)
+        path.write_text(yaml.safe_dump({**self.read_config(), "multipaxos": section}))
+        return servers.hand_to(uid, lambda: start_patroni(self)) if embeds else start_patroni(self)
+
+    patroni_controller._start = start_with_section  # noqa: SLF001
+
+    class MultipaxosController(store_controller):
+        def start(self, *_: object) -> None:
+            log = Path(self._output_dir, "multipaxos.log").open("a")  # noqa: SIM115 - for the whole run
+            self.servers = self._handle = Servers(Path(self._work_directory), log)
+            # The suite's patronictl has no file of its own.
+            path = self.servers.directory / "patronictl.yml"
+            path.write_text(yaml.safe_dump({"multipaxos": {"hosts": list(ADDRESSES.values())}}))
+            os.environ["PATRONICTL_CONFIG_FILE"] = str(path)
+
+        _start = start
+
+        def stop(self, *_: object) -> None:
+            self.servers.end()
+            shutil.rmtree(self._work_directory)
+
+        def start_outage(self) -> None:
+            self.servers.suspend(is_suspended=True)
+
+        def stop_outage(self) -> None:
+            self.servers.suspend(is_suspended=False)
+
+        def query(self, key: str, scope: str = "batman", group: int | None = None) -> str | None:
+            return self.servers.store.get(self.path(key, scope, group))
+
+        def cleanup_service_tree(self) -> None:
+            self.servers.store.delete_prefix(self.path(scope=""))
+
+    return MultipaxosController
