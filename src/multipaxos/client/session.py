@@ -35,6 +35,7 @@ from multipaxos.client.servers import (
 )
 from multipaxos.client.steps import Close, Endpoint, IsOpen, Open, Receive, Send, Steps
 from multipaxos.client.wire import Request, outcome_of, pack, refusal_of, was_not_proposed
+from multipaxos.configuration.password import spellings
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import WALKING
 from multipaxos.system.forking import tell_after_fork
@@ -367,25 +368,26 @@ class ClientSession:
 
     def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> Steps[int]:
         """Return the link in progress at *server*."""
-        is_authenticating = is_new and self._password is not None
-        packed = pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
-        if is_authenticating:
-            packed = pack("AUTH", self._password or "") + packed
+        passwords = spellings(self._password) if is_new and self._password is not None else ()
+        packed = b"".join(pack("AUTH", password) for password in passwords)
+        packed += pack("MULTIPAXOS", "HELLO", *(self._identity_of(server) or ()))
         self.server = None
         yield Send(request=packed, deadline=deadline)
-        if is_authenticating:
-            self._check_authentication((yield Receive(deadline=deadline)))
+        yield from self._await_authentication(len(passwords), deadline)
         reply = yield Receive(deadline=deadline)
         link = self._link_in_progress(server, reply)
         self.server = server
         self._heard_at = self.seconds()
         return link
 
-    def _check_authentication(self, reply: Any) -> None:
-        if isinstance(reply, hiredis.ReplyError):
-            _check_admission(reply)
-            _, _, reason = str(reply).partition(" ")
-            raise AuthenticationError(f"the server refuses the password: {reason}")
+    def _await_authentication(self, attempts: int, deadline: float) -> Steps[None]:
+        refusals = []
+        for _ in range(attempts):
+            if isinstance(reply := (yield Receive(deadline=deadline)), hiredis.ReplyError):
+                _check_admission(reply)
+                refusals.append(str(reply).partition(" ")[2])
+        if refusals and len(refusals) == attempts:
+            raise AuthenticationError(f"the server refuses the password: {refusals[0]}")
 
     def _link_in_progress(self, server: Endpoint, reply: Any) -> int:
         if isinstance(reply, int):

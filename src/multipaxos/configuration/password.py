@@ -9,20 +9,39 @@ from multipaxos.text_file import decoded
 
 PASSWORD_BYTES_MAX = 512
 FILE_BYTES_MAX = 4096
+BLANKS = " \t\r\n"
+
+
+class _Padded(str):
+    """A password that has blanks beside it in its file, as *line* shows."""
+
+    __slots__ = ("line",)
+    line: str
+
+
+def spellings(password: str) -> tuple[str, ...]:
+    """
+    Return *password* without the blanks beside it, and with them if it has any.
+
+    They count in release 0.2.0, but not in 0.3.0. So servers accept both, and clients offer both.
+    """
+    line = password.line if isinstance(password, _Padded) else password
+    return tuple(dict.fromkeys([line.strip(BLANKS) or line, line]))
 
 
 def read_password(path: Path, key: str) -> str:
     """
     Return the single line of the file *path*, or raise a ConfigError that names *key*.
 
-    Blank lines, and spaces and tabs around the password, are ignored. Error messages never include
-    the file's contents.
+    Blank lines, and spaces and tabs around the password, are ignored, but see :func:`spellings`.
+    Error messages never include the file's contents.
     """
     content = read_private(path, key, bytes_max=FILE_BYTES_MAX + 1)
     try:
         text = decoded(io.BufferedReader(io.BytesIO(content)))
         text.reconfigure(newline="")
-        password = text.read().strip(" \t\r\n")
+        line = text.read().removesuffix("\n").removesuffix("\r")
+        password = line.strip(BLANKS)
         size = len(password.encode())
     except UnicodeError:
         raise ConfigError(f"{key}: {path} is not UTF-8") from None
@@ -30,4 +49,8 @@ def read_password(path: Path, key: str) -> str:
         raise ConfigError(f"{key}: {path} must hold one line of at most {PASSWORD_BYTES_MAX} bytes")
     if not password:
         raise ConfigError(f"{key}: {path} is empty: it must hold the password on one line")
-    return password
+    if line == password or "\n" in line:
+        return password
+    padded = _Padded(password)
+    padded.line = line
+    return padded

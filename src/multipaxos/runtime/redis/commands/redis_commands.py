@@ -5,6 +5,7 @@ import time
 from dataclasses import replace
 from hmac import compare_digest
 
+from multipaxos.configuration.password import spellings
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -114,9 +115,9 @@ def _trusted(
     session: ConnectionState, rules: Rules, user: bytes, password: bytes
 ) -> ConnectionState:
     # As in Redis, any password is accepted if none is configured.
-    wanted = password if rules.password is None else rules.password.encode()
+    wanted = [password] if rules.password is None else map(str.encode, spellings(rules.password))
     is_user = compare_digest(user, USER.encode())
-    if not (compare_digest(password, wanted) and is_user):
+    if not (any(compare_digest(password, each) for each in wanted) and is_user):
         raise RefusedError("WRONGPASS invalid username-password pair or user is disabled.")
     return replace(session, is_trusted=True)
 

@@ -1,0 +1,47 @@
+"""A space beside the password counts in release 0.2.0, and does not in 0.3.0."""
+
+from pathlib import Path
+
+import pytest
+import redis
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
+from tests.live.test_upgrade import program_of
+
+from multipaxos.client import AuthenticationError, Client
+from multipaxos.configuration.config import load_config
+
+pytestmark = pytest.mark.live
+
+
+def test_a_padded_password_works_with_the_servers_of_each_release(tmp_path: Path) -> None:
+    """Our clients get in everywhere, and our servers take what either release sends."""
+    cluster = LiveCluster(tmp_path, master=False)
+    (tmp_path / "password").touch(mode=0o600)
+    (tmp_path / "password").write_text("secret \n")
+    text = cluster.config_path.read_text()
+    cluster.config_path.write_text(f'client_password_file = "password"\n{text}')
+    config = load_config(cluster.config_path)
+
+    def is_admitted(uid: str, password: str | None) -> bool:
+        address = config.server(uid).client
+        try:
+            with Client([(address.host, address.port)], password=password) as client:
+                return bool(client.status(timeout_seconds=WAIT_SECONDS_MAX))
+        except AuthenticationError:
+            return False
+
+    try:
+        for uid, commit in (("A", "e476841d"), ("B", "c5f5b02c")):
+            (tmp_path / uid).mkdir()
+            cluster.start(uid, program=program_of(commit, tmp_path / uid))
+        cluster.start("C")
+
+        for password in (config.client_password, "secret "):
+            assert [is_admitted(uid, password) for uid in "ABC"] == [True] * 3
+        assert [is_admitted(uid, "secret") for uid in "ABC"] == [False, True, True]
+        assert not is_admitted("C", "secre")
+        address = config.server("C").client
+        with redis.Redis(address.host, address.port, password="secret ") as verbatim:
+            assert verbatim.ping()
+    finally:
+        cluster.end()
