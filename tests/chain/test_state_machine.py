@@ -51,6 +51,27 @@ def test_an_exception_in_apply_becomes_a_failure_result() -> None:
     assert result == Failure("ERR the state machine fails: ZeroDivisionError")
 
 
+def test_an_exception_is_told_once_with_its_text_and_traceback() -> None:
+    """What a client has put into the text cannot control the operator's terminal."""
+
+    class Picky(Divider):
+        @override
+        def summary(self, state: State) -> str:
+            raise ValueError(f"no summary of {state}")
+
+    told: list[str] = []
+    guarded = GuardedMachine(Picky(), told.append)
+
+    for _ in range(2):
+        apply_safely(guarded, 100, ("BY", "0"))
+        guarded.summary("\x1b[2J")
+
+    of_apply, of_summary = told
+    assert "quotient = state // int(command[1])" in of_apply
+    assert "by zero" in of_apply
+    assert of_summary.endswith("ValueError: no summary of \\x1b[2J")
+
+
 @pytest.mark.parametrize("error", [MemoryError, RecursionError])
 def test_a_memory_error_stops_the_server_instead_of_becoming_a_result(
     error: type[Exception], monkeypatch: pytest.MonkeyPatch

@@ -43,6 +43,20 @@ def test_a_users_messages_are_simulated_drawn_and_explained(tmp_path: Path) -> N
     assert "The timer 'pre vote' belongs to a user's strategy." in reasons
 
 
+def test_a_class_that_cannot_be_loaded_shows_where(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With the user's own lines, and none of ours."""
+    (tmp_path / "unloadable.py").write_text("rates = {}\nrates['EUR']\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    code, output = run(*SIMULATE, "--state-machine", "unloadable:Bank")
+
+    assert (code, output.count("File ")) == (2, 1)
+    assert 'unloadable.py", line 2' in output
+    assert output.endswith("KeyError: 'EUR'")
+
+
 def test_a_users_messages_are_explored() -> None:
     """The search is complete."""
     code, output = run(*EXPLORE, *PRE_VOTING)

@@ -1,5 +1,6 @@
 """The options that commands share, and the checks of their values."""
 
+import importlib
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -8,13 +9,14 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
+from traceback import extract_tb, format_exception_only, format_list
 from typing import Any, TypeVar
 
 import click
 from click.core import ParameterSource
 from typing_extensions import override
 
-from multipaxos.cli.entry import BadInputError, refusing
+from multipaxos.cli.entry import BadInputError, sentence
 from multipaxos.cli.tls import files_of_client, tls_options
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.config import (
@@ -111,9 +113,21 @@ def own_address(text: str, name: str) -> str:
 def state_kind(text: str, _name: str) -> str:
     """Check the name of a state machine; a user's class may be in the current folder."""
     look_here(text)
-    with refusing(UnknownMachineError):
+    try:
         find_machine(text)
+    except UnknownMachineError as error:
+        raise BadInputError(sentence(error) + _where_raised(error.__cause__)) from error
     return text
+
+
+def _where_raised(cause: BaseException | None) -> str:
+    """Return the traceback of *cause* from the user's code on; nothing if that raised nothing."""
+    frames = extract_tb(cause and cause.__traceback__)
+    ours = (str(Path(__file__).parents[1]), str(Path(importlib.__file__).parent), "<frozen")
+    theirs = [frame for frame in frames if not frame.filename.startswith(ours)]
+    if cause is None or not theirs:
+        return ""
+    return "".join(["\n", *format_list(theirs), *format_exception_only(cause)]).rstrip()
 
 
 class FilePath(click.Path):

@@ -1,7 +1,7 @@
 """State machines by name: the built-in kinds, and those of other packages."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.dictionary import Dictionary
@@ -21,26 +21,27 @@ class UnknownMachineError(MultipaxosError, ValueError):
     """There is no such state machine; the message says why and lists the valid names."""
 
 
-def find_machine(name: str) -> StateMachine:
+def find_machine(name: str, tell: Callable[[str], None] | None = None) -> StateMachine:
     """
     Return the state machine *name*: a built-in kind, or ``package.module:Class``.
 
     >>> find_machine("register").kind
     'register'
 
+    *tell* receives the tracebacks of a user's class.
     Raises UnknownMachineError; what the import of a module raises by itself is its cause.
     """
     built_in = MACHINES.get(name)
-    return Pipelining(_make(name) if built_in is None else built_in())
+    return Pipelining(_make(name, tell) if built_in is None else built_in())
 
 
-def _make(name: str) -> StateMachine:
+def _make(name: str, tell: Callable[[str], None] | None) -> StateMachine:
     found = _import_machine(name)
     fault = _class_fault(found)
     if fault is not None:
         raise UnknownMachineError(f"the class {name} is not a valid state machine: {fault}")
     try:
-        machine = GuardedMachine(found())
+        machine = GuardedMachine(found(), tell)
         machine.initial()
     except Exception as error:
         raise UnknownMachineError(

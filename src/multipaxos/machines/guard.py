@@ -7,7 +7,9 @@ same way on every server, so its failure can be a result that all agree on.
 """
 
 from collections.abc import Callable, Collection
+from functools import lru_cache
 from math import isfinite
+from traceback import format_exception
 from typing import Any, TypeVar
 
 from immutables import Map
@@ -28,6 +30,8 @@ INTEGER_LIMIT = 2**63
 """Integers have 64 bits."""
 STATE_DEPTH_MAX = 64
 """The maximum nesting of tuples and Maps in a state."""
+TRACEBACKS_REMEMBERED = 100
+"""An exception that is among so many recent ones is not reported again."""
 
 T = TypeVar("T")
 
@@ -43,9 +47,14 @@ class GuardedMachine(StateMachine):
     that claims to be keyed is checked, because the storage saves only the named keys.
     """
 
-    def __init__(self, machine: StateMachine) -> None:
-        """Guard *machine*."""
+    def __init__(self, machine: StateMachine, tell: Callable[[str], None] | None = None) -> None:
+        """
+        Guard *machine*, and *tell* the text and traceback of what it raises.
+
+        They cannot be part of the result: they may differ between servers, and results must not.
+        """
         self.machine = machine
+        self._tell = tell and lru_cache(TRACEBACKS_REMEMBERED)(tell)
         self.kind = machine.kind  # type: ignore[misc]
         self.forms = machine.forms  # type: ignore[misc]
         self.is_keyed = machine.is_keyed  # type: ignore[misc]
@@ -72,7 +81,9 @@ class GuardedMachine(StateMachine):
     @override
     def of_version(self, version: int) -> StateMachine:
         """Return the machine in that *version*, guarded."""
-        return self if version == self.version else GuardedMachine(self.machine.of_version(version))
+        if version == self.version:
+            return self
+        return GuardedMachine(self.machine.of_version(version), self._tell)
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
@@ -87,6 +98,7 @@ class GuardedMachine(StateMachine):
         except (MemoryError, RecursionError):
             raise
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever it may raise
+            self._report(error)
             return state, Failure(f"ERR the state machine fails: {type(error).__name__}")
         if type(returned) is not tuple or len(returned) != 2:  # noqa: PLR2004 - a pair
             return state, Failure("ERR the state machine returns no pair of state and result")
@@ -106,28 +118,28 @@ class GuardedMachine(StateMachine):
         if fault is not None:
             return fault
         silence: str | None = "ERR the state machine fails to say what is wrong with the command"
-        return _guarded(
+        return self._guarded(
             lambda: self.machine.refusal(command), is_good=_is_text_or_none, otherwise=silence
         )
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:
         """Return *command* with its size limit, or without one if the machine fails."""
-        return _guarded(
+        return self._guarded(
             lambda: self.machine.bounded(command, bytes_max), is_good=_is_command, otherwise=command
         )
 
     @override
     def can_wait(self, state: State, command: Command) -> bool:
         """Tell whether *command* can wait for another write; not if the machine fails to say."""
-        return _guarded(
+        return self._guarded(
             lambda: bool(self.machine.can_wait(state, command)), is_good=bool, otherwise=False
         )
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return what changed; if the machine fails to say, report the whole state."""
-        return _guarded(
+        return self._guarded(
             lambda: tuple(self.machine.changes(before, after, command)),
             is_good=_are_changes,
             otherwise=super().changes(before, after, command),
@@ -137,19 +149,31 @@ class GuardedMachine(StateMachine):
     def summary(self, state: State) -> str | None:
         """Ask for a summary."""
         kind: str | None = self.kind
-        return _guarded(
+        return self._guarded(
             lambda: self.machine.summary(state), is_good=_is_text_or_none, otherwise=kind
         )
 
+    def _guarded(
+        self, ask: Callable[[], T], *, is_good: Callable[[object], bool], otherwise: T
+    ) -> T:
+        try:
+            found = ask()
+            return found if is_good(found) else otherwise
+        except (MemoryError, RecursionError):
+            raise
+        except Exception as error:  # noqa: BLE001 - whatever a machine of somebody's own may raise
+            self._report(error)
+            return otherwise
 
-def _guarded(ask: Callable[[], T], *, is_good: Callable[[object], bool], otherwise: T) -> T:
-    try:
-        found = ask()
-        return found if is_good(found) else otherwise
-    except (MemoryError, RecursionError):
-        raise
-    except Exception:  # noqa: BLE001 - whatever a machine of somebody's own may raise
-        return otherwise
+    def _report(self, error: BaseException) -> None:
+        if self._tell is not None:
+            self._tell(f"the state machine {self.kind} fails:\n{traceback_of(error)}")
+
+
+def traceback_of(error: BaseException) -> str:
+    """Return *error* as Python prints it, but with no control character that a client has sent."""
+    text = "".join(format_exception(error)).rstrip()
+    return "".join(one if one.isprintable() or one == "\n" else ascii(one)[1:-1] for one in text)
 
 
 def _not_kept(what: str, value: object) -> Failure:

@@ -48,7 +48,7 @@ def build_server(
     *tell* receives warnings for the operator. Raises NotStartedError, ConfigError or StorageError.
     """
     clock = BootTimeClock(reactor)
-    machine = _find_machine(options.state)
+    machine = _find_machine(options.state, tell)
     certificate = _load_certificate(options, tell)
     storage = _open_storage(options, machine, tell)
     try:
@@ -82,9 +82,9 @@ def _give_backup(replica: BaseReplicatedValue, path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def _find_machine(name: str) -> StateMachine:
+def _find_machine(name: str, tell: Callable[[str], None]) -> StateMachine:
     try:
-        machine = find_machine(name)
+        machine = find_machine(name, tell)
     except UnknownMachineError as error:
         raise NotStartedError(str(error)) from error
     taken = sorted(
