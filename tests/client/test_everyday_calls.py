@@ -166,6 +166,19 @@ def test_a_replicated_dict_names_what_is_not_json(store: Value) -> None:
     assert store.keys() == ["dict/raw"]
 
 
+def test_a_replicated_dict_changes_no_value_in_silence(store: Value) -> None:
+    """JSON would turn other keys into texts, and turns tuples into lists."""
+    shared = ReplicatedDict(store)
+
+    for key in (80, None, True, 0.5):
+        with pytest.raises(TypeError, match=f"only texts as keys: write {key} as a text"):
+            shared["ports"] = [{"open": {key: "web"}}]
+    with pytest.warns(UserWarning, match="comes back as a list") as caught:
+        shared["point"] = {"at": (1, 2)}
+
+    assert (shared.copy(), caught[0].filename) == ({"point": {"at": [1, 2]}}, __file__)
+
+
 def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -> None:
     """The syntax of a dict cannot await."""
 

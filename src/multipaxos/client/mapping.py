@@ -1,6 +1,7 @@
 """Keys of a store with the syntax of a dict, and JSON values."""
 
 import json
+import warnings
 from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
 from typing import Any
 
@@ -120,11 +121,31 @@ class ReplicatedDict(MutableMapping[str, Any]):
     def _decode(self, key: str, text: str | None) -> Any:
         if text is None:
             raise KeyError(key)
-        try:
-            return json.loads(text)
-        except ValueError as error:
-            raise ValueError(f"the key {self._stored(key)!r} does not hold JSON: {error}") from None
+        return from_json(self._stored(key), text)
+
+
+def from_json(key: str, text: str) -> Any:
+    """Return the value that *text* stands for; a ValueError names its *key*."""
+    try:
+        return json.loads(text)
+    except ValueError as error:
+        raise ValueError(f"the key {key!r} does not hold JSON: {error}") from None
 
 
 def _encode(value: Any) -> str:
-    return json.dumps(value, allow_nan=False)
+    """Return *value* as JSON, and object to whatever would come back changed."""
+    text = json.dumps(value, allow_nan=False)
+    parts = [value]
+    while parts:
+        match part := parts.pop():
+            case dict():
+                for key in part:
+                    if not isinstance(key, str):
+                        raise TypeError(f"JSON has only texts as keys: write {key!r} as a text")
+                parts += part.values()
+            case list():
+                parts += part
+            case tuple():
+                warnings.warn("JSON has no tuples: this one comes back as a list", stacklevel=3)
+                parts += part
+    return text

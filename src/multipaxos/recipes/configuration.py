@@ -8,12 +8,14 @@ True
 'blue'
 """
 
-from collections.abc import Callable, Iterator, Mapping
+import logging
+from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any, Self
 
 from typing_extensions import override
 
 from multipaxos.client.errors import ClosedError
+from multipaxos.client.mapping import from_json
 from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.leases import logging_errors
@@ -31,15 +33,18 @@ from multipaxos.recipes.steps import (
 
 READ_TOGETHER = 1000
 """The most keys that one request reads."""
+FALSE_IN_JSON = frozenset({"false", "null"})
+
+_log = logging.getLogger("multipaxos.recipes")
 
 
-class BaseConfiguration(Recipe, Mapping[str, str]):
+class BaseConfiguration(Recipe, Mapping[str, Any]):
     """
     The values of all keys that start with *prefix*, indexed by the rest of the key.
 
     State: the values, in a dict that is replaced but never mutated; the link as of which each key
     was last read; the link from which changes are still due; the job that follows them; and why
-    they are no longer followed, if that was not asked for.
+    they are not followed, unless the view was closed.
     """
 
     def __init__(
@@ -47,21 +52,34 @@ class BaseConfiguration(Recipe, Mapping[str, str]):
         value: Source,
         *,
         prefix: str,
-        on_change: Callable[[str, str | None], object] = lambda _name, _text: None,
+        on_change: Callable[[str, Any], object] = lambda _name, _value: None,
+        json: bool | None = None,
     ) -> None:
-        """Start empty. *on_change* is called with each name and its new text, None if deleted."""
+        """
+        Follow the settings; *on_change* is called with each name and its value, None if deleted.
+
+        The values are texts, or with *json* what a ReplicatedDict has stored.
+        """
         super().__init__(value)
         self._prefix = prefix
+        self._is_json = json
         self._on_change = on_change
         self._texts: dict[str, str] = {}
         self._read_in: dict[str, int] = {}
         self._from_link = 0
         self._follower: Any = None
-        self._failure: str | None = None
+        self._failure: str | None = "is not loaded yet: read it inside 'async with'"
+        if not self.is_async:
+            self.runner.run(self._load())
+            self._start()
 
     @override
-    def __getitem__(self, name: str) -> str:
-        return self._current()[name]
+    def __getitem__(self, name: str) -> Any:
+        return self._decode(name, self._current()[name])
+
+    @override
+    def __contains__(self, name: object) -> bool:
+        return name in self._current()
 
     @override
     def __iter__(self) -> Iterator[str]:
@@ -71,10 +89,35 @@ class BaseConfiguration(Recipe, Mapping[str, str]):
     def __len__(self) -> int:
         return len(self._current())
 
+    def copy(self) -> dict[str, Any]:
+        """Return an ordinary dict of the settings, as they are now."""
+        return {name: self._decode(name, text) for name, text in self._current().items()}
+
+    @override
+    def items(self) -> ItemsView[str, Any]:
+        """Return the settings as they are now; a change does not disturb a loop over them."""
+        return self.copy().items()
+
+    @override
+    def values(self) -> ValuesView[Any]:
+        """Return the values as they are now."""
+        return self.copy().values()
+
     def _current(self) -> Mapping[str, str]:
         if self._failure is not None:
-            raise ClosedError(f"this configuration no longer follows changes: {self._failure}")
+            raise ClosedError(f"this configuration {self._failure}")
         return self._texts
+
+    def _decode(self, name: str, text: str | None) -> Any:
+        if self._is_json is None and text in FALSE_IN_JSON:
+            self._is_json = False
+            _log.warning(
+                "the setting %r is the text %r, which Python takes for true: give the "
+                "Configuration json=True, or json=False if you mean texts",
+                name,
+                text,
+            )
+        return from_json(self._prefix + name, text) if self._is_json and text is not None else text
 
     def _load(self) -> Steps[None]:
         self._texts = yield from self._read()
@@ -104,7 +147,7 @@ class BaseConfiguration(Recipe, Mapping[str, str]):
                 assert texts is not None, "there is no deadline"
                 self._replace(texts, sorted(self._texts.keys() | texts.keys()))
         except MultipaxosError as error:
-            self._failure = str(error)
+            self._failure = f"no longer follows changes: {error}"
             self._stop()
 
     def _apply(self, change: Change) -> None:
@@ -126,7 +169,7 @@ class BaseConfiguration(Recipe, Mapping[str, str]):
         for name in names:
             if before.get(name) != texts.get(name):
                 with logging_errors():
-                    self._on_change(name, texts.get(name))
+                    self._on_change(name, self._decode(name, texts.get(name)))
 
     def _start(self) -> None:
         self._failure, self._follower = None, self.runner.job(self._follow())
@@ -140,7 +183,7 @@ class BaseConfiguration(Recipe, Mapping[str, str]):
             follower.stop()
 
     def _after_fork(self) -> None:
-        self._failure = "it belongs to the event loop of the process that this one was forked from"
+        self._failure = "belongs to the event loop of the process that this one was forked from"
         self._follower = None
 
 
@@ -151,18 +194,6 @@ class Configuration(BaseConfiguration):
     The view is read-only: to change a setting, set its key. A thread follows the changes and calls
     *on_change*, so the view may lag. A forked process gets a thread of its own.
     """
-
-    def __init__(
-        self,
-        value: Source,
-        *,
-        prefix: str,
-        on_change: Callable[[str, str | None], object] = lambda _name, _text: None,
-    ) -> None:
-        """Read the current settings, and follow changes until :meth:`close`."""
-        super().__init__(value, prefix=prefix, on_change=on_change)
-        self.runner.run(self._load())
-        self._start()
 
     def close(self) -> None:
         """Stop following changes; the view keeps its last values."""

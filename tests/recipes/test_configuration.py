@@ -1,0 +1,42 @@
+"""What a Configuration shows of the values that others have stored."""
+
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+from tests.recipes.test_threads import store
+
+from multipaxos import ReplicatedDict, Value
+from multipaxos.recipes import Configuration
+
+__all__ = ["store"]
+
+
+def test_a_view_with_json_shows_what_a_dict_has_stored(store: Value) -> None:
+    """A key that holds no JSON spoils only itself."""
+    flags = ReplicatedDict(store, "flags/")
+    flags["dark"] = False
+    seen: SimpleQueue[Any] = SimpleQueue()
+
+    with Configuration(store, prefix="flags/", json=True, on_change=lambda *c: seen.put(c)) as view:
+        items = view.items()
+        store.set("flags/raw", "on")
+        flags["sizes"] = [1, 2]
+
+        assert seen.get() == ("sizes", [1, 2])
+        assert (view["dark"], "raw" in view, list(items)) == (False, True, [("dark", False)])
+        with pytest.raises(ValueError, match="'flags/raw' does not hold JSON"):
+            view["raw"]
+
+
+@pytest.mark.parametrize("json, warnings", [(None, 1), (False, 0)])
+def test_a_view_of_texts_warns_of_the_text_false(
+    store: Value, caplog: pytest.LogCaptureFixture, json: bool | None, warnings: int
+) -> None:
+    """Once, and not if texts were asked for."""
+    ReplicatedDict(store, "flags/")["dark"] = False
+
+    with Configuration(store, prefix="flags/", json=json) as view:
+        assert view["dark"] == view.get("dark") == "false"
+
+    assert caplog.text.count("json=True") == warnings
