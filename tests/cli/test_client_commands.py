@@ -140,7 +140,7 @@ def test_the_lack_of_keys_in_an_old_chain_is_explained(first_register: LoopbackC
     """Nobody is left to guess what the servers' error means."""
     sentence = (
         "This chain has no keys yet. Once all servers run this version, add them with: "
-        "multipaxos rules set machine_version 2\n"
+        f"'multipaxos rules set machine_version 2 --config {first_register.config_path}'\n"
     )
     for arguments in (["get", "k"], ["get", "k", "--stale"], ["set", "k", "v"], ["delete", "k"]):
         check(first_register, arguments, sentence, 2)
@@ -163,7 +163,7 @@ def test_a_value_alone_does_not_set_a_dictionary(dictionary: LoopbackCluster) ->
     result = run(dictionary, "client", "A", "v")
 
     assert result.stderr.startswith("refused: wrong number of arguments for 'set' command. These")
-    assert 'use "multipaxos set KEY VALUE"' in result.stderr
+    assert f"use 'multipaxos set KEY VALUE --config {dictionary.config_path}'" in result.stderr
     assert result.exit_code == 1
 
 
@@ -378,6 +378,27 @@ def test_keys_are_watched(dictionary: LoopbackCluster) -> None:
     assert first == {"link": 5, "index": 0, "key": "k", "value": "1", "missed": False}
     assert (second["link"], second["value"]) == (6, None)
     assert one.stderr == ""
+
+
+def test_a_prefix_is_watched(dictionary: LoopbackCluster) -> None:
+    """Other keys are left out."""
+    does = [("MSET", "other", "1", "jobs/a", "2")]
+
+    result = watch(dictionary, "--prefix", "jobs/", "--count", "1", does=does)
+
+    assert result.stdout == 'link 2  "jobs/a" = "2"\n'
+    assert run(dictionary, "watch", "k", "--prefix", "jobs/").exit_code == 2
+
+
+def test_advice_shows_no_password(first_register: LoopbackCluster) -> None:
+    """It repeats --via, unless that holds one."""
+    address = "{}:{}".format(*first_register.by_uid["A"].endpoint)
+    assert f" --via {address}'" in run(first_register, "get", "k", "--via", address).stderr
+    first_register.by_uid["A"].password = "sesame"
+
+    said = run(first_register, "get", "k", "--via", f"redis://:sesame@{address}").stderr
+
+    assert said.endswith(" --via ADDRESSES'\n")
 
 
 def test_missed_changes_are_reported(register: LoopbackCluster) -> None:

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from multipaxos.cli.alarms import can_decide
 from multipaxos.cli.status import json_of, lines_of
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
 
@@ -130,6 +131,16 @@ def test_no_spare_server_is_an_alarm(
     assert lines[4:] == [
         "One more failure, and nothing can be decided: 2 of A, B, C must take part, and C does not."
     ]
+
+
+@pytest.mark.parametrize(
+    "others, is_enough",
+    [((OF_THREE, DEAD), True), ((DEAD, DEAD), False), ((NEW, DEAD), False)],
+)
+def test_a_check_needs_a_quorum(others: tuple[Any, Any], is_enough: bool) -> None:
+    """A server that answers but has no state does not count, and neither does a new cluster."""
+    assert can_decide({"A": OF_THREE, "B": others[0], "C": others[1]}) is is_enough
+    assert not can_decide({"A": NEW, "B": NEW, "C": DEAD})
 
 
 def test_a_lost_quorum_is_an_alarm() -> None:

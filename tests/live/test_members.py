@@ -71,15 +71,19 @@ def test_recovery_continues_from_one_survivor(cluster: GrowingCluster) -> None:
     assert code == 1
     assert "which is enough of A, B, C to continue without loss" in said
     assert refusal_to_go_on_alone(cluster, "A").startswith("A, B, C answer, which is enough")
+    assert cluster.run("status", "--check", "A", lists="ABC")[0] == 0
     for uid in "BC":
         cluster.processes[uid].kill()
+    assert [cluster.run("status", *more, lists="ABC")[0] for more in ([], ["--check"])] == [0, 3]
     code, said = cluster.run("members", "remove", "C", "--wait", "1", lists="ABC")
     assert code == 1
     assert "B does not answer; C does not answer. Restart the members that do not answer." in said
     code, said = cluster.run("recover", lists="ABC")
     assert code == 3
     assert "every link from" in said
-    code, said = cluster.run("recover", "--accept-loss", lists="ABC")
+    code, said = cluster.run(
+        "recover", "--accept-loss", "--via", str(cluster.servers["A"].client), lists="ABC"
+    )
     assert code == 0, said
     cluster.processes["A"].kill()
     cluster.start("A", lists="A")
@@ -90,11 +94,14 @@ def test_recovery_continues_from_one_survivor(cluster: GrowingCluster) -> None:
     returned = cluster.launch("B", lists="ABC")
     assert wait_until(lambda: returned.exit_code is not None, seconds=WAIT_SECONDS_MAX)
     assert returned.exit_code == 1
-    assert "multipaxos members add B" in " ".join(returned.lines)
+    advice = f"'multipaxos members add B --config {cluster.config_of('ABC')}'"
+    assert advice in " ".join(returned.lines)
 
     for file in (cluster.directory / "state").glob("B*"):
         file.rename(cluster.directory / file.name)
-    cluster.add("B", lists="AB")
+    cluster.start("B", lists="ABC")
+    code, said = cluster.run("members", "add", "B", lists="ABC")
+    assert code == 0, said
 
     cluster.start("D", lists="ABD")
     code, said = cluster.run("members", "replace", "B", "D", *cluster.where("D"), lists="A")

@@ -1,14 +1,13 @@
 """Cluster-wide alarms, derived from the statuses of all servers."""
 
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from rich.text import Text
 
 from multipaxos.cli.entry import sentence
-from multipaxos.cli.statuses import Found, answered
-from multipaxos.machines.charter import Rules, quorums_of
+from multipaxos.cli.statuses import Found, answered, voters_of
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
 
@@ -23,12 +22,9 @@ def alarms_of_cluster(found: Found) -> dict[str, str]:
     told = [each for each in statuses.values() if each.get("members")]
     if not told:
         return {}
-    newest = max(told, key=lambda status: int(status["link"]))
-    voters = [member["uid"] for member in newest["members"] if member["votes"]]
+    voters, quorums = voters_of(told)
     if not found.keys() >= set(voters):
         return {}  # Not all voters were asked.
-    sizes = {name: newest["rules"][name] for name in ("promise_size", "accept_size")}
-    quorums = quorums_of(voters, Rules(sessions_max=1, **sizes))
     needed = max(quorums.promise_size, quorums.accept_size)
     missing = [uid for uid in voters if not _serves(statuses.get(uid))]
     rule = (
@@ -43,6 +39,13 @@ def alarms_of_cluster(found: Found) -> dict[str, str]:
     return {}
 
 
+def can_decide(found: Found) -> bool:
+    """Tell whether enough voters take part, given the statuses *found* of all servers."""
+    statuses = answered(found)
+    serving = {uid: status for uid, status in statuses.items() if _serves(status)}
+    return bool(serving) and voters_of(serving.values())[1].can_decide(serving)
+
+
 def split_of(found: Found) -> str:
     """Describe which serving servers keep which chain; empty if all keep the same."""
     keepers: dict[str, list[str]] = {}
@@ -54,12 +57,16 @@ def split_of(found: Found) -> str:
 
 
 def alarm_lines(found: Found, width: int) -> Iterator[Text]:
-    """Yield all alarms, wrapped to *width*."""
+    """Yield all alarms and warnings, wrapped to *width*."""
     for said in alarms_of_cluster(found).values():
         yield from _wrapped(sentence(said), ERROR_STYLE, width)
-    for uid, status in answered(found).items():
+    statuses = answered(found)
+    for uid, status in statuses.items():
         for said in (status.get("alarms") or {}).values():
             yield from _wrapped(f"{printable(uid)} {printable(said)}.", WAITS_STYLE, width)
+    if faulty := [uid for uid, each in statuses.items() if each.get("fault_layer", "off") != "off"]:
+        said = "These servers were started for the lab and may lose messages on purpose"
+        yield from _wrapped(f"{said}: {_names(faulty)}.", WAITS_STYLE, width)
 
 
 def _serves(status: Mapping[str, Any] | None) -> bool:
@@ -70,7 +77,7 @@ def _serves(status: Mapping[str, Any] | None) -> bool:
     )
 
 
-def _names(uids: list[str]) -> str:
+def _names(uids: Iterable[str]) -> str:
     return ", ".join(map(printable, uids))
 
 

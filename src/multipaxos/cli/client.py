@@ -5,6 +5,7 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.entry import BadInputError, FailedError, OutputLostError
+from multipaxos.cli.failures import errors_told, interruption_told
 from multipaxos.cli.parameters import (
     check_value,
     config_option,
@@ -13,6 +14,10 @@ from multipaxos.cli.parameters import (
     server_of,
     timeout_option,
 )
+from multipaxos.cli.targets import Targets
+from multipaxos.cli.waiting import wait_explained
+from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
+from multipaxos.trace import printable
 
 
 @click.command(short_help="Propose a value, and wait until it is chosen.")
@@ -22,6 +27,7 @@ from multipaxos.cli.parameters import (
 @timeout_option(default=5.0)
 @password_option
 @config_option
+@errors_told(as_json=False)
 def client(
     uid: str,
     value: str,
@@ -36,12 +42,6 @@ def client(
     Exit code 0: the value is chosen. Exit code 1: the server could not be reached, refused the
     value, or did not answer in time; in the last case the value may or may not be chosen.
     """
-    from multipaxos.cli.failures import interruption_told
-    from multipaxos.cli.targets import Targets
-    from multipaxos.cli.waiting import wait_explained
-    from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
-    from multipaxos.trace import printable
-
     config = read_config(config_path, password_path)
     server_of(config, uid)
     targets = Targets.of(config, timeout_seconds, uid)
@@ -64,14 +64,14 @@ def client(
         case Refused(reason=reason) if reason.startswith("ERR "):
             raise FailedError(
                 f"refused: {reason.removeprefix('ERR ')}. These servers do not hold a single "
-                'value: use "multipaxos set KEY VALUE", or "multipaxos execute".'
+                "value: use 'multipaxos set KEY VALUE', or 'multipaxos execute COMMAND'."
             )
         case Refused(reason=reason):
             raise FailedError(f"refused: {reason}")
         case _ if not hasattr(outcome, "link"):
             raise FailedError(
                 f"unknown: {outcome.reason}. The value may be chosen already, may be chosen "
-                'later, or never; "multipaxos get" reads the current one.'
+                "later, or never; 'multipaxos get' reads the current one."
             )
         case _:
             _print(

@@ -14,6 +14,7 @@ from multipaxos.cli.entry import (
     OutputLostError,
     sentence,
 )
+from multipaxos.cli.tls import GIVEN, option_of
 from multipaxos.client import (
     AuthenticationError,
     ClientError,
@@ -24,6 +25,7 @@ from multipaxos.client import (
     UnknownOutcomeError,
 )
 from multipaxos.client.request_state import BUSY
+from multipaxos.configuration.advice import with_options
 from multipaxos.trace import printable
 
 ABOUT_TLS = ("TLS", "certificate")
@@ -41,15 +43,29 @@ class NoResultError(FailedError):
 
 @contextmanager
 def errors_told(*, as_json: bool) -> Iterator[None]:
-    """Report errors as JSON, one object per line, if *as_json*."""
+    """Complete the advice in errors; report them as JSON, one object per line, if *as_json*."""
     try:
         yield
     except OutputLostError:
         raise
     except click.ClickException as error:
+        error.message = completed(error.message)  # type: ignore[misc]
         if not as_json:
             raise
         raise FailedError(error_as_json(error), error.exit_code) from error
+
+
+def completed(advice: str) -> str:
+    """Give the commands in *advice* the options with which this command has found its cluster."""
+    context = click.get_current_context()
+    via = context.params.get("via")
+    options = {
+        "--config": context.params.get("config_path"),
+        "--via": via and ("ADDRESSES" if "@" in via else via),  # Never show a password.
+        "--password-file": context.params.get("password_path"),
+    }
+    files = context.meta.get(GIVEN, {})
+    return with_options(advice, options | {option_of(name): path for name, path in files.items()})
 
 
 @contextmanager

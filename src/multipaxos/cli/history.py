@@ -3,22 +3,15 @@
 import json
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 import click
 
 from multipaxos.chain.history import renewals_in
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import (
-    config_option,
-    json_option,
     number_option,
-    password_option,
-    read_config,
-    server_of,
-    timeout_option,
 )
-from multipaxos.cli.targets import Targets
+from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import Client, HistoryLink, OtherServerError
 from multipaxos.client.errors import ClientError
 from multipaxos.trace import describe_link
@@ -35,18 +28,8 @@ LINKS_MAX = 100_000
     default=20,
     help="Show the newest N lines; with --json, the newest N links.",
 )
-@timeout_option(default=5.0)
-@json_option
-@password_option
-@config_option
-def history(
-    uid: str | None,
-    count: int,
-    timeout_seconds: float,
-    as_json: bool,
-    password_path: Path | None,
-    config_path: Path | None,
-) -> None:
+@client_options
+def history(targets: Targets, uid: str | None, count: int) -> None:
     """
     Show the newest decided links that SERVER keeps, or the first server that answers.
 
@@ -59,17 +42,16 @@ def history(
         asked = count
         while True:
             links = client.history(asked, timeout_seconds=max(0.0, deadline - time.monotonic()))
-            is_enough = as_json or len(lines_of(links)) >= count
+            is_enough = targets.as_json or len(lines_of(links)) >= count
             if is_enough or len(links) < asked or asked == LINKS_MAX:
                 return links
             # Many links were lease renewals, which share a line: ask for more.
             asked = min(4 * asked, LINKS_MAX)
 
-    config = read_config(config_path, password_path)
     if uid is not None:
-        server_of(config, uid)
-    links = _ask_in_turn(Targets.of(config, timeout_seconds, uid), ask)
-    if as_json:
+        targets = targets.only(uid)
+    links = _ask_in_turn(targets, ask)
+    if targets.as_json:
         click.echo(json.dumps([{"link": link.number, "holds": link.holds} for link in links]))
         return
     for line in lines_of(links)[-count:]:

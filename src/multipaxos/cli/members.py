@@ -13,6 +13,7 @@ from multipaxos.cli.entry import EXIT_FAILED, BadInputError
 from multipaxos.cli.failures import NoResultError, interruption_told
 from multipaxos.cli.parameters import host_and_port, seconds_option
 from multipaxos.cli.requests import tell
+from multipaxos.cli.results import table_lines
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, Member, RefusedError, Value, connect
 from multipaxos.client.reconfiguration import AFTERWARDS, JUST_NOW
@@ -49,13 +50,13 @@ force_option = click.option(
     "--peer",
     metavar="HOST:PORT",
     type=host_and_port,
-    help="The new server's address for other servers.",
+    help="The new server's address for other servers. Default: as in the configuration.",
 )
 @click.option(
     "--client",
     metavar="HOST:PORT",
     type=host_and_port,
-    help="The new server's address for clients.",
+    help="The new server's address for clients. Default: as in the configuration.",
 )
 @seconds_option(
     "--wait",
@@ -90,11 +91,11 @@ def members(
             _refuse_addresses(peer, client, "describe a new server: use them with add or replace")
             _show(targets)
         case "add", (uid,):
-            where = _addresses(uid, peer, client)
+            where = _addresses(targets, uid, peer, client)
             _change(targets, lambda value: value.add_member(uid, **where, force=force))
             _await_vote(targets, uid, deadline, wait_seconds)
         case "replace", (old, uid):
-            where = _addresses(uid, peer, client)
+            where = _addresses(targets, uid, peer, client)
             _change(targets, lambda value: value.replace_member(old, uid, **where, force=force))
             _await_vote(targets, uid, deadline, wait_seconds)
         case "remove", (uid,):
@@ -131,11 +132,7 @@ def lines_of(found: Sequence[Member]) -> list[str]:
     """Return a table of the members *found*."""
     rows = [("server", "is", "for servers", "for clients")]
     rows += [(m.uid, part_of(m), m.peer or "-", m.client or "-") for m in found]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [
-        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
-        for row in rows
-    ]
+    return table_lines(rows)
 
 
 def part_of(member: Member) -> str:
@@ -148,16 +145,22 @@ def part_of(member: Member) -> str:
 # ---------------------------------------------------------------------------------------- to change
 
 
-def _addresses(uid: str, peer: Address | None, client: Address | None) -> dict[str, str]:
+def _addresses(
+    targets: Targets, uid: str, peer: Address | None, client: Address | None
+) -> dict[str, str]:
     if not is_uid(uid):
         raise BadInputError(
             f'"{printable(uid)}" is not a valid server name: use 1 to 16 letters, digits, "_" or '
             '"-".'
         )
+    # Behind an address in --via, there may be another cluster than the built-in one.
+    if uid in targets.config.servers and (targets.config.path or targets.identities):
+        listed = targets.config.server(uid)
+        peer, client = peer or listed.peer, client or listed.client
     if peer is None or client is None:
         raise BadInputError(
             f"Give the addresses of server {uid}: --peer HOST:PORT for other servers, and "
-            "--client HOST:PORT for clients."
+            "--client HOST:PORT for clients. Or name a --config that lists it."
         )
     if peer == client:
         raise BadInputError(f"--peer and --client are both {peer}: {uid} needs two addresses.")

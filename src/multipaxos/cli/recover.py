@@ -3,26 +3,17 @@
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import click
 
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.cli.entry import EXIT_NOT_DONE, FailedError
-from multipaxos.cli.failures import errors_told, failure_of
-from multipaxos.cli.parameters import (
-    config_option,
-    json_option,
-    password_option,
-    read_config,
-    timeout_option,
-)
+from multipaxos.cli.failures import completed, failure_of
 from multipaxos.cli.requests import tell
-from multipaxos.cli.statuses import answered, ask_everybody
-from multipaxos.cli.targets import Targets
+from multipaxos.cli.statuses import answered, ask_everybody, voters_of
+from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, RefusedError
-from multipaxos.machines.charter import Rules, quorums_of
 from multipaxos.runtime.node.majority import STILL_ASKING
 from multipaxos.trace.unplain import parse_proposal
 
@@ -46,17 +37,8 @@ class Survivor:
     help="Really do it. Acknowledged writes may be lost: run without this option first to see "
     "which.",
 )
-@timeout_option(default=5.0)
-@json_option
-@password_option
-@config_option
-def recover(
-    accept_loss: bool,
-    timeout_seconds: float,
-    as_json: bool,
-    password_path: Path | None,
-    config_path: Path | None,
-) -> None:
+@client_options
+def recover(targets: Targets, accept_loss: bool) -> None:
     """
     Find the server with the newest state, and let it continue alone, with a new chain.
 
@@ -67,32 +49,27 @@ def recover(
     Exit code 0: the server continues. Exit code 1: the servers refused, or none answered. Exit code
     3: nothing was done, because --accept-loss is missing.
     """
-    with errors_told(as_json=as_json):
-        config = read_config(config_path, password_path)
-        targets, answers = ask_everybody(Targets.of(config, timeout_seconds, as_json=as_json))
-        best = survivor_of(answered(answers))
-        missing = (
-            f"{best.uid} has the newest state, and every link from {best.missing_from} on may be "
-            "missing there"
+    targets, answers = ask_everybody(targets)
+    best = survivor_of(answered(answers))
+    missing = (
+        f"{best.uid} has the newest state, and every link from {best.missing_from} on may be "
+        "missing there"
+    )
+    if not accept_loss:
+        raise FailedError(
+            f"Nothing was done. {missing}. With --accept-loss, {best.uid} continues alone from "
+            "there, and any later acknowledged write is lost for good. If one of the missing "
+            "members may come back, wait for it instead.",
+            EXIT_NOT_DONE,
         )
-        if not accept_loss:
-            raise FailedError(
-                f"Nothing was done. {missing}. With --accept-loss, {best.uid} continues alone "
-                "from there, and any later acknowledged write is lost for good. If one of the "
-                "missing members may come back, wait for it instead.",
-                EXIT_NOT_DONE,
-            )
-        chain = _go_on_alone(targets, best)
-        said = f"{best.uid} continues alone, as chain {chain}"
-        advice = "Add other servers, started without state, with 'multipaxos members add'."
-        tell(
-            targets,
-            f"done: {said}. {missing}. {advice}",
-            done=said,
-            uid=best.uid,
-            chain=chain,
-            missing_from=best.missing_from,
-        )
+    chain = _go_on_alone(targets, best)
+    said = f"{best.uid} continues alone, as chain {chain}"
+    other = next((uid for uid in targets.servers if uid != best.uid), "SERVER")
+    advice = (
+        f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
+    )
+    line = completed(f"done: {said}. {missing}. {advice}")
+    tell(targets, line, done=said, uid=best.uid, chain=chain, missing_from=best.missing_from)
 
 
 def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> Survivor:
@@ -126,22 +103,17 @@ def _progress(status: Mapping[str, Any]) -> tuple[int, ProposalID]:
 def _refuse_if_enough(
     keeping: Mapping[str, Mapping[str, Any]], found: Mapping[str, Mapping[str, Any]]
 ) -> None:
-    newest = max(keeping.values(), key=lambda status: status["link"])
-    if newest["members"] is None:
-        voters, rules = tuple({*newest["peers"], newest["uid"]}), Rules(sessions_max=1)
-    else:
-        voters = tuple(member["uid"] for member in newest["members"] if member["votes"])
-        rules = Rules(**newest["rules"])
+    voters, quorums = voters_of(keeping.values())
     there = [
         uid
         for uid, status in found.items()
         if uid in voters and status["phase"].startswith(("serving", "sitting out"))
     ]
-    if quorums_of(voters, rules).can_decide(there):
+    if quorums.can_decide(there):
         raise FailedError(
             f"Not done: {', '.join(sorted(there))} answer, which is enough of "
             f"{', '.join(sorted(voters))} to continue without loss. Replace the missing members "
-            "with 'multipaxos members replace'."
+            "with 'multipaxos members replace OLD NEW'."
         )
 
 

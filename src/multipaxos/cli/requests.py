@@ -80,7 +80,7 @@ def _about_keys(kind: object, key: str | None) -> str | None:
         case "register" if key is not None:
             return (
                 "This chain has no keys yet. Once all servers run this version, add them with: "
-                "multipaxos rules set machine_version 2"
+                "'multipaxos rules set machine_version 2'"
             )
         case "dictionary" if key is None:
             return "These servers hold a dictionary: give the key first."

@@ -6,6 +6,7 @@ from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.failures import interruption_told
 from multipaxos.cli.members import force_explained, force_option
 from multipaxos.cli.requests import tell
+from multipaxos.cli.results import table_lines
 from multipaxos.cli.statuses import answered, ask_everybody
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.trace import printable
@@ -32,8 +33,7 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
         case None, ():
             with targets.value(is_read=True) as value:
                 found = value.rules()
-            width = max(map(len, found))
-            lines = [f"{name.ljust(width)}  {number}" for name, number in found.items()]
+            lines = table_lines(list(found.items()))
             tell(targets, "\n".join(lines), done="The rules were read", **found)
         case "set", (name, text):
             if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):

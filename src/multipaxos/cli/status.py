@@ -4,25 +4,19 @@ import json
 import sys
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 import click
 from rich.text import Text
 
-from multipaxos.cli.alarms import alarm_lines, alarms_of_cluster, split_of
-from multipaxos.cli.connections import as_addresses_say, read_via
-from multipaxos.cli.entry import EXIT_FAILED
+from multipaxos.cli.alarms import alarm_lines, alarms_of_cluster, can_decide, split_of
+from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE
 from multipaxos.cli.output import open_console
 from multipaxos.cli.parameters import (
-    config_option,
-    json_option,
-    password_option,
-    read_config,
     timeout_option,
 )
 from multipaxos.cli.statuses import Found, answered, ask_all, ask_everybody
-from multipaxos.cli.targets import Targets
+from multipaxos.cli.targets import Targets, cluster_options
 from multipaxos.client import ClientError, OtherServerError
 from multipaxos.machines.register import Register
 from multipaxos.trace import printable
@@ -36,17 +30,9 @@ VALUE_WIDTH_MIN = 10
 
 @click.command(short_help="Show the state of each server.")
 @click.argument("uids", metavar="[SERVER]...", nargs=-1)
-@timeout_option(default=2.0)
-@json_option
-@password_option
-@config_option
-def status(
-    uids: tuple[str, ...],
-    timeout_seconds: float,
-    as_json: bool,
-    password_path: Path | None,
-    config_path: Path | None,
-) -> None:
+@click.option("--check", is_flag=True, help="Exit with code 3 if nothing can be decided.")
+@cluster_options(timeout=timeout_option(default=2.0))
+def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """
     Show each server's newest link, value, master, lease and proposal numbers, or only SERVER's.
 
@@ -54,16 +40,16 @@ def status(
     are listed below.
 
     Exit code 0: at least one of these servers answered. Exit code 1: none did, or they keep
-    different chains.
+    different chains. Exit code 3, only with --check: too few servers take part to decide anything.
     """
-    config = read_config(config_path, password_path)
     if uids:
-        config = as_addresses_say(config, read_via(",".join(uids)))
-    targets = Targets.of(config, timeout_seconds, ",".join(uids) or None)
+        targets = targets.only(",".join(uids))
     found = ask_all(targets) if uids else ask_everybody(targets)[1]
-    print_statuses(found, as_json=as_json)
+    print_statuses(found, as_json=targets.as_json)
     if not answered(found) or split_of(found):
         sys.exit(EXIT_FAILED)
+    if check and not can_decide(ask_everybody(targets)[1] if uids else found):
+        sys.exit(EXIT_NOT_DONE)
 
 
 def print_statuses(found: Found, *, as_json: bool) -> None:
@@ -91,7 +77,7 @@ def _for_programs(answer: dict[str, Any] | ClientError, of_all: dict[str, str]) 
 def lines_of(found: Found, width: int) -> list[Text]:
     """Return the statuses *found* as a table, or as paragraphs if *width* is too narrow for one."""
     lines = _table(found, width) or list(_paragraphs(found, width))
-    return [*lines, *alarm_lines(found, width), *_warning(found, width)]
+    return [*lines, *alarm_lines(found, width)]
 
 
 # -- as a table, where there is room ---------------------------------------------------------------
@@ -136,13 +122,12 @@ def _row(cells: Sequence[Text], widths: Sequence[int]) -> Text:
 
 
 def _cells(answer: Mapping[str, Any]) -> list[Text]:
-    lease = answer["lease"]
     return [
         _phase(answer),
         Text(str(answer["link"]) if answer["link"] >= 0 else "-"),
         Text(_value(answer)),
         Text(printable(answer["master"] or "-")),
-        Text(f"{lease['kind']} {lease['seconds_left']:.1f} s" if lease else "-"),
+        Text(_lease(answer) or "-"),
         Text(answer["promised"] or "-"),
         Text(answer["accepted"] or "-"),
     ]
@@ -163,8 +148,7 @@ def _paragraphs(found: Found, width: int) -> Iterator[Text]:
             yield from (Text(indent + line, style=style) for line in said[1:])
             continue
         yield Text.assemble(head, _phase(answer))
-        lease = answer["lease"]
-        is_lease = f", lease {lease['kind']} {lease['seconds_left']:.1f} s" if lease else ""
+        is_lease = f", lease {_lease(answer)}" if answer["lease"] else ""
         value = Text(f"{indent}link {answer['link']}, {_kind(found)}: {_value(answer)}")
         value.truncate(width, overflow="ellipsis")
         yield value
@@ -172,18 +156,6 @@ def _paragraphs(found: Found, width: int) -> Iterator[Text]:
         yield Text(
             f"{indent}promised {answer['promised'] or '-'}, accepted {answer['accepted'] or '-'}"
         )
-
-
-def _warning(found: Found, width: int) -> Iterator[Text]:
-    """Yield a warning about servers that may lose messages on purpose."""
-    statuses = answered(found).items()
-    faulty = [printable(uid) for uid, each in statuses if each.get("fault_layer", "off") != "off"]
-    if faulty:
-        said = (
-            "These servers were started for the lab and may lose messages on purpose: "
-            f"{', '.join(faulty)}."
-        )
-        yield from (Text(line, style=WAITS_STYLE) for line in textwrap.wrap(said, max(20, width)))
 
 
 # -- in words --------------------------------------------------------------------------------------
@@ -196,6 +168,11 @@ def _name(uid: str) -> Text:
 def _phase(answer: Mapping[str, Any]) -> Text:
     style = SERVES_STYLE if answer["phase"] == "serving" else WAITS_STYLE
     return Text(printable(answer["phase"]), style=style)
+
+
+def _lease(answer: Mapping[str, Any]) -> str:
+    lease = answer["lease"]
+    return f"{lease['kind']} {lease['seconds_left']:.1f} s" if lease else ""
 
 
 def _kind(found: Found) -> str:

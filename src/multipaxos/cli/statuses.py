@@ -1,13 +1,15 @@
 """Ask all servers for their statuses."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, TypeAlias
 
+from composable_paxos import Quorums
 from multipaxos.cli.targets import Server, Targets
 from multipaxos.client import Client, ClientError, Identity
 from multipaxos.configuration.address import parse_address
+from multipaxos.machines.charter import Rules, quorums_of
 
 Found: TypeAlias = Mapping[str, dict[str, Any] | ClientError]
 """Each server's status by its name, or the error that came instead."""
@@ -16,6 +18,17 @@ Found: TypeAlias = Mapping[str, dict[str, Any] | ClientError]
 def answered(found: Found) -> dict[str, dict[str, Any]]:
     """Return the statuses of the servers that answered."""
     return {uid: each for uid, each in found.items() if not isinstance(each, ClientError)}
+
+
+def voters_of(statuses: Iterable[Mapping[str, Any]]) -> tuple[list[str], Quorums]:
+    """Return the voters and their quorums, according to the newest of these *statuses*."""
+    newest = max(statuses, key=lambda status: int(status["link"]))
+    if not newest.get("members"):
+        voters = sorted({*newest["peers"], newest["uid"]})
+        return voters, quorums_of(voters, Rules(sessions_max=1))
+    voters = [member["uid"] for member in newest["members"] if member["votes"]]
+    sizes = {name: newest["rules"].get(name, 0) for name in ("promise_size", "accept_size")}
+    return voters, quorums_of(voters, Rules(sessions_max=1, **sizes))
 
 
 def ask_all(targets: Targets) -> Found:
@@ -34,15 +47,19 @@ def ask_all(targets: Targets) -> Found:
 
 
 def ask_everybody(targets: Targets) -> tuple[Targets, Found]:
-    """Return the statuses of all servers, also of members that the configuration lacks."""
-    found = dict(ask_all(targets))
+    """Return the statuses of all servers by uid, also of members that the configuration lacks."""
+    first = ask_all(targets)
+    uids = {name: each["uid"] for name, each in answered(first).items() if ":" in name}
+    found = {uids.get(name, name): answer for name, answer in first.items()}
+    servers = {uids.get(name, name): server for name, server in targets.servers.items()}
+    targets = replace(targets, servers=servers)
     statuses = answered(found).values()
     told = {}
     for status in sorted(statuses, key=lambda status: status["link"]):
         for member in status.get("members") or ():
             if member["client"] is not None:
                 where = parse_address(member["client"], member["uid"])
-                identity = Identity(targets.config.cluster, member["uid"])
+                identity = Identity(status["cluster"], member["uid"])
                 told[member["uid"]] = Server((where.host, where.port), identity)
     others = {uid: server for uid, server in told.items() if server != targets.servers.get(uid)}
     answers = ask_all(replace(targets, servers=others)) if others else {}

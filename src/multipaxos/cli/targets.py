@@ -68,6 +68,11 @@ class Targets:
         servers = {name: _find_server(config, name) for name in names}
         return cls(config=config, servers=servers, timeout_seconds=timeout_seconds, as_json=as_json)
 
+    def only(self, via: str) -> Self:
+        """Return the same targets, but with the servers in the comma-separated list *via*."""
+        config = as_addresses_say(self.config, read_via(via))
+        return self.of(config, self.timeout_seconds, via, as_json=self.as_json)
+
     @property
     def identities(self) -> dict[Endpoint, Identity]:
         """The server expected at each endpoint, where known."""
@@ -144,31 +149,42 @@ class ClientCommand(click.Command):
             raise click.NoSuchOption(error.option_name, hint, error.possibilities, ctx) from error
 
 
+def cluster_options(*, timeout: Callable[[F], F], has_json: bool = True) -> Callable[[F], F]:
+    """Return a decorator that adds the options of client commands, as one :class:`Targets`."""
+
+    def decorate(command: F) -> F:
+        @wraps(command)
+        def with_targets(
+            *,
+            via: str | None,
+            timeout_seconds: float,
+            as_json: bool = False,
+            password_path: Path | None,
+            config_path: Path | None,
+            **own: Any,
+        ) -> Any:
+            with errors_told(as_json=as_json):
+                config = read_config(config_path, password_path)
+                if via is not None:
+                    addresses = read_via(via)
+                    config = as_addresses_say(config, addresses, keeps_password=bool(password_path))
+                return command(Targets.of(config, timeout_seconds, via, as_json=as_json), **own)
+
+        added = password_option(config_option(with_targets))
+        return via_option(timeout(cast("F", json_option(added) if has_json else added)))
+
+    return decorate
+
+
+via_option = click.option(
+    "--via",
+    metavar="SERVERS",
+    help="The servers to ask, in this order: names, as in A,B, or addresses, as HOST:PORT. An "
+    "address is not checked: the command goes to whichever cluster answers there. Use "
+    "rediss://HOST:PORT for TLS.",
+)
+
+
 def client_options(command: F) -> F:
-    """Add the options of all client commands; *command* gets them as one :class:`Targets`."""
-
-    @wraps(command)
-    def with_targets(
-        *,
-        via: str | None,
-        timeout_seconds: float,
-        as_json: bool,
-        password_path: Path | None,
-        config_path: Path | None,
-        **own: Any,
-    ) -> Any:
-        with errors_told(as_json=as_json):
-            config = read_config(config_path, password_path)
-            if via is not None:
-                config = as_addresses_say(config, read_via(via), keeps_password=bool(password_path))
-            return command(Targets.of(config, timeout_seconds, via, as_json=as_json), **own)
-
-    via_option = click.option(
-        "--via",
-        metavar="SERVERS",
-        help="The servers to ask, in this order: names, as in A,B, or addresses, as HOST:PORT. An "
-        "address is not checked: the command goes to whichever cluster answers there. Use "
-        "rediss://HOST:PORT for TLS.",
-    )
-    timeout = timeout_option(default=TIMEOUT_SECONDS)
-    return cast("F", via_option(timeout(json_option(password_option(config_option(with_targets))))))
+    """Add the options of all client commands, with the usual timeout."""
+    return cluster_options(timeout=timeout_option(default=TIMEOUT_SECONDS))(command)

@@ -22,6 +22,11 @@ OPTIONS = {
 }
 
 
+def option_of(name: str) -> str:
+    """Return the option for the file *name*."""
+    return f"--tls-{name.replace('_', '-')}"
+
+
 def tls_options(file: click.ParamType[Any]) -> Callable[[F], F]:
     """
     Return a decorator that adds the options, each of type *file*.
@@ -34,9 +39,8 @@ def tls_options(file: click.ParamType[Any]) -> Callable[[F], F]:
 
     def add(command: F) -> F:
         for name, text in reversed(OPTIONS.items()):
-            option = f"--tls-{name.replace('_', '-')}"
             command = click.option(
-                option,
+                option_of(name),
                 name,
                 metavar="FILE",
                 type=file,

@@ -5,6 +5,7 @@ from itertools import count
 
 import click
 
+from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import number_option
 from multipaxos.cli.requests import check_texts, keys_explained, tell
 from multipaxos.cli.results import in_quotes
@@ -16,6 +17,7 @@ COUNT_MAX = 999_999_999
 
 @click.command(cls=ClientCommand, short_help="Print each new value, until Ctrl+C.")
 @click.argument("key", required=False)
+@click.option("--prefix", metavar="TEXT", help="Watch all keys that start with TEXT.")
 @number_option(
     "--count",
     "count_max",
@@ -23,7 +25,7 @@ COUNT_MAX = 999_999_999
     help="Stop after N changes. Default: run until Ctrl+C.",
 )
 @client_options
-def watch(targets: Targets, key: str | None, count_max: int | None) -> None:
+def watch(targets: Targets, key: str | None, prefix: str | None, count_max: int | None) -> None:
     """
     Print each new value of KEY, or all new values.
 
@@ -35,18 +37,27 @@ def watch(targets: Targets, key: str | None, count_max: int | None) -> None:
     Exit code 0: N changes were printed. Exit code 130: Ctrl+C. Exit code 1: the watch could not
     start.
     """
-    check_texts(targets, *(() if key is None else (key,)))
-    with targets.value(is_read=True) as value, keys_explained(value, key):
-        print_changes(value, key, targets=targets, count_max=count_max)
+    if key is not None and prefix is not None:
+        raise BadInputError("KEY and --prefix exclude each other: use one of them.")
+    named = prefix if key is None else key
+    check_texts(targets, named or "")
+    with targets.value(is_read=True) as value, keys_explained(value, named):
+        print_changes(value, key, prefix=prefix, targets=targets, count_max=count_max)
 
 
 def print_changes(
-    value: Value, key: str | None, *, targets: Targets, count_max: int | None = None
+    value: Value,
+    key: str | None,
+    *,
+    prefix: str | None = None,
+    targets: Targets,
+    count_max: int | None = None,
 ) -> None:
     """Print the changes of *value* from now on, at most *count_max* if given."""
-    with value.watch(key) as changes:
+    with value.watch(key, prefix=prefix) as changes:
         if not targets.as_json:
             what = "all changes" if key is None else f"changes of {in_quotes(key)}"
+            what += f" of keys that start with {in_quotes(prefix)}" if prefix else ""
             end = "until Ctrl+C" if count_max is None else f"at most {count_max}"
             click.echo(f"watching {what}, {end}", err=True)
         for number, change in zip(count(1), changes, strict=False):

@@ -15,6 +15,7 @@ from rich.text import Text
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogBeginner
 
 from multipaxos.composition import describe
+from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import ConfigError
 from multipaxos.runtime.building import build_server
@@ -186,7 +187,8 @@ class _Process:
     def fail(self, reason: str, exit_code: int) -> int:
         self.exit_code = exit_code
         uid = self.options.uid
-        shown = reason.removeprefix(f"server {uid} ")
+        shown = with_options(reason, {"--config": self.options.config.path})
+        shown = shown.removeprefix(f"server {uid} ")
         sys.stderr.write(f"Server {uid} stops: {shown}\n")
         self.manager.say(f"Stopped: {shown}")
         return exit_code
