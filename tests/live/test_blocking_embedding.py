@@ -10,14 +10,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
 from tests.live.test_embedding import config
+from typing_extensions import override
 
 from multipaxos import (
     BlockingReplicatedValue,
+    CommandForm,
     ConfigError,
     NotRunningError,
     NotStartedError,
@@ -27,7 +29,7 @@ from multipaxos import (
     UnknownOutcomeError,
     connect,
 )
-from multipaxos.embedding import blocking
+from multipaxos.embedding import blocking, replicated_value
 from multipaxos.instruments.cli.processes import wait_until, write_config
 
 pytestmark = pytest.mark.live
@@ -162,6 +164,67 @@ def test_a_failed_start_leaves_nothing_running(
     assert threading.active_count() <= threads
     assert len(os.listdir("/dev/fd")) <= descriptors  # noqa: PTH208
     assert one.set("k", "v")
+
+
+OLD_WORKER = """
+import sys
+from multipaxos import BlockingReplicatedValue
+store = BlockingReplicatedValue("A", "cluster.toml", directory=".")
+store.start()
+store.wait_until_ready()
+print(store.set("k", "old"), flush=True)
+sys.stdin.read()
+"""
+
+
+def test_a_start_waits_for_the_process_that_it_replaces(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As at a web server's reload. If the other one stays, the start fails in the end."""
+    write_config(tmp_path / "cluster.toml", config("A"), SETTINGS)
+    new = server(tmp_path, "A", tmp_path / "cluster.toml")
+    pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with (
+        ThreadPoolExecutor() as pool,
+        subprocess.Popen([sys.executable, "-c", OLD_WORKER], cwd=tmp_path, **pipes) as old,
+    ):
+        assert old.stdout is not None
+        assert old.stdout.readline() == b"True\n"
+        with monkeypatch.context() as patch:
+            patch.setattr(replicated_value, "PREDECESSOR_SECONDS_MAX", 0.1)
+            with pytest.raises(StorageError, match=f"held by process {old.pid}"):
+                new.start()
+        starting = pool.submit(new.start)
+        assert wait_until(lambda: "Waiting 35 seconds" in caplog.text, seconds=WAIT_SECONDS_MAX)
+
+    starting.result()
+    assert new.get("k") == "old"
+    new.stop()
+
+
+class Broke(StateMachine):
+    """Raises at each command."""
+
+    kind = "broke"
+    forms: ClassVar = {"PAY": CommandForm(usage="PAY")}
+
+    @override
+    def initial(self) -> int:
+        return 0
+
+    @override
+    def apply(self, state: Any, command: Any) -> Any:
+        raise ValueError("no such account")
+
+
+def test_the_traceback_of_a_state_machine_is_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The caller's error has only the type, on which all servers agree."""
+    with server(tmp_path, "A", config("A"), state=Broke) as bank:
+        assert "ValueError" in str(bank.execute("PAY"))
+
+    assert 'raise ValueError("no such account")' in caplog.text
 
 
 def test_a_callback_that_calls_the_server_is_refused(tmp_path: Path) -> None:

@@ -122,7 +122,7 @@ def state_kind(text: str, _name: str) -> str:
 
 def _where_raised(cause: BaseException | None) -> str:
     """Return the traceback of *cause* from the user's code on; nothing if that raised nothing."""
-    frames = extract_tb(cause and cause.__traceback__)
+    frames = extract_tb(cause.__traceback__) if cause else []
     ours = (str(Path(__file__).parents[1]), str(Path(importlib.__file__).parent), "<frozen")
     theirs = [frame for frame in frames if not frame.filename.startswith(ours)]
     if cause is None or not theirs:

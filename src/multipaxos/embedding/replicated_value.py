@@ -1,9 +1,11 @@
 """An embedded server as an object: a replicated value inside the program."""
 
 import logging
+import os
 import warnings
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing
 from pathlib import Path
 from random import SystemRandom
 from typing import Any, Self
@@ -20,6 +22,7 @@ from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.reconfiguration import Reconfiguration, reconfigure
 from multipaxos.client.request_state import BUSY
 from multipaxos.client.servers import check_timeout
+from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.event_loop import EventLoop, NotRunningError
@@ -34,11 +37,13 @@ from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.operations.reachability import why_unreachable
 from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import NotStartedError, ServerOptions
+from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.redis.commands.own_commands import fault_of
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 from multipaxos.runtime.server import FINISHING_LOOKS, FINISHING_SECONDS_MAX, Server
 from multipaxos.runtime.storage import default_directory
-from multipaxos.system.clock import wall_milliseconds
+from multipaxos.runtime.storage.file_system import HeldError
+from multipaxos.system.clock import boot_seconds, wall_milliseconds
 from multipaxos.system.forking import Children, tell_after_fork
 from multipaxos.text_file import user_path
 from multipaxos.trace import FileSink, Sink
@@ -48,6 +53,8 @@ _log = logging.getLogger("multipaxos")
 TIMEOUT_SECONDS = 5.0
 PAUSE_SECONDS_MAX = 0.1
 """A request that finds the server busy is retried after a random part of this time."""
+PREDECESSOR_SECONDS_MAX = 35.0
+"""How long a start waits for another process; gunicorn gives an old worker 30 seconds to end."""
 CHILDREN_SECONDS_MAX = 5.0
 """How long a stop waits for forked processes to let go of the server's sockets ..."""
 CHILDREN_LOOKS = 100
@@ -75,7 +82,8 @@ class ReplicatedValue(AsyncMethods):
     receives the reason if the server stops by itself, for example after a disk failure.
 
     State: the *server*, while it runs; a pool of client names, each used for one request at a time,
-    with their last sequence numbers; the pending requests; and the undelivered changes.
+    with their last sequence numbers; the pending requests; the undelivered changes; and until when
+    a start waits for another process.
     """
 
     def __init__(  # noqa: PLR0913 - one per command-line option
@@ -127,6 +135,7 @@ class ReplicatedValue(AsyncMethods):
         self._given_reactor = reactor
         self._event_loop: EventLoop | None = None
         self._stop_reason = "it was not started"
+        self._waits_until: float | None = None
         self._free_names: list[RequestID] = []
         self._open: dict[RequestID, Callable[[Outcome], None]] = {}
         self._undelivered: deque[Change] = deque()
@@ -140,28 +149,53 @@ class ReplicatedValue(AsyncMethods):
         """
         Load the state, open the sockets, and take part in the cluster.
 
-        Raises NotStartedError, ConfigError or StorageError. Warns if servers on other machines
-        cannot reach this one.
+        If another process runs this server, as at a reload, wait a while for it to end. Raises
+        NotStartedError, ConfigError or StorageError. Warns if servers on other machines cannot
+        reach this one.
         """
-        if self.server is not None:
-            raise NotStartedError(f"server {self.options.uid} is already running in this program")
-        event_loop = self._event_loop = EventLoop(self._given_reactor)
-        server = build_server(
-            self.options,
-            reactor=event_loop.reactor,
-            sinks=self._open_sinks(),
-            on_halt=self._halted,
-            tell=lambda notice: _log.warning("server %s: %s", self.options.uid, notice),
-        )
+        event_loop = EventLoop(self._given_reactor)
+        server = await self._start_when_free(event_loop)
+        opened = event_loop.promise()
+        server.when_open(lambda: opened.keep(None))
+        await opened
+
+    async def _start_when_free(self, event_loop: EventLoop) -> Server:
+        self._waits_until = None
+        while self.server is None:
+            try:
+                return self._start(event_loop)
+            except (StorageError, NotStartedError) as error:
+                if self._waits_until is None and _is_held_by_another_process(error):
+                    self._waits_until = boot_seconds() + PREDECESSOR_SECONDS_MAX
+                    self._warn(f"{error}. Waiting {PREDECESSOR_SECONDS_MAX:g} seconds for that")
+                # The other process may close its sockets a moment after its files.
+                if self._waits_until is None or boot_seconds() > self._waits_until:
+                    raise
+            await event_loop.sleep(PAUSE_SECONDS_MAX)
+            if self._waits_until is None:
+                raise NotStartedError(f"server {self.options.uid} was stopped before it started")
+        raise NotStartedError(f"server {self.options.uid} is already running in this program")
+
+    def _start(self, event_loop: EventLoop) -> Server:
+        self._event_loop = event_loop
+        with ExitStack() as on_failure:
+            sinks = [on_failure.enter_context(closing(sink)) for sink in self._open_sinks()]
+            server = build_server(
+                self.options,
+                reactor=event_loop.reactor,
+                sinks=sinks,
+                on_halt=self._halted,
+                tell=self._warn,
+            )
+            on_failure.pop_all()
         try:
             self._children = self._children or Children()
             server.listen()
             trouble = why_unreachable(self.options.config, self.options.uid)
             if trouble is not None:
-                warnings.warn(f"server {self.options.uid}: {trouble}", stacklevel=2)
-            warning = why_exposed(self.options)
-            if warning is not None:
-                _log.warning("server %s: %s", self.options.uid, warning)
+                warnings.warn(f"server {self.options.uid}: {trouble}", stacklevel=4)
+            if (warning := why_exposed(self.options)) is not None:
+                self._warn(warning)
             server.change_log.listen(self, self._changed)
             self.server = server
             server.start()
@@ -170,9 +204,11 @@ class ReplicatedValue(AsyncMethods):
             server.stop()
             self._forget_children()
             raise
-        opened = event_loop.promise()
-        server.when_open(lambda: opened.keep(None))
-        await opened
+        return server
+
+    def _warn(self, notice: str) -> None:
+        notice = with_options(notice, {"--config": self.options.config.path})
+        _log.warning("server %s: %s", self.options.uid, notice)
 
     async def wait_until_ready(self) -> None:
         """
@@ -199,6 +235,7 @@ class ReplicatedValue(AsyncMethods):
         if event_loop is None:
             return
         event_loop.check_thread()
+        self._waits_until = None
         try:
             if server is not None:
                 server.driver.run(server.replica.prepare_to_stop)
@@ -400,7 +437,9 @@ class ReplicatedValue(AsyncMethods):
 
     def _end_halted(self, reason: str) -> None:
         self._end(reason)
-        if self._on_halt is not None:
+        if self._on_halt is None:
+            self._warn(f"it has stopped: {reason}")
+        else:
             self._on_halt(reason)
 
     def _end(self, reason: str) -> None:
@@ -413,6 +452,11 @@ class ReplicatedValue(AsyncMethods):
         server.change_log.close()
         for keep in tuple(self._open.values()):
             keep(Unknown(reason=f"the server stopped before the answer came: {reason}"))
+
+
+def _is_held_by_another_process(error: Exception) -> bool:
+    is_held = isinstance(error.__context__, HeldError)
+    return is_held and f" process {os.getpid()}:" not in str(error)
 
 
 def _texts_from(command: Sequence[Argument]) -> Command:
