@@ -192,7 +192,7 @@ class FakeConnection:
             if self.server.is_old:
                 raise RefusedError("ERR MEMBERS or RULES must follow")
             rules = Rules(machine=machine.machine, value_bytes_max=2**20)
-            return shared_pipeline([bytes_of(command[2])], rules)
+            return shared_pipeline([*map(bytes_of, command[2:])], rules)
         fault = machine.refusal(command)
         if fault is not None and command[0] != MULTIPAXOS:
             raise RefusedError(fault)

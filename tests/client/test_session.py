@@ -42,7 +42,7 @@ class Scene:
         self.shell = VirtualShell(self.cluster, self.clock)
         self.session = make_session(self.clock, *endpoints, password=password)
 
-    def execute(self, *command: str) -> Outcome:
+    def execute(self, *command: str | bytes) -> Outcome:
         """Return what becomes of *command*, in the usual time."""
         deadline = self.clock.time + TIMEOUT_SECONDS
         return self.shell.run(self.session.execute(command, deadline=deadline))
@@ -516,3 +516,18 @@ def test_any_command_can_be_proposed() -> None:
     assert execute("GET", "k") == Chosen(link=2, result="OK")
     assert execute("SET", "k", "v", "NX") == Chosen(link=3, result=False)
     assert execute("MGET", "k", "none") == Chosen(link=4, result=("OK", None))
+
+
+def test_a_session_with_bytes_asks_each_server_once_for_packed_values(scene: Scene) -> None:
+    """These servers refuse, as older ones do, and their escapes are understood."""
+    asked = scene.cluster.servers[A].asked
+    scene.execute("SET", "k", "text")
+    assert ["MULTIPAXOS", "PACKED"] not in asked
+
+    scene.execute("SET", "k", b"\xff\0")
+
+    assert scene.execute("GET", b"k") == Chosen(link=3, result=b"\xff\0")  # type: ignore[arg-type]
+    assert asked.count(["MULTIPAXOS", "PACKED"]) == 1
+    scene.cluster.servers[A].is_down = True
+    assert scene.execute("GET", "k") == Chosen(link=4, result="\udcff\0")
+    assert ["MULTIPAXOS", "PACKED"] in scene.cluster.servers[B].asked

@@ -18,6 +18,7 @@ from multipaxos.chain.links import (
 from multipaxos.configuration.address import Address
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
+from multipaxos.machines.texts import value_of
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.request_reader import REQUEST_BYTES_MAX
@@ -45,6 +46,23 @@ def test_value_is_set_and_got() -> None:
     assert service.commands() == [("GET",)]
     service.answer(CHOSEN)
     assert transport.take() == b"$5\r\nvalue\r\n"
+
+
+@pytest.mark.parametrize("count", [1, 2 * resp.ITEMS_TOGETHER])
+@pytest.mark.parametrize("is_packed", [False, True])
+def test_json_has_packed_values_only_for_a_client_that_asks(count: int, *, is_packed: bool) -> None:
+    """Older client libraries know only the escapes."""
+    service = Service()
+    connection, transport = service.connect()
+    connection.dataReceived(request("MULTIPAXOS", "PACKED") * is_packed)
+
+    connection.dataReceived(request("MULTIPAXOS", "PROPOSE", "c", "1", "0", "GET"))
+    service.answer(Chosen(link=5, result=(value_of(b"\xff"),) * count))
+    for _ in range(count):
+        service.clock.advance(0)
+
+    word = '"\\u0000mpx64:/w=="' if is_packed else '"\U0010ffff"'
+    assert transport.take().endswith(f"[{','.join([word] * count)}]\r\n".encode())
 
 
 def test_hello_to_the_right_server_is_answered() -> None:

@@ -108,10 +108,10 @@ class AsyncValue(AsyncMethods):
     @override
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """Return the outcome of any *command* as a value, even if it failed."""
-        texts = calls.as_texts(command)
+        words = calls.as_words(command)
         if timeout_seconds is None:
-            return calls.told(await self._coalescer.execute(texts, self.timeout_seconds), command)
-        outcome = await self._run(ClientSession.execute, texts, seconds=timeout_seconds)
+            return calls.told(await self._coalescer.execute(words, self.timeout_seconds), command)
+        outcome = await self._run(ClientSession.execute, words, seconds=timeout_seconds)
         return calls.told(outcome, command)
 
     async def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:

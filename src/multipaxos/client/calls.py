@@ -5,7 +5,6 @@ import secrets
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import repeat
 from math import ceil, inf
 from types import NoneType
 from typing import Any, AnyStr, TypeAlias
@@ -22,7 +21,7 @@ from multipaxos.client.errors import (
 from multipaxos.client.servers import check_timeout, shown
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Steps
-from multipaxos.client.wire import outcome_of, pack, text_or_none
+from multipaxos.client.wire import Words, has_bytes, in_bytes, outcome_of, pack, text_or_none
 from multipaxos.machines.pipelines import expect, expect_value
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.machines.state_machine import Command, Failure, Result
@@ -72,6 +71,12 @@ def as_texts(command: Sequence[Argument]) -> Command:
     return tuple([one if isinstance(one, str) else _as_text(one) for one in command])
 
 
+def as_words(command: Sequence[Argument]) -> Words:
+    """Return *command* as it is sent: its numbers as digits, and its name as a string."""
+    words = tuple([one if isinstance(one, (str, bytes)) else _as_text(one) for one in command])
+    return (_as_text(words[0]), *words[1:]) if words and type(words[0]) is not str else words
+
+
 def _as_text(argument: object) -> Any:
     match argument:
         case bytes():
@@ -86,16 +91,9 @@ def _as_text(argument: object) -> Any:
 
 def told(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
     """Return *outcome* with bytes instead of strings if *command* has any bytes."""
-    if isinstance(outcome, Chosen) and any(map(isinstance, command, repeat(bytes))):
+    if isinstance(outcome, Chosen) and has_bytes(command):
         return Chosen(link=outcome.link, result=in_bytes(outcome.result))
     return outcome
-
-
-def in_bytes(value: Any) -> Any:
-    """Return *value* with each string in it converted to bytes."""
-    if isinstance(value, str):
-        return value.encode(errors="surrogateescape")
-    return tuple(map(in_bytes, value)) if isinstance(value, tuple) else value
 
 
 def chosen_in(outcome: Outcome) -> Chosen:
@@ -171,9 +169,10 @@ def milliseconds(seconds: float) -> str:
 
 def stale_get(session: ClientSession, key: Sequence[Text], *, deadline: float) -> Steps[StaleValue]:
     """Return the value that the first server to answer has in its own state."""
-    packed = pack("MULTIPAXOS", "STALE", *as_texts(get_command("stale_get", key)))
+    packed = pack("MULTIPAXOS", "STALE", *as_words(get_command("stale_get", key)))
+    session.uses_bytes |= has_bytes(key)
     server, reply = yield from session.question(packed, deadline=deadline)
-    chosen = chosen_in(told(outcome_of(reply), key))
+    chosen = chosen_in(outcome_of(reply, is_in_bytes=has_bytes(key)))
     return StaleValue(value=checked_text(chosen.result), link=chosen.link, server=shown(server))
 
 

@@ -19,7 +19,8 @@ from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.client.errors import ClientError
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Steps
-from multipaxos.client.wire import refusal_of
+from multipaxos.client.wire import Words, has_bytes, in_bytes, refusal_of
+from multipaxos.machines import escapes
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import (
     ALONE,
@@ -29,7 +30,7 @@ from multipaxos.machines.pipelines import (
     TOGETHER,
 )
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts import text_from
+from multipaxos.machines.texts import value_of
 
 UNDER_WAY_MAX = 2
 """The requests in flight per group: while one is being decided, the next is on its way."""
@@ -108,15 +109,13 @@ class Group(Generic[C]):
 def can_share(command: Command) -> bool:
     """Tell whether *command* may share a request; a large one is sent alone."""
     try:
-        is_plain = all(map(str.isascii, command))
+        if sum(map(len, command)) >= PIPELINE_CHARACTERS_MAX or refusal_of(command) is not None:
+            return False
     except TypeError:
         return False
-    if not command or not (is_plain or refusal_of(command) is None):
-        return False
     name = command[0].upper()
-    if name in SOLITARY or (name == "SET" and "GET" in map(str.upper, command[3:])):
-        return False
-    return sum(map(len, command)) < PIPELINE_CHARACTERS_MAX
+    has_get = name == "SET" and any(word.upper() in ("GET", b"GET") for word in command[3:])
+    return not (has_get or name in SOLITARY)
 
 
 def carry(session: ClientSession, callers: Sequence[Caller]) -> Steps[None]:
@@ -134,13 +133,16 @@ def carry(session: ClientSession, callers: Sequence[Caller]) -> Steps[None]:
         caller.tell(answer)
 
 
-def _together(callers: Sequence[Caller]) -> Command:
+def _together(callers: Sequence[Caller]) -> Words:
     if len(callers) == 1:
         return callers[0].command
-    commands = [
-        (caller.command[0].upper(), *map(text_from, caller.command[1:])) for caller in callers
-    ]
-    return (MULTIPAXOS, TOGETHER, msgspec.json.encode(commands).decode())
+    commands = [caller.command for caller in callers]
+    is_in_bytes = all(map(has_bytes, commands))
+    as_word = value_of if is_in_bytes else escapes.text_of
+    words = [(name.upper(), *map(as_word, map(in_bytes, rest))) for name, *rest in commands]
+    text = msgspec.json.encode(words)
+    flag = ("PACKED",) if is_in_bytes and b"\\u0000" in text else ()
+    return (MULTIPAXOS, TOGETHER, text if is_in_bytes else text.decode(), *flag)
 
 
 def _answers(outcome: Outcome, count: int, *, is_late: bool) -> Sequence[Answer]:

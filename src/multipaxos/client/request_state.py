@@ -58,11 +58,13 @@ class RequestState:
         self.may_be_taken = True
         self._reasons[server] = reason
 
-    def judge(self, server: Endpoint, reply: object) -> Outcome | None:
+    def judge(
+        self, server: Endpoint, reply: object, *, is_in_bytes: bool = False
+    ) -> Outcome | None:
         """Return the outcome in the *reply* of *server*; None if another attempt may say more."""
         self.is_busy = self.was_sent_away = False
         try:
-            outcome = outcome_of(reply)
+            outcome = outcome_of(reply, is_in_bytes=is_in_bytes)
         except ProtocolError as error:
             self.unanswered(server, str(error))
             return None

@@ -34,7 +34,15 @@ from multipaxos.client.servers import (
     shown,
 )
 from multipaxos.client.steps import Close, Endpoint, IsOpen, Open, Receive, Send, Steps
-from multipaxos.client.wire import Request, outcome_of, pack, refusal_of, was_not_proposed
+from multipaxos.client.wire import (
+    Request,
+    Words,
+    has_bytes,
+    outcome_of,
+    pack,
+    refusal_of,
+    was_not_proposed,
+)
 from multipaxos.configuration.password import spellings
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.walks import WALKING
@@ -77,7 +85,8 @@ class ClientSession:
     One client's conversation with one server at a time.
 
     State: the *name* and the *sequence* of the newest request, which together identify each
-    request; the *server* with a usable connection, or None; when it last answered.
+    request; the *server* with a usable connection, or None; when it last answered. Once
+    it *uses_bytes*, it asks each server for binary values in their packed form, which is faster.
 
     Each name makes one request at a time, and continues even after an Unknown outcome. If the old
     request is still on its way, the chain skips it once it holds a newer one of the same name. That
@@ -104,6 +113,7 @@ class ClientSession:
         self.seconds = seconds
         self.sequence = sequence
         self.server: Endpoint | None = None
+        self.uses_bytes = self._is_packed = False
         self._rng = rng
         self._password = password
         self._identities = dict(identities or {})
@@ -132,7 +142,7 @@ class ClientSession:
 
         return (yield from self._seek(nothing_more, self._attempts(deadline)))
 
-    def execute(self, command: Command, *, deadline: float) -> Steps[Outcome]:
+    def execute(self, command: Words, *, deadline: float) -> Steps[Outcome]:
         """
         Return the outcome of *command*, with the same request id in every attempt.
 
@@ -142,6 +152,8 @@ class ClientSession:
         if refusal is not None:
             return refusal
         request: Request | None = None
+        is_in_bytes = has_bytes(command)
+        self.uses_bytes |= is_in_bytes
         state = RequestState()
         attempts = self._attempts(deadline)
         attempts.patience += sum(map(len, command)) / SLOWEST_BYTES_A_SECOND
@@ -166,7 +178,7 @@ class ClientSession:
             except (NoReplyError, ProtocolError) as error:
                 state.unanswered(server, str(error))
                 return None
-            outcome = state.judge(server, reply)
+            outcome = state.judge(server, reply, is_in_bytes=is_in_bytes)
             if state.is_busy:
                 yield from attempts.rest()
             if state.was_sent_away:
@@ -253,13 +265,19 @@ class ClientSession:
         """
         is_usable = server == self.server and (yield IsOpen())
         is_due = self.seconds() >= self.servers.learn_at
-        if is_usable and not is_due and self.seconds() - self._heard_at <= IDLE_SECONDS_MAX:
+        must_pack = self.uses_bytes and not (is_usable and self._is_packed)
+        is_recent = self.seconds() - self._heard_at <= IDLE_SECONDS_MAX
+        if is_usable and is_recent and not (is_due or must_pack):
             return
         if not is_usable:
             self.server = None
             yield Open(server=server, deadline=deadline)
         try:
             link = yield from self._greet(server, deadline, is_new=not is_usable)
+            if must_pack:
+                # An older server refuses, and goes on escaping them.
+                yield from self.ask(pack("MULTIPAXOS", "PACKED"), deadline=deadline)
+            self._is_packed = self.uses_bytes
             if is_due or (self.servers.chain and not is_usable):
                 yield from self._learn(server, deadline=deadline)
         except NoReplyError as error:

@@ -136,10 +136,10 @@ class Value(BlockingMethods):
 
         Raises NotReachableError, AuthenticationError or ClosedError if certainly nothing was sent.
         """
-        texts = calls.as_texts(command)
+        words = calls.as_words(command)
         if timeout_seconds is None:
-            return calls.told(self._coalescer.execute(texts, self.timeout_seconds), command)
-        outcome = self._run(ClientSession.execute, texts, seconds=timeout_seconds)
+            return calls.told(self._coalescer.execute(words, self.timeout_seconds), command)
+        outcome = self._run(ClientSession.execute, words, seconds=timeout_seconds)
         return calls.told(outcome, command)
 
     def stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:

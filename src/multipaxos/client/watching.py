@@ -9,7 +9,7 @@ from typing import Any
 import hiredis
 
 from multipaxos.chain.links import Chosen
-from multipaxos.client.calls import Text, as_texts, chosen_in, in_bytes
+from multipaxos.client.calls import Text, as_texts, as_words, chosen_in
 from multipaxos.client.errors import (
     BadArgumentError,
     ClientError,
@@ -22,10 +22,9 @@ from multipaxos.client.errors import (
 from multipaxos.client.servers import REST_SECONDS_MAX
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Close, Elsewhere, Endpoint, Pause, Receive, Steps
-from multipaxos.client.wire import from_json, outcome_of, pack, text_or_none
+from multipaxos.client.wire import from_json, given, in_bytes, outcome_of, pack, text_or_none
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.machines.state_machine import Failure
-from multipaxos.machines.texts import as_given
 
 SUBSCRIBE_SECONDS_MAX = 2.0
 """If a server takes longer to start, the watch tries the next one."""
@@ -69,7 +68,7 @@ def newest_link(session: ClientSession, key: Text | None, *, deadline: float) ->
     """
     # A dictionary has no value without a key.
     for command in (("GET",), ("DBSIZE",)) if key is None else (("GET", key),):
-        outcome = yield from session.execute(as_texts(command), deadline=deadline)
+        outcome = yield from session.execute(as_words(command), deadline=deadline)
         try:
             return chosen_in(outcome).link
         except CommandError:
@@ -126,6 +125,7 @@ class Watching:
         self._scout = scout
         self._key = None if key is None else as_texts([key])[0]
         self._is_in_bytes = isinstance(prefix if key is None else key, bytes)
+        session.uses_bytes = self._is_in_bytes
         self._what: tuple[str, ...] = () if self._key is None else (self._key,)
         if prefix is not None:
             self._what = ("PREFIX", as_texts([prefix])[0])
@@ -153,7 +153,7 @@ class Watching:
             push = yield Receive(deadline=self._session.seconds() + SILENCE_SECONDS_MAX)
             match push:
                 case [b"change", int(link), int(index), key, bytes(value)]:
-                    told = as_given(from_json(value))
+                    told = given(from_json(value), is_in_bytes=self._is_in_bytes)
                     change = self._take(link, index, text_or_none(key), told)
                     yield from self._check_progress(link + 1)
                 case [b"beat", int(link)]:

@@ -1,16 +1,20 @@
 """Encode requests as bytes, and decode replies into outcomes. Pure functions."""
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
+from itertools import repeat
+from typing import Any, TypeAlias
 
 import hiredis
 
 from multipaxos.chain.links import NOT_PROPOSED, Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.errors import ProtocolError
-from multipaxos.machines.state_machine import Command
-from multipaxos.machines.texts import as_given
+from multipaxos.machines.texts import as_given, bytes_of, each_text
 from multipaxos.machines.values import result_from_plain
+
+Words: TypeAlias = tuple[Any, ...]
+"""A command's name as a string, then strings and bytes: to decode random bytes would be slow."""
 
 ARGUMENT_BYTES_MAX = 64 * 1024 * 1024
 """No server accepts more. A cluster may have a lower limit, which its servers report."""
@@ -28,7 +32,7 @@ class Request:
 
     request_id: RequestID
     since: int
-    command: Command
+    command: Words
 
     def packed(self) -> bytes:
         """Return the bytes that propose it."""
@@ -36,7 +40,7 @@ class Request:
         return pack("MULTIPAXOS", "PROPOSE", client, sequence, self.since, *self.command)
 
 
-def pack(*arguments: str | int) -> bytes:
+def pack(*arguments: str | bytes | int) -> bytes:
     """Return a request's bytes."""
     # Its type hint declares one argument, but it takes any number.
     pack_command: Any = hiredis.pack_command
@@ -45,15 +49,17 @@ def pack(*arguments: str | int) -> bytes:
     return packed
 
 
-def refusal_of(command: Command) -> Refused | None:
+def refusal_of(command: Words) -> Refused | None:
     """Return why any server would reject *command*, or None. Nothing is sent."""
     if not command:
         return Refused(reason="ERR there is no command")
     for argument in command:
-        if not isinstance(argument, str):
+        if type(argument) is str and argument.isascii() and len(argument) <= ARGUMENT_BYTES_MAX:
+            continue
+        if not isinstance(argument, str | bytes):
             raise TypeError(f"a command consists of texts or bytes, and {argument!r} is neither")
         try:
-            size = len(argument.encode(errors="surrogateescape"))
+            size = len(in_bytes(argument))
         except UnicodeEncodeError:
             return Refused(reason="the value has lone surrogates, which no UTF-8 text can hold")
         if size > ARGUMENT_BYTES_MAX:
@@ -61,7 +67,25 @@ def refusal_of(command: Command) -> Refused | None:
     return None
 
 
-def outcome_of(reply: Any) -> Outcome:
+def has_bytes(command: Iterable[object]) -> bool:
+    """Tell whether *command* has any bytes. Its result then has bytes instead of strings."""
+    return any(map(isinstance, command, repeat(bytes)))
+
+
+def in_bytes(value: Any) -> Any:
+    """Return *value* with each string in it converted to bytes."""
+    if isinstance(value, str):
+        return value.encode(errors="surrogateescape")
+    return tuple(map(in_bytes, value)) if isinstance(value, tuple) else value
+
+
+def given(value: Any, *, is_in_bytes: bool) -> Any:
+    """Return a *value* of the chain as a program gets it: with strings, or with bytes."""
+    is_result = isinstance(value, str | tuple)
+    return each_text(bytes_of, value) if is_in_bytes and is_result else as_given(value)
+
+
+def outcome_of(reply: Any, *, is_in_bytes: bool = False) -> Outcome:
     """
     Return the outcome in the *reply* to a proposal.
 
@@ -70,7 +94,7 @@ def outcome_of(reply: Any) -> Outcome:
     """
     match reply:
         case [int(link), bytes(result)]:
-            return Chosen(link=link, result=_result(result))
+            return Chosen(link=link, result=_result(result, is_in_bytes=is_in_bytes))
         case hiredis.ReplyError():
             return _outcome_of_error(str(reply))
         case _:
@@ -106,11 +130,11 @@ def from_json(data: bytes) -> Any:
     return value
 
 
-def _result(result: bytes) -> Any:
+def _result(result: bytes, *, is_in_bytes: bool) -> Any:
     if result == b"true":
         return True  # The result of most writes.
     try:
-        return as_given(result_from_plain(from_json(result)))
+        return given(result_from_plain(from_json(result)), is_in_bytes=is_in_bytes)
     except (ValueError, RecursionError) as error:
         raise ProtocolError(f"the server answered {result!r}, which is not a result") from error
 

@@ -9,8 +9,9 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Changes
 from multipaxos.client import Change
-from multipaxos.client.calls import Text, as_texts, in_bytes
+from multipaxos.client.calls import Text, as_texts
 from multipaxos.client.watching import check_link
+from multipaxos.client.wire import in_bytes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, Promise
 from multipaxos.machines.texts import as_given, text_from

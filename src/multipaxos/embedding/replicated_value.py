@@ -16,12 +16,13 @@ from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
 from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.calls import Argument, Text, as_texts, get_command, in_bytes, result_of
+from multipaxos.client.calls import Argument, Text, as_texts, get_command, result_of
 from multipaxos.client.following import follow_async
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.reconfiguration import Reconfiguration, reconfigure
 from multipaxos.client.request_state import BUSY
 from multipaxos.client.servers import check_timeout
+from multipaxos.client.wire import in_bytes
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX

@@ -7,6 +7,7 @@ one. So a built-in machine holds a binary value *packed*: :data:`PACKED`, then i
 Equal bytes give equal texts in each form, and code that stores or sends texts knows of neither.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -103,16 +104,25 @@ def text_from(given: str) -> str:
 
 def as_given(value: Any) -> Any:
     """Return *value* with the inverse of :func:`text_from` applied to each string in it."""
+    return each_text(_given, value)
+
+
+def each_text(convert: Callable[[str], object], value: Any) -> Any:
+    """Return the result or JSON *value* with each string in it converted."""
     match value:
         case str():
-            is_plain = value.isascii() and not value.startswith(PACKED)
-            return value if is_plain else bytes_of(value).decode(errors="surrogateescape")
+            return convert(value)
         case list() | tuple():
-            return type(value)(map(as_given, value))
+            return type(value)([each_text(convert, item) for item in value])
         case dict():
-            return {as_given(key): as_given(item) for key, item in value.items()}
+            return {each_text(convert, key): each_text(convert, one) for key, one in value.items()}
         case _:
             return value
+
+
+def _given(text: str) -> str:
+    is_plain = text.isascii() and not text.startswith(PACKED)
+    return text if is_plain else bytes_of(text).decode(errors="surrogateescape")
 
 
 def _pack(data: bytes) -> str:

@@ -41,13 +41,13 @@ class PlacedChange:
     """
     The change at *position*: *key* now has *value*. The key is None in an unkeyed machine.
 
-    Its watchers share its encoded *pushes*, one for each version of Redis' protocol.
+    Its watchers share its encoded *pushes*, by version of Redis' protocol and by packing.
     """
 
     position: Position
     key: str | None
     value: State
-    pushes: dict[int, bytes] = field(default_factory=dict, compare=False)
+    pushes: dict[tuple[int, bool], bytes] = field(default_factory=dict, compare=False)
 
 
 class ChangesMissingError(Exception):

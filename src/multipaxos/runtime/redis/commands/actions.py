@@ -28,7 +28,8 @@ class ConnectionState:
     password. Between MULTI and EXEC, actions are *queued*, newest first; an invalid one sets
     *is_spoilt*. *watched* maps keys to the conditions that they are unchanged, and is None once one
     has changed. *transaction_bytes* is the size of the conditions and the queue. The client is
-    subscribed to *channels*, and to those that match *patterns*.
+    subscribed to *channels*, and to those that match *patterns*. If *is_packed* is true, it
+    takes packed values in JSON.
     """
 
     number: int = 0
@@ -45,6 +46,7 @@ class ConnectionState:
     name: str = ""
     library_name: str = ""
     library_version: str = ""
+    is_packed: bool = False
 
     @property
     def subscriptions(self) -> int:
@@ -67,6 +69,7 @@ class ConnectionState:
             name="",
             library_name="",
             library_version="",
+            is_packed=False,
         ).without_transaction()
 
     def without_transaction(self) -> "ConnectionState":
@@ -123,7 +126,8 @@ class Propose(NamedTuple):
     """
     Hand *command* to the protocol; when it is chosen, reply with its result in *encoding*.
 
-    If *encoding* is None, the reply also includes the link and preserves the result's exact type.
+    If *encoding* is None, the reply also includes the link and preserves the result's exact type;
+    *is_packed* is then that of the connection.
 
     If *request_id* is None, the connection assigns one. *since*, if the client supplies it, is the
     earliest link that could contain the request.
@@ -133,6 +137,7 @@ class Propose(NamedTuple):
     command: Command
     encoding: Encoding | None
     since: int | None = None
+    is_packed: bool = False
 
 
 class Evaluate(NamedTuple):
@@ -160,12 +165,14 @@ class Watch:
     """
     Dedicate the connection to streaming the changes after *position*.
 
-    The watch covers *key*, all keys that start with *prefix*, or everything.
+    The watch covers *key*, all keys that start with *prefix*, or everything. *is_packed* is that
+    of the connection.
     """
 
     position: Position
     key: str | None
     prefix: str = ""
+    is_packed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 import msgspec
@@ -9,7 +10,7 @@ import msgspec
 from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import ConfigError, parse_address
-from multipaxos.machines import pipelines
+from multipaxos.machines import escapes, pipelines
 from multipaxos.machines.charter import MULTIPAXOS as MULTIPAXOS_COMMAND
 from multipaxos.machines.pipelines import (
     ALONE,
@@ -25,9 +26,11 @@ from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, text_of
 from multipaxos.runtime.node.change_log import Position
+from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     DRAWN,
     Action,
+    Become,
     GoOnAlone,
     Greet,
     HandOver,
@@ -132,7 +135,12 @@ def _propose(request: Request) -> Action:
         since=integer(since, "since", INTEGER_MAX, minimum=0),
         command=machine_command(name, arguments, request.rules),
         encoding=None,
+        is_packed=request.session.is_packed,
     )
+
+
+def _pack(request: Request) -> Action:
+    return Become(session=replace(request.session, is_packed=True), reply=resp.OK)
 
 
 def _read_stale(request: Request) -> Action:
@@ -150,13 +158,14 @@ def _watch(request: Request) -> Action:
         integer(place, "index", INTEGER_MAX, minimum=0),
     )
     texts = values(words, request.rules.value_bytes_max)
+    watch = partial(Watch, position=position, is_packed=request.session.is_packed)
     match texts:
         case (word, prefix) if word.upper() == "PREFIX":
-            return Watch(position=position, key=None, prefix=prefix)
+            return watch(key=None, prefix=prefix)
         case (_, _):
             raise RefusedError("ERR syntax error")
         case _:
-            return Watch(position=position, key=texts[0] if texts else None)
+            return watch(key=texts[0] if texts else None)
 
 
 def _greet(request: Request) -> Action:
@@ -216,6 +225,7 @@ MULTIPAXOS = container(
     entry("MULTIPAXOS RECOVER chain", _recover, 1, 1),
     entry("MULTIPAXOS HANDOVER uid", _hand_over, 1, 1),
     entry("MULTIPAXOS HELLO [cluster uid]", _greet, 0, 2),
+    entry("MULTIPAXOS PACKED", _pack),
     entry("MULTIPAXOS STATUS", _tell_status),
     entry("MULTIPAXOS HISTORY count", _tell_history, 1, 1),
     entry("MULTIPAXOS BACKUP [NEXT]", _tell_backup, 0, 1),
@@ -237,8 +247,10 @@ def shared_pipeline(arguments: Sequence[bytes], rules: Rules) -> Command:
     ``MULTIPAXOS PROPOSE client sequence since MULTIPAXOS TOGETHER commands`` carries the commands
     as a JSON list of lists of strings. Each gets its own result. One that is invalid or cannot be
     batched does not affect the others: its result is :data:`~multipaxos.machines.pipelines.ALONE`.
+    If values are packed, the word ``PACKED`` follows, which makes older servers refuse them.
     """
-    if len(arguments) != 1 or len(arguments[0]) > rules.value_bytes_max:
+    is_packed = list(arguments[1:]) == [b"PACKED"]
+    if len(arguments) != 1 + is_packed or len(arguments[0]) > rules.value_bytes_max:
         raise RefusedError("ERR the commands must be one JSON text, no longer than a value")
     try:
         commands = _commands.decode(arguments[0])
@@ -247,7 +259,7 @@ def shared_pipeline(arguments: Sequence[bytes], rules: Rules) -> Command:
     if len(commands) > PIPELINE_COMMANDS_MAX:
         raise RefusedError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
     if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
-        commands = [*map(_as_sent, commands)]
+        commands = [_as_sent(command, is_packed=is_packed) for command in commands]
     machine, now = pipelines.inner(rules.machine), wall_milliseconds()
     checked = [_shareable(command, machine, now) for command in commands]
     is_any_known = any(command is not LEFT_OUT for command in checked)
@@ -279,6 +291,6 @@ def _shareable(command: Command, machine: StateMachine, now: int) -> Command:
     return command if machine.refusal(command) is None else LEFT_OUT
 
 
-def _as_sent(command: Command) -> Command:
+def _as_sent(command: Command, *, is_packed: bool) -> Command:
     """Normalize *command*, so that equal bytes are represented by equal strings."""
-    return tuple(text if text.isascii() else text_of(bytes_of(text)) for text in command)
+    return tuple(map(text_of, map(bytes_of if is_packed else escapes.bytes_of, command)))

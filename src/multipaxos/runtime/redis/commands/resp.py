@@ -4,8 +4,9 @@ Encodes replies in the Redis protocols RESP2 and RESP3.
 Requests are parsed by :mod:`multipaxos.runtime.redis.commands.request_reader`.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias, assert_never
 
 import msgspec
@@ -13,7 +14,7 @@ from typing_extensions import override
 
 from multipaxos.machines.sizes import RESULT_LOST, TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import Failure, Result
-from multipaxos.machines.texts import PACKED, bytes_of
+from multipaxos.machines.texts import PACKED, as_text, bytes_of, each_text
 from multipaxos.machines.values import result_to_plain
 
 Reply: TypeAlias = bytes
@@ -27,6 +28,8 @@ PIECE_CHARACTERS = 64 * 1024
 
 VERSIONS = (2, 3)
 NEWER_VERSION = 3
+
+_PACKED_IN_JSON = msgspec.json.encode(PACKED)[:-1]
 
 
 def simple(text: str) -> Reply:
@@ -146,14 +149,24 @@ class StatusEncoding(Encoding):
         return simple(told) if isinstance(told, str) else super().result(told)
 
 
-def link_and_result(link: int, result: Result) -> Reply:
+def as_json(plain: object, *, is_packed: bool) -> bytes:
+    """Encode a JSON value. Its binary values are escaped, unless they may stay packed."""
+    text = msgspec.json.encode(plain)
+    if is_packed or b"\\" not in text or _PACKED_IN_JSON not in text:
+        return text
+    return msgspec.json.encode(each_text(as_text, plain))
+
+
+def link_and_result(link: int, result: Result, *, is_packed: bool = False) -> Reply:
     """Encode *link*, followed by *result* as JSON, which preserves its exact type."""
-    return array([integer(link), bulk(msgspec.json.encode(result_to_plain(result)))])
+    return array([integer(link), bulk(as_json(result_to_plain(result), is_packed=is_packed))])
 
 
-def link_and_pieces(link: int, result: Result) -> Reply | Pieces:
+def link_and_pieces(link: int, result: Result, *, is_packed: bool = False) -> Reply | Pieces:
     """Encode a result of any size as :func:`link_and_result` does."""
-    return link_and_result(link, result) if is_short(result) else _link_and_pieces(link, result)
+    if is_short(result):
+        return link_and_result(link, result, is_packed=is_packed)
+    return _link_and_pieces(link, result, partial(as_json, is_packed=is_packed))
 
 
 def is_short(result: Result) -> bool:
@@ -163,28 +176,28 @@ def is_short(result: Result) -> bool:
     return len(result) <= ITEMS_TOGETHER and characters_of(result) <= PIECE_CHARACTERS
 
 
-def _link_and_pieces(link: int, result: Result) -> Pieces:
+def _link_and_pieces(link: int, result: Result, encode: Callable[[object], bytes]) -> Pieces:
     # The length comes first. To encode twice takes less memory than to keep the text.
     size = 0
-    for piece in _json_pieces(result):
+    for piece in _json_pieces(result, encode):
         size += len(piece)
         yield b""
     yield b"*2\r\n%b$%d\r\n" % (integer(link), size)
-    yield from _json_pieces(result)
+    yield from _json_pieces(result, encode)
     yield b"\r\n"
 
 
-def _json_pieces(result: Result) -> Pieces:
+def _json_pieces(result: Result, encode: Callable[[object], bytes]) -> Pieces:
     if not isinstance(result, tuple) or is_short(result):
-        yield msgspec.json.encode(result_to_plain(result))
+        yield encode(result_to_plain(result))
         return
     for place, run in enumerate(_runs_of(result)):
         yield b"," if place else b"["
         if len(run) == 1:
-            yield from _json_pieces(run[0])
+            yield from _json_pieces(run[0], encode)
         else:
             are_texts = {*map(type, run)} == {str}
-            yield msgspec.json.encode(run if are_texts else result_to_plain(run))[1:-1]
+            yield encode(run if are_texts else result_to_plain(run))[1:-1]
     yield b"]"
 
 

@@ -124,7 +124,8 @@ class Dispatcher:
 
     def _read_ended(self, read: Chosen | None) -> None:
         self.end_reading = None
-        self._on_reply(stale_reply(read), None if read is None else read.result)
+        reply = stale_reply(read, is_packed=self._intake.session.is_packed)
+        self._on_reply(reply, None if read is None else read.result)
 
     def _greet(self, greeting: Greet) -> None:
         service = self._port.service

@@ -109,7 +109,7 @@ class Proposals:
         reply_to: ReplyTo | None,
         job: Job | None = None,
     ) -> None:
-        request_id, _, _, since = proposes[0]
+        request_id, _, _, since, _ = proposes[0]
         is_named = request_id is not None
         if request_id is None:
             self._sequence += 1
@@ -149,10 +149,11 @@ def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply | re
     """Return the replies to requests that went through the chain together with *outcome*."""
     if not isinstance(outcome, Chosen):
         return not_done(outcome) * len(proposes)
-    _, command, encoding, _ = proposes[0]
+    _, command, encoding, _, is_packed = proposes[0]
     if encoding is None:
         # A request with an id goes alone.
-        return resp.link_and_pieces(outcome.link, within_bounds(command, outcome.result))
+        result = within_bounds(command, outcome.result)
+        return resp.link_and_pieces(outcome.link, result, is_packed=is_packed)
     if len(proposes) == 1:
         is_short = resp.is_short(outcome.result)
         return encoding.result(outcome.result) if is_short else encoding.pieces(outcome.result)

@@ -53,7 +53,7 @@ def reply_at_once(  # noqa: C901, PLR0911, PLR0912 - a case for each question
         case Say(reply=reply):
             return reply
         case ReadStale(command=command):
-            return stale_reply(port.service.read_stale(command))
+            return stale_reply(port.service.read_stale(command), is_packed=session.is_packed)
         case TellStatus():
             return resp.bulk(port.service.status())
         case TellMembers(asks_around=asks_around):
@@ -88,11 +88,11 @@ def _clients(port: PortContext, numbers: frozenset[int] | None) -> str:
     )
 
 
-def stale_reply(read: Chosen | None) -> resp.Reply | resp.Pieces:
+def stale_reply(read: Chosen | None, *, is_packed: bool) -> resp.Reply | resp.Pieces:
     """Return the reply to a stale *read*, which is None at a server without memory."""
     if read is None:
         return resp.error("REFUSED this server has no memory yet")
-    return resp.link_and_pieces(read.link, read.result)
+    return resp.link_and_pieces(read.link, read.result, is_packed=is_packed)
 
 
 def _go_on_alone(chain_id: str, service: Node) -> resp.Reply:

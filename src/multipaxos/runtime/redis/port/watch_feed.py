@@ -2,8 +2,6 @@
 
 from collections.abc import Callable
 
-import msgspec
-
 from multipaxos.machines.values import thaw
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.node.change_log import (
@@ -120,13 +118,14 @@ class WatchFeed:
             self._on_gap()
 
     def _write_changes(self) -> None:
-        key, prefix, encoding = self._watch.key, self._watch.prefix, self._encoding
+        key, prefix = self._watch.key, self._watch.prefix
+        form = self._encoding.version, self._watch.is_packed
         pushes = bytearray()
         for change in self._log.since(self._number):
             self._number += 1
             # On a lagging server, the watcher's position may still be ahead of the log.
             if is_watched(change.key, key, prefix) and change.position > self._position:
-                pushes += change.pushes.get(encoding.version) or _push(change, encoding)
+                pushes += change.pushes.get(form) or self._push(change)
             if len(pushes) >= BYTES_TOGETHER:
                 self._write(bytes(pushes))
                 pushes.clear()
@@ -154,24 +153,12 @@ class WatchFeed:
             link = resp.integer(self._instance())
             self._write(resp.array([resp.bulk("beat"), link]))
 
-
-def _push(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
-    """Encode *change*, and keep a short result: thousands of clients may watch one key."""
-    push = _encode(change, encoding)
-    if len(push) < BYTES_TOGETHER:
-        change.pushes[encoding.version] = push
-    return push
-
-
-def _encode(change: PlacedChange, encoding: resp.Encoding) -> resp.Reply:
-    link, place = change.position
-    value = msgspec.json.encode(thaw(change.value))
-    return resp.array(
-        [
-            resp.bulk("change"),
-            resp.integer(link),
-            resp.integer(place),
-            encoding.bulk(change.key),
-            resp.bulk(value),
-        ]
-    )
+    def _push(self, change: PlacedChange) -> resp.Reply:
+        """Encode *change*, and keep a short result: thousands of clients may watch one key."""
+        value = resp.as_json(thaw(change.value), is_packed=self._watch.is_packed)
+        place = map(resp.integer, change.position)
+        key = self._encoding.bulk(change.key)
+        push = resp.array([resp.bulk("change"), *place, key, resp.bulk(value)])
+        if len(push) < BYTES_TOGETHER:
+            change.pushes[self._encoding.version, self._watch.is_packed] = push
+        return push
