@@ -33,10 +33,11 @@ class Callers(ABC):
         self.plan = plan
         self.addresses = [f"{host}:{port}" for host, port in plan.addresses]
         content = plan.content
-        self.texts = [
-            (content.key(number).decode(), content.value(number).decode())
-            for number in range(content.keys)
+        self.texts: list[tuple[Any, Any]] = [
+            (content.key(number), content.value(number)) for number in range(content.keys)
         ]
+        if not content.are_random:
+            self.texts = [(key.decode(), value.decode()) for key, value in self.texts]
         self.tally = Tally()
         self.is_calling = True
 

@@ -1,6 +1,6 @@
 """The loads of the comparison, and who takes part in each."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from multipaxos.instruments.bench.plan import Content, Load
 
@@ -120,6 +120,23 @@ CASES = (
         systems=(REDIS,),
         content=Content(keys=8, value_bytes=2**20),
     ),
+    Case(
+        name="big-reads",
+        title="1 client reads 1 MiB",
+        load=Load(clients=1, reads=1.0),
+        content=Content(keys=8, value_bytes=2**20),
+    ),
+)
+CASES += tuple(
+    replace(
+        case,
+        name=f"{case.name}-bytes",
+        title=f"{case.title}, random bytes",
+        systems=tuple(name for name in case.systems if name in (TASKS, REDIS)),
+        content=replace(case.content, are_random=True),
+    )
+    for case in CASES
+    if case.name in ("many", "wide", "big", "big-reads")
 )
 FAILOVER = Load(clients=64)
 MEMORY = {OURS: Load(clients=64, pipeline=16), ETCD: Load(clients=256)}

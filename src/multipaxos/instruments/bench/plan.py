@@ -1,6 +1,7 @@
 """The definition of a workload."""
 
 from dataclasses import dataclass
+from random import Random
 
 from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
 
@@ -35,12 +36,14 @@ class Content:
     """
     The data set: *keys* values of *value_bytes* each, in the state machine *state*.
 
-    With *counting*, each client instead increments a key of its own.
+    The values are text, unless they *are_random* bytes. With *counting*, each client instead
+    increments a key of its own.
     """
 
     state: str = "dictionary"
     keys: int = 1000
     value_bytes: int = 64
+    are_random: bool = False
     counting: bool = False
 
     def key(self, number: int) -> bytes:
@@ -51,6 +54,8 @@ class Content:
         """Return the value for key *number*. It is fixed, so replies can be checked."""
         if self.state == "register":
             number = 0
+        if self.are_random:
+            return Random(number).randbytes(self.value_bytes)
         return (b"%d." % number * self.value_bytes)[: self.value_bytes]
 
 
