@@ -13,10 +13,11 @@ import multipaxos
 ELSEWHERE = (
     "multipaxos.client",
     "multipaxos.embedding.",
+    "multipaxos.patroni.",
     "multipaxos.recipes.",
     "multipaxos.__main__",
 )
-"""Examples that need a cluster, and what runs when it is imported."""
+"""Examples that need a cluster, what needs an extra, and what runs when it is imported."""
 
 
 def module_names() -> list[str]:

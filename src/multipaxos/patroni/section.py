@@ -76,7 +76,9 @@ def _config_in(own: Mapping[str, Any]) -> Config | None:
 
 def _hosts_in(own: Mapping[str, Any]) -> str:
     hosts = own["hosts"]
-    return ", ".join(map(str, hosts)) if isinstance(hosts, list) else str(hosts)
+    if not isinstance(hosts, str | list):
+        raise ConfigError(f"hosts must be a list of host:port, not {hosts!r}")
+    return hosts if isinstance(hosts, str) else ", ".join(map(str, hosts))
 
 
 def _connector(where: Where, own: Mapping[str, Any]) -> Callable[..., Value]:

@@ -1,0 +1,53 @@
+"""The store for users' own tests."""
+
+import socket
+import tempfile
+from pathlib import Path
+
+import pytest
+import redis
+
+from multipaxos import NotReachableError, Value, connect, testing
+from multipaxos.configuration.config import built_in_config
+from multipaxos.recipes import Lock
+from multipaxos.testing import temporary_store
+
+pytestmark = pytest.mark.live
+
+
+def test_the_fixture_is_a_real_server(multipaxos_store: Value) -> None:
+    """Installing is enough for pytest to find it. Recipes and Redis clients work with it."""
+    with (
+        Lock(multipaxos_store, key="job"),
+        redis.Redis.from_url(f"redis://{multipaxos_store.addresses[0]}") as other,
+    ):
+        other.set("colour", "blue")
+
+    assert multipaxos_store.get("colour") == "blue"
+
+
+def test_stores_are_apart_and_leave_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Neither a file nor a port."""
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    with temporary_store() as first, temporary_store(master=True) as second:
+        first.set("a", 1)
+        assert second.size() == 0
+
+    assert list(tmp_path.iterdir()) == []
+    with pytest.raises(NotReachableError):
+        connect(first.addresses, timeout_seconds=0.05)
+
+
+def test_a_port_that_is_taken_meanwhile_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Tests that run side by side do not fail by chance."""
+    with socket.create_server(("127.0.0.1", 0)) as rival:
+        taken = [{"client_port": rival.getsockname()[1]}]
+        monkeypatch.setattr(
+            testing,
+            "built_in_config",
+            lambda count, **how: built_in_config(count, **how | (taken.pop() if taken else {})),
+        )
+        with temporary_store() as store:
+            assert store.set("a", 1)

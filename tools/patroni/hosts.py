@@ -1,0 +1,290 @@
+"""Three hosts on this machine, each a Patroni with its PostgreSQL and an embedded server."""
+
+import os
+import pwd
+import shutil
+import signal
+import site
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+import psutil
+import psycopg2
+import yaml
+
+import multipaxos
+from multipaxos.instruments.cli.processes import free_ports
+
+A = TypeVar("A")
+
+NAMES = ("pg1", "pg2", "pg3")
+SECONDS_MAX = 240
+"""The longest wait for anything."""
+USER = "nobody"
+"""Runs the hosts in place of root, whom PostgreSQL refuses."""
+EXIT_LACKING = 3
+"""The exit code if this machine lacks something."""
+
+
+def lack(what: str) -> SystemExit:
+    """Say *what* this machine lacks; return the exit to raise."""
+    print(what, file=sys.stderr)
+    return SystemExit(EXIT_LACKING)
+
+
+@dataclass
+class Host:
+    """A Patroni called *name*, which *python* runs in *directory*, and its PostgreSQL."""
+
+    name: str
+    directory: Path
+    port: int
+    python: list[str]
+    process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start Patroni, which starts the rest."""
+        command = [*self.python, "-m", "patroni", "patroni.yml"]
+        with (self.directory / "patroni.log").open("a") as log:
+            self.process = subprocess.Popen(  # noqa: S603 - a command of our own
+                command, cwd=self.directory, stdout=log, stderr=log, start_new_session=True
+            )
+
+    def members(self) -> str:
+        """Return what ``patronictl list`` prints here."""
+        command = [*self.python, "-c", "from patroni.ctl import ctl; ctl()"]
+        command += ["--config-file", "patroni.yml", "list"]
+        return subprocess.run(  # noqa: S603 - a command of our own
+            command, cwd=self.directory, capture_output=True, text=True, check=False
+        ).stdout
+
+    def processes(self) -> list[psutil.Process]:
+        """Return all that runs here. PostgreSQL leaves Patroni's tree, but not the directory."""
+        found = psutil.process_iter(["cwd"])
+        return [one for one in found if Path(one.info["cwd"] or "/").is_relative_to(self.directory)]
+
+    def ask(self, statement: str) -> list[Any] | None:
+        """Commit *statement*; return the first column of its rows, or None if it fails."""
+        place = {"host": str(self.directory), "port": self.port, "user": "postgres"}
+        with (
+            suppress(psycopg2.Error),
+            closing(psycopg2.connect(**place, connect_timeout=5)) as connection,
+        ):
+            connection.autocommit = True
+            cursor = connection.cursor()
+            cursor.execute(statement)
+            return [row[0] for row in cursor] if cursor.description else []
+        return None
+
+    def standbys(self) -> list[str]:
+        """Return how each standby follows this host; the list is empty unless it is primary."""
+        return (
+            self.ask("SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming'") or []
+        )
+
+
+def kill(*hosts: Host) -> None:
+    """Kill everything on *hosts* at once, as a power cut would."""
+    while victims := [process for host in hosts for process in host.processes()]:
+        for process in victims:
+            with suppress(psutil.NoSuchProcess):
+                process.kill()
+    for host in hosts:
+        if host.process is not None:
+            host.process.wait()
+
+
+def wait_for(what: str, find: Callable[[], A | None]) -> A:
+    """Return what *find* finds as soon as it does; exit if *what* never happens."""
+    deadline = time.monotonic() + SECONDS_MAX
+    while not (found := find()):
+        if time.monotonic() > deadline:
+            sys.exit(f"Waited {SECONDS_MAX} s in vain for {what}.")
+        time.sleep(0.2)
+    return found
+
+
+def primary_of(hosts: Sequence[Host]) -> Host:
+    """Wait until all other *hosts* follow one, and one of them synchronously; return it."""
+
+    def leads(host: Host) -> bool:
+        standbys = host.standbys()
+        is_followed = "sync" in standbys and len(standbys) >= len(hosts) - 1
+        # Patroni promotes only a standby that it has recorded as synchronous, a loop later.
+        return is_followed and "Sync Standby" in host.members()
+
+    return wait_for("a primary with its standbys", lambda: next(filter(leads, hosts), None))
+
+
+class Writer:
+    """Inserts numbered rows at whichever host takes them, and notes those that were *committed*."""
+
+    def __init__(self, hosts: Sequence[Host]) -> None:
+        self.committed: list[int] = []
+        self._ended = threading.Event()
+        # A thread for each host, because a primary that is cut off leaves a commit hanging.
+        for first, host in enumerate(hosts):
+            threading.Thread(target=self._write, args=(host, first), daemon=True).start()
+
+    def wait_for_rows(self, count: int) -> None:
+        """Wait until *count* more rows are committed."""
+        wanted = len(self.committed) + count
+        wait_for(f"{count} more rows", lambda: len(self.committed) >= wanted)
+
+    def end_and_count(self, primary: Host) -> int:
+        """Stop writing, and print and return how many committed rows *primary* lacks."""
+        self._ended.set()
+        committed = set(self.committed)
+        lost = committed - set(primary.ask("SELECT number FROM rows") or ())
+        print(f"{len(committed)} rows were committed, and {len(lost)} of them are lost.")
+        return len(lost)
+
+    def _write(self, host: Host, number: int) -> None:
+        while not self._ended.is_set():
+            number += len(NAMES)
+            if host.ask(f"INSERT INTO rows VALUES ({number})") is None:  # noqa: S608 - a number
+                self._ended.wait(0.5)
+            else:
+                self.committed.append(number)
+                self._ended.wait(0.05)
+
+
+@contextmanager
+def running_hosts(
+    addresses: Mapping[str, str], enter: Callable[[str], list[str]] = lambda _: []
+) -> Iterator[list[Host]]:
+    """
+    Start a host for each of *addresses*, by name, and yield them once they have a table ``rows``.
+
+    *enter* returns the words that run a command on a host. After a failure, the logs stay.
+    """
+    programs = _postgresql_programs()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    directory = Path(tempfile.mkdtemp(prefix="failover-")).resolve()
+    hosts: list[Host] = []
+    try:
+        python = _python_for(directory)
+        for name, settings in _settings(addresses, directory, programs).items():
+            (directory / name).mkdir()
+            (directory / name / "patroni.yml").write_text(yaml.safe_dump(settings))
+            if os.geteuid() == 0:
+                shutil.chown(directory / name, USER)
+            port = int(settings["postgresql"]["listen"].rpartition(":")[2])
+            hosts.append(Host(name, directory / name, port, [*enter(name), *python]))
+            hosts[-1].start()
+        primary = primary_of(hosts)
+        wait_for("a table", lambda: primary.ask("CREATE TABLE rows (number int)") is not None)
+        yield hosts
+    except BaseException:
+        print(f"The logs are in {directory}.", file=sys.stderr)
+        raise
+    finally:
+        kill(*hosts)
+    shutil.rmtree(directory)
+
+
+def _settings(addresses: Mapping[str, str], directory: Path, programs: Path) -> dict[str, Any]:
+    """Return each host's YAML: that of docs/patroni.md, with the shortest times and free ports."""
+    ports = iter(free_ports(4 * len(addresses), socket.SOCK_DGRAM, socket.SOCK_STREAM))
+
+    def free(name: str) -> str:
+        return f"{addresses[name]}:{next(ports)}"
+
+    def listening(name: str) -> dict[str, str]:
+        return dict.fromkeys(("listen", "connect_address"), free(name))
+
+    servers = {name: {"peer": free(name), "client": free(name)} for name in addresses}
+    shared = {
+        "ttl": 20,
+        "loop_wait": 2,
+        "retry_timeout": 8,
+        "synchronous_mode": True,
+        "synchronous_mode_strict": True,
+        "postgresql": {
+            "use_pg_rewind": True,
+            "pg_hba": [
+                "local all all trust",
+                "host all,replication all samenet scram-sha-256",
+            ],
+        },
+    }
+    password = os.urandom(12).hex()
+    return {
+        name: {
+            "scope": "main",
+            "name": name,
+            "multipaxos": {"data_dir": "multipaxos", "servers": servers, "password": password},
+            "restapi": {
+                **listening(name),
+                "authentication": {"username": "patroni", "password": password},
+            },
+            "bootstrap": {"dcs": shared, "initdb": ["data-checksums", "no-sync", "no-locale"]},
+            "postgresql": {
+                **listening(name),
+                "bin_dir": str(programs),
+                "data_dir": "postgresql",
+                "pgpass": str(directory / name / "pgpass"),
+                "basebackup": [{"checkpoint": "fast"}],
+                "parameters": {"unix_socket_directories": str(directory / name)},
+                "authentication": {
+                    "superuser": {"username": "postgres", "password": password},
+                    "replication": {"username": "replicator", "password": password},
+                },
+            },
+        }
+        for name in addresses
+    }
+
+
+def _postgresql_programs() -> Path:
+    """Return the directory of PostgreSQL's server, which Debian keeps off the PATH."""
+    found = shutil.which("postgres") or max(
+        Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None
+    )
+    if found is None:
+        raise lack("This needs PostgreSQL's server: apt-get install postgresql")
+    return Path(found).resolve().parent
+
+
+def _python_for(directory: Path) -> list[str]:
+    """Return the words that run Python with our packages, as a user whom PostgreSQL accepts."""
+    if os.geteuid() != 0:
+        return [sys.executable]
+    user = pwd.getpwnam(USER)
+    shutil.chown(directory, USER)
+    as_user = ["setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups"]
+    as_user += ["env", f"HOME={directory}"]
+
+    def works(python: object) -> bool:
+        command = [*as_user, str(python), "-c", "import multipaxos.patroni.multipaxos"]
+        return subprocess.run(command, capture_output=True, check=False).returncode == 0  # noqa: S603
+
+    if works(sys.executable):
+        return [*as_user, sys.executable]
+    # Python or the packages are in a place that only root can read, such as root's home.
+    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    system, own = shutil.which(version, path=os.defpath), directory / "venv"
+    if system is not None:
+        subprocess.run([system, "-m", "venv", "--without-pip", own], check=True)  # noqa: S603
+        packages = own / "lib" / version / "site-packages"
+        places = [Path(multipaxos.__file__).parents[1], *map(Path, site.getsitepackages())]
+        lines = [f"import site; site.addsitedir({str(place)!r})\n" for place in places]
+        (packages / "packages.pth").write_text("".join(lines))
+        if not works(own / "bin" / "python"):
+            (packages / "packages.pth").unlink()
+            for place in filter(Path.is_dir, places):
+                shutil.copytree(place, packages, dirs_exist_ok=True)
+        if works(own / "bin" / "python"):
+            return [*as_user, str(own / "bin" / "python")]
+    raise lack(
+        f"PostgreSQL refuses root, and {USER} can run no {version}: run this as another user"
+    )
