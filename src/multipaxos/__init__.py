@@ -101,7 +101,13 @@ def __getattr__(name: str) -> Any:
     """Load *name* from the module where it lives."""
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    found = globals()[name] = getattr(import_module(_HOMES[name]), name)
+    try:
+        home = import_module(_HOMES[name])
+    except ModuleNotFoundError as error:
+        if not _HOMES[name].startswith(str(error.name)):
+            raise
+        raise ImportError(f"{name} is not in multipaxos-client: install multipaxos") from None
+    found = globals()[name] = getattr(home, name)
     return found
 
 

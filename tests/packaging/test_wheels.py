@@ -1,7 +1,7 @@
 """
-``composable_paxos`` installs alone: from its own wheel, without dependencies.
+``composable_paxos`` and the client each install alone, from a wheel of their own.
 
-Everything happens offline: the wheel is built with the build backend that is installed here.
+Everything happens offline: a wheel is built with the build backend that is installed here.
 """
 
 import os
@@ -10,13 +10,31 @@ import sys
 import tomllib
 import venv
 import zipfile
+from importlib.metadata import distribution
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from multipaxos import Value
+
 ROOT = Path(__file__).parents[2]
 STANDALONE = ROOT / "packaging" / "composable-paxos"
+CLIENT = ROOT / "packaging" / "multipaxos-client"
+
+USE_THE_CLIENT = """
+import asyncio, pkgutil, sys, multipaxos, multipaxos.recipes
+for package in (multipaxos.client, multipaxos.recipes):
+    for found in pkgutil.walk_packages(package.__path__, package.__name__ + "."):
+        __import__(found.name)
+import multipaxos.patroni.section
+with multipaxos.connect(sys.argv[1]) as store, multipaxos.recipes.Lock(store, key="job"):
+    store.set("holder", "the wheel")
+try:
+    multipaxos.ReplicatedValue
+except ImportError as error:
+    print(error)
+"""
 
 NAME_WHAT_IS_MISSING = """
 import composable_paxos
@@ -54,14 +72,18 @@ def read_project(directory: Path) -> dict[str, Any]:
     return project
 
 
-@pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the standalone wheel, with the installed build backend and without network access."""
-    wheels = tmp_path_factory.mktemp("wheels")
+def build(project: Path, wheels: Path) -> Path:
+    """Build the wheel of *project* in the empty directory *wheels*, without network access."""
     pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel")
-    run(*pip, "--no-index", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, STANDALONE)
+    run(*pip, "--no-index", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, project)
     (wheel,) = wheels.iterdir()
     return wheel
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the wheel of composable_paxos."""
+    return build(STANDALONE, tmp_path_factory.mktemp("wheels"))
 
 
 @pytest.fixture(scope="module")
@@ -104,10 +126,31 @@ def test_importing_it_loads_only_the_standard_library(python: Path) -> None:
     assert run(python, "-I", "-c", NAME_FOREIGN_MODULES) == "['composable_paxos']"
 
 
-def test_both_distributions_carry_the_same_version() -> None:
-    """The standalone distribution is released together with multipaxos, under the same version."""
-    standalone, whole = read_project(STANDALONE), read_project(ROOT)
+@pytest.mark.live
+def test_the_client_needs_only_what_it_declares(multipaxos_store: Value, tmp_path: Path) -> None:
+    """With its four dependencies it takes a lock, and says where the server has gone."""
+    packages = tmp_path / "packages"
+    zipfile.ZipFile(build(CLIENT, tmp_path)).extractall(packages)
+    dependencies = read_project(CLIENT)["dependencies"]
+    for found in (distribution(wanted.partition(">")[0]) for wanted in dependencies):
+        for name in {file.parts[0] for file in found.files or ()} - {"__pycache__"}:
+            (packages / name).symlink_to(str(found.locate_file(name)))
+    program = f"import sys; sys.path.append({str(packages)!r}){USE_THE_CLIENT}"
 
-    assert standalone["version"] == whole["version"]
-    assert standalone["requires-python"] == whole["requires-python"]
-    assert standalone["dependencies"] == []
+    said = run(sys.executable, "-I", "-S", "-c", program, *multipaxos_store.addresses)
+
+    assert len(dependencies) == 4
+    assert multipaxos_store.get("holder") == "the wheel"
+    assert said == "ReplicatedValue is not in multipaxos-client: install multipaxos"
+
+
+@pytest.mark.parametrize("directory", [STANDALONE, CLIENT], ids=lambda path: path.name)
+def test_a_part_is_released_with_the_whole(directory: Path) -> None:
+    """It has the same version, and the same bounds for Python and for what it depends on."""
+    part, whole = read_project(directory), read_project(ROOT)
+
+    assert part["version"] == whole["version"]
+    assert part["requires-python"] == whole["requires-python"]
+    assert set(part["dependencies"]) <= set(whole["dependencies"])
+    for extra, wanted in part.get("optional-dependencies", {}).items():
+        assert wanted == whole["optional-dependencies"][extra]
