@@ -16,11 +16,13 @@ ALGORITHM := tests/chain tests/composable_paxos tests/paper tests/runtime/test_c
 ATTACKS := tests/exploration tests/simulation/test_bugs_found.py
 # Whole clusters in one process, and the tools that show and check their runs.
 SIMULATED := tests/invariants tests/lab tests/scenarios tests/simulation tests/trace
+# About half the time of tests/live.
+LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 # Half a minute of tests: the algorithm and its strategies, following the paper clause by clause.
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
-.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated attacks live browser docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test check format format-check lint types layers tests coverage others simulated attacks live live-1 live-2 failover wheels portable browser docs site screenshots lock newest oldest clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -30,6 +32,14 @@ demo: runtime-venv  ## install into .venv and show three servers agreeing, faili
 
 bench: runtime-venv  ## run a short benchmark of three servers; ARGS="--failover" measures more
 	@$(BIN)/multipaxos bench --seconds 2 --warm-up 0.5 $(ARGS)
+
+failover: test-venv  ## start three PostgreSQL servers under Patroni, kill the primary, and count the rows
+	@$(BIN)/python tools/patroni/failover.py
+
+wheels: runtime-venv  ## build multipaxos, multipaxos-client and composable-paxos into dist
+	@for project in . packaging/multipaxos-client packaging/composable-paxos; do \
+		(cd $$project && "$(CURDIR)/$(BIN)/python" -m hatchling build --target wheel --directory "$(CURDIR)/dist") || exit; \
+	done
 
 quick: test-venv  ## run a one-minute sanity check
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target types quick-tests format-check lint layers
@@ -41,10 +51,10 @@ test: check  ## install into .venv and run everything that CI runs
 
 check: format-check lint layers  ## run all checks below; the first failures show within seconds
 	@mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED)
-	@# Tests of real servers mostly wait, so one more job runs than there are cores.
+	@# Tests of real servers mostly wait, so their two halves run beside a job for each core.
 	@# The shortest come last, so that no core is idle for long at the end.
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) \
-		$(MAKE) --no-print-directory --jobs=3 --output-sync=target live browser others simulated attacks coverage types
+		$(MAKE) --no-print-directory --jobs=4 --output-sync=target live-1 live-2 browser others simulated attacks coverage types
 	@$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 
 format: test-venv  ## format the code and apply the linter's fixes
@@ -80,8 +90,13 @@ simulated: test-venv  ## run the tests of the simulator, and of the tools that s
 attacks: test-venv  ## explore exhaustively, and find every bug that can be switched on
 	$(BIN)/pytest $(ATTACKS)
 
-live: test-venv  ## run the tests with real processes and sockets
-	$(BIN)/pytest tests/live
+live: live-1 live-2  ## run the tests with real processes and sockets; --jobs=2 halves the time
+
+live-1: test-venv
+	$(BIN)/pytest $(LIVE_1)
+
+live-2: test-venv
+	$(BIN)/pytest tests/live $(patsubst %,--ignore=%,$(LIVE_1))
 
 browser: test-venv  ## test the lab in a real browser, if there is one
 	$(BIN)/pytest tests/browser
@@ -104,6 +119,9 @@ newest: build/uv  ## run the tests with the newest version of everything, in bui
 
 oldest: build/uv  ## run the tests with the oldest versions that pyproject.toml allows, in build/oldest
 	@sh tools/try-versions.sh build/uv/bin/uv $(PYTHON) oldest $(ARGS)
+
+portable: build/uv  ## list the dependencies that have no wheel, for each Python and system
+	@$(PYTHON) tools/find-missing-wheels.py build/uv/bin/uv
 
 build/uv:
 	@$(PYTHON) -m venv $@.new
