@@ -360,7 +360,7 @@ def test_the_item_of_a_dead_worker_goes_to_another(stage: Stage) -> None:
 
     item = stage.run(second.value, partial(second.take, timeout_seconds=2.5))
 
-    assert (item.number, item.text) == (1, "work")
+    assert (item.number, item.text) == (taken.number, "work")
     assert item.token > taken.token
     assert stage.run(second.value, second.length) == 1
     assert stage.run(second.value, partial(second.done, item))

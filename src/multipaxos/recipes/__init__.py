@@ -3,8 +3,8 @@ Coordination recipes on a store: locks, elections, queues, shared settings and m
 
 Reading order: ``steps`` (what a recipe may ask for), ``leases`` (keys that expire with their
 holder), ``line`` (waiting in order of arrival), ``ownership`` (callers and tokens), then ``lock``
-and the other recipes. ``succession`` and ``bells`` only make a busy lock faster, and ``ties`` a
-large session cheaper. ``runners`` performs the steps in threads and under asyncio.
+and the other recipes. ``succession`` only makes a busy lock faster, ``ties`` a large session
+cheaper, and ``crowds`` many callers. ``runners`` performs the steps in threads and under asyncio.
 """
 
 from multipaxos.recipes.configuration import AsyncConfiguration, Configuration

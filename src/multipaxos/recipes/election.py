@@ -16,13 +16,15 @@ from typing_extensions import override
 
 from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked, Line
-from multipaxos.recipes.ownership import Fenced
+from multipaxos.recipes.ownership import Fenced, with_asker
 from multipaxos.recipes.runners import awaiting, blocking
-from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute
+from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute, offer
 
 
 class BaseElection(Fenced):
     """Lets one of many candidates lead, until it resigns or dies."""
+
+    shares_leases = False  # Each object is a candidate of its own.
 
     @property
     def term(self) -> int | None:
@@ -30,13 +32,15 @@ class BaseElection(Fenced):
         hold = self._current()
         return hold.token if hold and self.leases.is_held(hold) else None
 
-    def _campaign(self, *, timeout_seconds: float | None = None) -> Steps[int | None]:
+    def _campaign(
+        self, *, timeout_seconds: float | None = None, _asker: object = None
+    ) -> Steps[int | None]:
         """
         Wait up to *timeout_seconds* to lead; return the term, or None.
 
         A caller that leads already starts a new lease, so it can call this in a loop.
         """
-        hold = yield from self._acquire_or_renew(timeout_seconds)
+        hold = yield from self._poll(partial(self._acquire_or_renew, asker=_asker), timeout_seconds)
         return None if hold is None else hold.token
 
     def _resign(self) -> Steps[None]:
@@ -59,12 +63,12 @@ class BaseElection(Fenced):
 
     @property
     def _candidate_key(self) -> str:
-        return f"{self.key}/candidates/{self.name or self.leases.id}"
+        return f"{self.key}/candidates/{self.leases.given_name or self.leases.id}"
 
     def _stand(self, deadline: Deadline) -> Steps[None]:
         """Be listed as a candidate, for as long as this call waits."""
-        hold = yield from self._hold_key(
-            self._candidate_key, is_kept=True, on_lost=None, deadline=deadline
+        hold = yield from offer(
+            self._hold_key(self._candidate_key, is_kept=True, on_lost=None, deadline=deadline)
         )
         if hold is not None:
             super()._keep(hold)
@@ -87,10 +91,9 @@ class BaseElection(Fenced):
         super()._keep(hold)
 
     @override
-    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[bool]:
+    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[None]:
         candidacy = self.leases.find(self._candidate_key)
-        yield from self.leases.renew([hold] if candidacy is None else [hold, candidacy], deadline)
-        return True
+        return self.leases.renew([hold] if candidacy is None else [hold, candidacy], deadline)
 
     @override
     def _wait_in_line(self, deadline: Deadline) -> Steps[Hold | None]:
@@ -107,17 +110,13 @@ class BaseElection(Fenced):
         if leader is not None:
             return Blocked(link, {leader_key: leader})
         hold = self.leases.new_hold(leader_key, is_kept=False, on_lost=self.on_lost)
-        # The term is known only after the transaction, which stores a lower bound for it.
-        above = max(link, int(term or 0))
+        watched, above = {leader_key: None, term_key: term}, int(term or 0)
+        # An older library counts terms in a key. If that exists, it gets a lower bound at first.
+        counting = [("SET", term_key, str(max(link, above) + 1))] if term else []
         found = yield from self._take(
-            hold,
-            {leader_key: None, term_key: term},
-            ("SET", term_key, str(above + 1)),
-            above=int(term or 0),
-            ticket=ticket,
-            deadline=deadline,
+            hold, watched, *counting, above=above, ticket=ticket, deadline=deadline
         )
-        hold.release += (("SET", term_key, str(max(hold.token, above + 1))),)
+        hold.release += (("SET", term_key, str(max(hold.token, link + 1)), "XX"),)
         return found
 
 
@@ -141,7 +140,7 @@ class AsyncElection(BaseElection):
     """:class:`Election` for asyncio."""
 
     is_async = True
-    campaign = awaiting(BaseElection._campaign)
+    campaign = with_asker(awaiting(BaseElection._campaign))
     resign = awaiting(BaseElection._resign)
     leader = awaiting(BaseElection._leader)
     candidates = awaiting(BaseElection._candidates)

@@ -8,6 +8,7 @@ Group membership, semaphores and barriers.
 # ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
 from functools import partial
+from math import ceil, inf
 from typing import Unpack
 
 from typing_extensions import override
@@ -19,6 +20,8 @@ from multipaxos.recipes.ownership import Owned
 from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
 from multipaxos.recipes.runners import awaiting, blocking
 from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute, persist
+
+OPEN_SECONDS = 7 * 24 * 3600
 
 
 class BaseParty(KeyedRecipe):
@@ -42,7 +45,7 @@ class BaseParty(KeyedRecipe):
 
     @property
     def _member_key(self) -> str:
-        return f"{self.key}/{self.name or self.leases.id}"
+        return f"{self.key}/{self.leases.given_name or self.leases.id}"
 
 
 class Party(BaseParty):
@@ -74,10 +77,13 @@ class BaseSemaphore(Owned):
             raise ValueError(f"permits must be at least 1, not {permits!r}")
         self.permits = permits
 
-    def _acquire(self, *, timeout_seconds: float | None = None) -> Steps[bool]:
-        """Wait up to *timeout_seconds* for one more permit; return whether it was taken."""
-        deadline = self._deadline(timeout_seconds)
-        return (yield from self._wait(deadline, is_kept=self.session is None)) is not None
+    def _acquire(self, *, timeout_seconds: float | None = None) -> Steps[bool | None]:
+        """Wait up to *timeout_seconds* for one more permit; the result is as a lock's."""
+
+        def wait(deadline: Deadline) -> Steps[bool]:
+            return (yield from self._wait(deadline, is_kept=self.session is None)) is not None
+
+        return self._poll(wait, timeout_seconds)
 
     def _release(self) -> Steps[bool]:
         """Release the caller's newest permit; return False if it was lost or none is held."""
@@ -121,20 +127,33 @@ class AsyncSemaphore(BaseSemaphore):
 
 
 class BaseBarrier(KeyedRecipe):
-    """Each waiting caller holds a key under *key*. The last to arrive sets *key* for good."""
+    """Each waiting caller holds a key under *key*. The last to arrive sets *key*."""
+
+    shares_leases = True
 
     def __init__(
-        self, session: Source, *, key: str, parties: int, **options: Unpack[Options]
+        self,
+        session: Source,
+        *,
+        key: str,
+        parties: int,
+        open_seconds: float = OPEN_SECONDS,
+        **options: Unpack[Options],
     ) -> None:
-        """Create a barrier for *parties* callers, including this one."""
+        """Create a barrier for *parties* callers, which then stays open for *open_seconds*."""
         super().__init__(session, key=key, **options)
         if parties < 1:
             raise ValueError(f"parties must be at least 1, not {parties!r}")
+        if not open_seconds > 0:
+            raise ValueError(f"open_seconds must be above 0, not {open_seconds!r}")
         self.parties = parties
+        self._expiry = ("PX", str(ceil(open_seconds * 1000))) if open_seconds < inf else ()
 
-    def _wait(self, *, timeout_seconds: float | None = None) -> Steps[bool]:
+    def _wait(self, *, timeout_seconds: float | None = None) -> Steps[bool | None]:
         """Wait for the others; return False on timeout. Parties that die meanwhile do not count."""
-        deadline = self._deadline(timeout_seconds)
+        return self._poll(self._wait_until, timeout_seconds)
+
+    def _wait_until(self, deadline: Deadline) -> Steps[bool]:
         waiter = Waiter(deadline, patience_seconds=self.leases.lease_seconds)
         key = f"{self.key}/{self.runner.new_id()}"
         try:
@@ -159,12 +178,12 @@ class BaseBarrier(KeyedRecipe):
         _, arrived = yield from execute("KEYS", f"{literal(self.key)}/*", deadline=deadline)
         if len(arrived) < self.parties:
             return Blocked(link, {self.key: None})
-        yield from execute("SET", self.key, "open", deadline=deadline)
+        yield from execute("SET", self.key, "open", *self._expiry, deadline=deadline)
         return True
 
 
 class Barrier(BaseBarrier):
-    """Blocks until enough callers have arrived. It then stays open until its key is deleted."""
+    """Blocks until enough callers have arrived. It then stays open for a week, by default."""
 
     wait = blocking(BaseBarrier._wait)
 

@@ -11,7 +11,6 @@ before anyone else can take the key. (C. Gray and D. Cheriton, Leases, 1989)
 """
 
 import json
-import logging
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -33,6 +32,8 @@ from multipaxos.recipes.steps import (
     Steps,
     execute,
     is_outage,
+    is_refusal,
+    log,
     persist,
     transact,
 )
@@ -47,6 +48,8 @@ A renewal is brought forward to a multiple of this in the time of day, or less w
 So the renewals of many programs share links. Nothing else depends on their clocks agreeing.
 """
 TICKS_PER_RENEWAL_MIN = 8
+IDLE_SECONDS = 1.0
+"""A keeper that has nothing to keep ends within this time. A loop of turns thus needs only one."""
 HOLDS_PER_REQUEST = 1000
 """The most holds that one transaction renews or releases; a request has a limit on its words."""
 ANCHOR = "anchor"
@@ -55,8 +58,6 @@ ANCHOR = "anchor"
 OnLost: TypeAlias = Callable[[str], object]
 OnDoubt: TypeAlias = Callable[[bool], object]
 Releasing: TypeAlias = Callable[["Hold"], Steps[bool]]
-
-_log = logging.getLogger("multipaxos.recipes")
 
 
 @dataclass(eq=False, slots=True)
@@ -68,6 +69,7 @@ class Hold:
     background. *on_lost* is called with the key if it is lost. *token* is its fencing token.
     *ticket_key* is the key of an heir's ticket, which stays until the release. *anchor* is the hold
     that its key may be tied to; once it is known to be, *until* is infinite. See :mod:`.ties`.
+    *listed_in* is a key that must last as long as this one, and is renewed with it.
     """
 
     key: str
@@ -79,16 +81,12 @@ class Hold:
     token: int = 0
     ticket_key: str = ""
     anchor: "Hold | None" = None
+    listed_in: str | None = None
 
     @property
     def ends_at(self) -> float:
         """The local time from which the hold cannot be trusted."""
         return self.until if self.anchor is None else min(self.until, self.anchor.until)
-
-
-def text_of_hold(holder: str, hold_id: str) -> str:
-    """Return the text of a held key."""
-    return json.dumps({"holder": holder, "hold": hold_id}, ensure_ascii=False)
 
 
 def holder_in(text: str | None) -> str | None:
@@ -106,12 +104,12 @@ def logging_errors() -> Iterator[None]:
     try:
         yield
     except Exception:  # noqa: BLE001 - a callback may raise anything
-        _log.exception("a callback raised an exception")
+        log.exception("a callback raised an exception")
 
 
 class Leases:
     """
-    The holds of one holder, whose *name* others see. Threads may share it.
+    The holds of one holder, which may have *given* a name. Threads may share it.
 
     State: the holds by key; the *lost* ones whose keys may still exist; the *keeper*, a job that
     renews holds and reports their loss; whether it *keeps all* holds; whether the last renewal went
@@ -136,7 +134,7 @@ class Leases:
                 f"clock_rate_error must be from 0 to below 1, not {clock_rate_error!r}"
             )
         self.runner = runner
-        self.name = name
+        self.given_name = name
         self.lease_seconds = lease_seconds
         self.trusted_seconds = lease_seconds * (1 - clock_rate_error) / (1 + clock_rate_error)
         self.now = clock or runner.now
@@ -160,6 +158,11 @@ class Leases:
         # Nothing waits while it holds this lock, so it also suits asyncio and gevent.
         self._lock = threading.Lock()
 
+    @property
+    def name(self) -> str:
+        """The name that others see."""
+        return self.given_name or str(self.runner.name)
+
     def is_held(self, hold: Hold | None) -> bool:
         """Tell whether *hold* can be trusted now. Once it cannot, it never can again."""
         return hold is not None and self._holds.get(hold.key) is hold and self.now() < hold.ends_at
@@ -182,7 +185,10 @@ class Leases:
 
     def new_hold(self, key: str, *, is_kept: bool, on_lost: OnLost | None) -> Hold:
         """Return a hold on *key* that is not taken yet."""
-        text = text_of_hold(self.name, self.runner.new_id())
+        since, hold_id = str(int(self.runner.time_of_day())), self.runner.new_id()
+        text = json.dumps(
+            {"holder": self.name, "since": since, "hold": hold_id}, ensure_ascii=False
+        )
         return Hold(key, text, (("DEL", key),), is_kept=is_kept, on_lost=on_lost)
 
     def take(
@@ -191,15 +197,16 @@ class Leases:
         watched: Mapping[str, str | None],
         *commands: Command,
         ticket: Hold | None = None,
+        by: Command | None = None,
         deadline: Deadline = NO_DEADLINE,
     ) -> Steps[Reply | None]:
         """
         Take *hold* and run *commands*, if the *watched* keys have these values.
 
         The same transaction releases the *ticket*. Return its link and the results of *commands*,
-        or None if the hold was not taken.
+        or None if the hold was not taken. The key is set *by* SET, unless another command is given.
         """
-        taking = [("SET", hold.key, hold.text, "PX", self.milliseconds), *commands]
+        taking = [by or ("SET", hold.key, hold.text, "PX", self.milliseconds), *commands]
         if ticket is not None:
             watched = {**watched, ticket.key: ticket.text}
             taking += ticket.release
@@ -210,23 +217,22 @@ class Leases:
                 return None
             if self.is_due(hold):
                 # The answer was slow, and the caller must not start with a lease that is ending.
-                yield from self._renew_unlisted(hold, deadline)
-        except BaseException:
-            self.abandon(hold)  # The transaction may have been applied.
+                asked_at = self.now()
+                if (yield from self._apply([hold], self._renewal_of, deadline)):
+                    hold.until = asked_at + self.trusted_seconds
+                else:
+                    return None
+            if self.now() >= hold.until:
+                yield from self._release_all([hold], deadline)
+                return None
+        except BaseException as error:
+            if not is_refusal(error):
+                self.abandon(hold)  # The transaction may have been applied.
             raise
-        if self.now() >= hold.until:
-            self.abandon(hold)
-            return None
         self.add(hold)
         if ticket is not None:
             self._remove([ticket])
         return Reply(link, results[1 : 1 + len(commands)])
-
-    def _renew_unlisted(self, hold: Hold, deadline: Deadline) -> Steps[None]:
-        asked_at = self.now()
-        if asked_at < hold.until:
-            found = yield from self._apply([hold], self._renewal_of, deadline)
-            hold.until = asked_at + self.trusted_seconds if found else -inf
 
     def add(self, hold: Hold) -> None:
         """Trust *hold*, which the chain has granted."""
@@ -243,15 +249,12 @@ class Leases:
 
     def _remove(self, holds: Sequence[Hold]) -> list[Hold]:
         """Stop trusting *holds*; return those that were listed."""
-        keeper = None
         with self._lock:
             removed = [hold for hold in dict.fromkeys(holds) if self._holds.get(hold.key) is hold]
             for hold in removed:
                 self._unlist(hold)
-            if not self._holds:
-                keeper, self._keeper = self._keeper, None
-        if keeper is not None:
-            keeper.stop()
+        if any(hold.is_kept for hold in removed):
+            self.stop_idle_keeper()
         return removed
 
     def _list(self, hold: Hold) -> None:
@@ -283,7 +286,8 @@ class Leases:
             self._give_up([hold for hold in batch if hold not in renewed])
 
     def _renewal_of(self, hold: Hold) -> Sequence[Command]:
-        return [("PEXPIRE", hold.key, self.milliseconds, "GT")]  # GT leaves a tie as it is.
+        keys = [hold.key] if hold.listed_in is None else [hold.key, hold.listed_in]
+        return [("PEXPIRE", key, self.milliseconds, "GT") for key in keys]  # GT leaves a tie alone.
 
     def _renew_kept(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
         return self.renew(holds, deadline)
@@ -300,9 +304,19 @@ class Leases:
             keeper = self._keeper = self.runner.job(self._keep())
         keeper.start()
 
+    def stop_idle_keeper(self) -> bool:
+        """Stop the keeper if nothing is held; tell whether that is so."""
+        with self._lock:
+            if self._holds:
+                return False
+            keeper, self._keeper = self._keeper, None
+        if keeper is not None:
+            keeper.stop()
+        return True
+
     def _keep(self) -> Steps[None]:
         """Renew the kept holds when the first is due, and give up those that are running out."""
-        while True:
+        while not self.stop_idle_keeper():
             now = self.now()
             self._give_up([hold for hold in self._timed_holds() if self._loss_time(hold) <= now])
             holds = self._timed_holds()
@@ -311,7 +325,9 @@ class Leases:
             # A hold that is taken from now on needs nothing for this long, so nobody must wake us.
             look_at = min([now + self._renewal_seconds, *map(self._loss_time, holds)])
             if now < renewal_at - self._tick_seconds:
-                yield Sleep(min(self._until_last_tick(renewal_at - now), look_at - now))
+                yield Sleep(
+                    min(self._until_last_tick(renewal_at - now), look_at - now, IDLE_SECONDS)
+                )
                 continue
             try:
                 yield from self._renew_kept(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
@@ -377,7 +393,9 @@ class Leases:
         """
         trusted = list(filter(self.is_held, holds))
         if len(trusted) < len(holds):
-            self.abandon(*set(holds).difference(trusted))
+            lapsed = [hold for hold in holds if not self.is_held(hold)]
+            self._report_lost(self._remove(lapsed))
+            self.abandon(*lapsed)
         try:
             was_held = yield from self.release_now(trusted, deadline, by)
         except MultipaxosError as error:
@@ -407,10 +425,9 @@ class Leases:
 
     def _release_eventually(self, holds: Sequence[Hold]) -> Steps[None]:
         deadline = Deadline.after(self.runner.now, self.lease_seconds)
-        is_released = None
-        with suppress(MultipaxosError):
-            is_released = yield from persist(lambda: self._release_all(holds, deadline), deadline)
-        if is_released is None:
+        try:
+            yield from persist(lambda: self._release_all(holds, deadline), deadline)
+        except MultipaxosError:
             self._lose(_anchors_of(holds))  # Tied keys would never expire.
 
     def _release_all(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[bool]:

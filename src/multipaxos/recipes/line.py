@@ -4,7 +4,7 @@ Waiting in line: contenders take turns in their order of arrival, and watches wa
 The key ``<key>#line`` lists the waiters. Each holds a *ticket*, a key that vanishes when it leaves
 the line or dies. A waiter watches only the ticket before its own, so a hand-over wakes one waiter,
 however many there are. Only the first in line tries to take what they all want, unless a subclass
-knows a shorter way.
+knows a shorter way. The list expires with the last ticket.
 
 The line provides fairness, and nothing else. Safety rests on each recipe's own transaction.
 """
@@ -12,14 +12,33 @@ The line provides fairness, and nothing else. Safety rests on each recipe's own 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import compress
 from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
 from multipaxos.machines.lines import WAITING
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.crowds import Gate
 from multipaxos.recipes.leases import Hold, Leases
-from multipaxos.recipes.steps import Deadline, NextChange, Steps, Watch, execute, persist
+from multipaxos.recipes.steps import (
+    Deadline,
+    NextChange,
+    Steps,
+    Wait,
+    Watch,
+    execute,
+    offer,
+    persist,
+)
 
 A = TypeVar("A")
+
+WAITERS_MAX = 16
+"""So many callers of one store stand in a line. The others wait in their program, in order."""
+CHECKED_TOGETHER = 64
+"""In a long line, a waiter looks only at so many before it, unless they are all gone."""
+ROOM_BYTES = 200
+"""A ticket is so much longer than a hold, to pay for a reader's keys in a full store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,18 +120,24 @@ class Line(Generic[A]):
 
     def wait(self, before_each_look: Callable[[], Steps[object]] | None = None) -> Steps[A | None]:
         """Return the result of the first attempt that succeeds; None after the deadline."""
-        waiter = Waiter(self._deadline, patience_seconds=self._leases.lease_seconds)
+        runner, deadline = self._leases.runner, self._deadline
+        waiter = Waiter(deadline, patience_seconds=self._leases.lease_seconds)
         try:
-            while True:
-                found = yield from persist(partial(self._look, before_each_look), self._deadline)
-                if not isinstance(found, Blocked):
-                    return found
-                if found.seen and self._deadline.is_over:
-                    break
-                yield from waiter.wait(found)
+            with runner.shared(self._line_key, Gate(WAITERS_MAX, runner.signal)).place() as place:
+                if not place.is_set():
+                    if before_each_look is not None:
+                        yield from persist(before_each_look, deadline)
+                    yield Wait(place, max(0.0, deadline.seconds_left))
+                while True:
+                    found = yield from persist(partial(self._look, before_each_look), deadline)
+                    if not isinstance(found, Blocked):
+                        return found
+                    if found.seen and deadline.is_over:
+                        break
+                    yield from waiter.wait(found)
             ticket, self._ticket = self._ticket, None
             if ticket is not None:
-                yield from self._leases.release(ticket, deadline=self._deadline)
+                yield from self._leases.release(ticket, deadline=deadline)
             return None
         finally:
             self._leave()
@@ -123,8 +148,10 @@ class Line(Generic[A]):
         if not self._leases.is_held(self._ticket):
             return (yield from self._arrive())
         assert self._ticket is not None, "it is held"
-        link, present = yield from self._find([*self._ahead, self._id_of(self._ticket)])
-        if self._id_of(self._ticket) not in present:
+        assert self._ticket is not None, "it is held"
+        own = self._ticket.key.removeprefix(ticket_key(self._key, ""))
+        link, present = yield from self._find([*self._ahead, own], least=2)
+        if own not in present:
             return (yield from self._arrive())
         self._ahead = present[:-1]
         if self._ahead:
@@ -161,40 +188,64 @@ class Line(Generic[A]):
         return (yield from self._look_from_behind(link)) if self._ahead else Blocked()
 
     def _enter(self) -> Steps[A | Blocked | None]:
-        """Take a ticket, and drop the waiters that are gone. A subclass may get further."""
-        key, listing, name = self._line_key, self._listing, self._leases.runner.new_id()
-        own = ticket_key(self._key, name)
-        ticket = Hold(own, WAITING, (("DEL", own),), is_kept=True)
-        gone = set(listing.split()).difference(self._ahead)
-        # If another waiter has entered meanwhile, the next one trims the listing.
-        trim = [("CAS", key, listing, "".join(f"{each} " for each in self._ahead))] if gone else []
-        enter = [*trim, ("APPEND", key, f"{name} "), ("GET", key)]
-        reply = yield from self._leases.take(ticket, {}, *enter, deadline=self._deadline)
-        if reply is not None:
+        """
+        Take a ticket, and drop the waiters that are gone. A subclass may get further.
+
+        If the store is full, the contender waits outside the line.
+        """
+        leases, key, name = self._leases, self._line_key, self._leases.runner.new_id()
+        ticket = leases.new_hold(ticket_key(self._key, name), is_kept=True, on_lost=None)
+        ticket.text, ticket.listed_in = WAITING + ticket.text + " " * (ROOM_BYTES + len(key)), key
+        gone = set(self._listing.split()).difference(self._ahead)
+        enter: list[Command] = []
+        if gone:
+            # If another waiter has entered meanwhile, the next one trims the listing.
+            _, left = yield from execute("PTTL", key, deadline=self._deadline)
+            enter += [("CAS", key, self._listing, "".join(f"{each} " for each in self._ahead))]
+            enter += [("PEXPIRE", key, str(left), "NX")] if left > 0 else []
+        enter += [("APPEND", key, f"{name} ")]
+        enter += [("PEXPIRE", key, leases.milliseconds, when) for when in ("NX", "GT")]
+        taking = leases.take(ticket, {}, *enter, ("GET", key), deadline=self._deadline)
+        if reply := (yield from offer(taking)):
             self._ticket, self._listing = ticket, reply.result[-1]
             self._ahead = [each for each in self._listing.split()[:-1] if each not in gone]
+            self._prepare_to_leave(ticket)
         return None
 
+    def _prepare_to_leave(self, ticket: Hold) -> None:
+        """Let the release of the first *ticket* delete the line, unless another has entered."""
+        key = self._line_key
+        if not self._ahead and len(ticket.release) == 1:
+            # CAS clears the expiry if it succeeds, and only then does the last command delete.
+            expiring = ("PEXPIRE", key, self._leases.milliseconds, "NX")
+            ticket.release += (
+                expiring,
+                ("CAS", key, self._listing, ""),
+                ("PEXPIRE", key, "0", "NX"),
+            )
+
     def _take_turn(self, ticket: Hold) -> Steps[A | Blocked]:
-        # All before it are gone, so the line is empty after it unless somebody has entered since.
-        emptying = ("CAS", self._line_key, self._listing, "")
-        ticket.release = tuple(dict.fromkeys((*ticket.release, emptying)))
+        self._prepare_to_leave(ticket)
         found = yield from self._attempt(ticket)
         if not isinstance(found, Blocked):
             self._ticket = None
         return found
 
-    def _find(self, names: list[str]) -> Steps[tuple[int, list[str]]]:
-        """Return a link, and those of the waiters *names* that have their tickets in it."""
-        keys = [ticket_key(self._key, name) for name in names]
+    def _find(self, names: list[str], *, least: int = 1) -> Steps[tuple[int, list[str]]]:
+        """Return a link, and the *names* that may still wait; the last *least* ones surely do."""
+        earlier, last = names[:-CHECKED_TOGETHER], names[-CHECKED_TOGETHER:]
+        keys = [ticket_key(self._key, name) for name in last] or [self._line_key]
         link, texts = yield from execute("MGET", *keys, deadline=self._deadline)
-        return link, [name for name, text in zip(names, texts, strict=True) if text is not None]
+        present = list(compress(last, texts))
+        if earlier and len(present) < least:
+            # The listing has dropped most of those that are gone.
+            _, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
+            earlier = list(filter(set((listing or "").split()).__contains__, earlier))
+            return (yield from self._find(earlier + present, least=least))
+        return link, earlier + present
 
     def _behind(self, link: int) -> Blocked:
         return Blocked(link, {ticket_key(self._key, self._ahead[-1]): WAITING})
-
-    def _id_of(self, ticket: Hold) -> str:
-        return ticket.key.removeprefix(ticket_key(self._key, ""))
 
     def _leave(self) -> None:
         ticket, self._ticket = self._ticket, None

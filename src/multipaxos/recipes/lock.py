@@ -15,7 +15,10 @@ changed. A busy lock passes from one exclusive holder to the next; see :mod:`.su
 """
 # ruff: noqa: SLF001 - the public classes wrap the private steps of their base
 
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, ExitStack
 from functools import partial
+from inspect import iscoroutinefunction
 from typing import Any, ClassVar
 
 from typing_extensions import override
@@ -26,18 +29,12 @@ from multipaxos.machines.lines import COUNTER
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold, holder_in
 from multipaxos.recipes.line import Blocked
-from multipaxos.recipes.lock_record import (
-    OLDER_LEASE_SECONDS,
-    LockRecord,
-    free_text,
-    freeing,
-    parse_record,
-    wait_out,
-)
-from multipaxos.recipes.ownership import Fenced
+from multipaxos.recipes.lock_record import OLDER_LEASE_SECONDS, LockRecord, parse_record, wait_out
+from multipaxos.recipes.ownership import Fenced, with_asker
+from multipaxos.recipes.periods import take_period
 from multipaxos.recipes.recipe import Source
 from multipaxos.recipes.runners import awaiting, blocking
-from multipaxos.recipes.steps import Deadline, Steps, execute
+from multipaxos.recipes.steps import Deadline, Steps, execute, log, offer
 from multipaxos.recipes.succession import HeirLine, Succession
 
 
@@ -94,14 +91,44 @@ class BaseLock(Fenced):
         name = holder_in(text)
         return parse_record(text).name if name is None else name
 
-    def _acquire(self, *, timeout_seconds: float | None = None) -> Steps[bool]:
+    def _acquire(
+        self, *, timeout_seconds: float | None = None, _asker: object = None
+    ) -> Steps[bool | None]:
         """
         Wait up to *timeout_seconds* for the lock; return whether it is held for a whole lease.
 
-        A caller that holds it already renews it, so a leader can call this in a loop and work while
-        it returns True.
+        False means that somebody else has it. If the cluster does not answer, a timeout of 0 raises
+        and a longer one gives None. A caller that holds the lock already renews it, so a leader can
+        call this in a loop and work while it returns True. For a job, see ``run_once``.
         """
-        return (yield from self._acquire_or_renew(timeout_seconds)) is not None
+
+        def wait(deadline: Deadline) -> Steps[bool]:
+            return (yield from self._acquire_or_renew(deadline, asker=_asker)) is not None
+
+        return self._poll(wait, timeout_seconds)
+
+    def _begin_job(
+        self, job: object, period_seconds: float | None, timeout_seconds: float | None
+    ) -> Steps[Hold | None]:
+        """Take the period, if there is one, and then the lock; None if somebody else has either."""
+        if not callable(job) or (iscoroutinefunction(job) and not self.is_async):
+            raise TypeError(
+                f"{type(self).__name__} cannot run {job!r}: pass a function of its kind"
+            )
+        deadline, period, hold = self._deadline(timeout_seconds), None, None
+        if period_seconds is not None:
+            period = yield from take_period(self.leases, self.key, period_seconds, deadline)
+            if period is None:
+                return None
+        try:
+            hold = yield from self._wait(deadline, is_kept=True)
+        except BaseException:
+            self.leases.abandon(*filter(None, [period]))
+            raise
+        if period is not None and hold is None:
+            log.warning("the job %r is skipped here: an earlier run still has the lock", self.key)
+            yield from self.leases.release_now([period], deadline)
+        return hold
 
     def _renew(self) -> Steps[None]:
         """Start a new lease; raise LockLostError if the lock was lost."""
@@ -152,24 +179,26 @@ class BaseLock(Fenced):
             seconds = self._older_lease_seconds
             return (yield from wait_out(self.key, text, lease_seconds=seconds, deadline=deadline))
         readers = yield from self._find_readers(record.readers, deadline)
-        commands: list[Command] = []
-        if self.is_shared:
-            hold, commands = self._as_reader(record.token, tuple(readers))
-        elif readers:
+        if readers and not self.is_shared:
             name, held = readers.popitem()
             return Blocked(link, {self._reader_key(name): held})
-        else:
-            hold = self.leases.new_hold(self.key, is_kept=False, on_lost=self.on_lost)
         above = max(record.token, int(highest or 0))
-        if above >= link:
-            # The keys were copied from a longer chain. The record vanishes if the holder dies.
-            commands.append(("SET", self._token_key, str(above + 1)))
+        self._succession.has_record = record.token > 0 or not self.is_shared
+        # If the keys were copied from a longer chain, links are too low to be tokens.
+        counting = [("SET", self._token_key, str(above + 1))] if above >= link else []
         watched = dict(zip(keys, (text, highest), strict=True))
-        found = yield from self._take(
-            hold, watched, *commands, above=above, ticket=ticket, deadline=deadline
-        )
-        if not self.is_shared:
-            hold.release = (freeing(hold),)
+
+        def take(hold: Hold, *commands: Command) -> Steps[Hold | Blocked]:
+            return self._take(
+                hold, watched, *commands, *counting, above=above, ticket=ticket, deadline=deadline
+            )
+
+        if self.is_shared:
+            return (yield from self._take_as_reader(take, record.token, tuple(readers)))
+        hold = self.leases.new_hold(self.key, is_kept=False, on_lost=self.on_lost)
+        hold.release = (self._succession.freeing(hold),)
+        found = yield from take(hold)
+        hold.release = (self._succession.freeing(hold),)  # Now with its token.
         return found
 
     def _find_readers(self, names: tuple[str, ...], deadline: Deadline) -> Steps[dict[str, str]]:
@@ -179,15 +208,30 @@ class BaseLock(Fenced):
         _, texts = yield from execute("MGET", *map(self._reader_key, names), deadline=deadline)
         return {name: text for name, text in zip(names, texts, strict=True) if text is not None}
 
-    def _as_reader(self, token: int, others: tuple[str, ...]) -> tuple[Hold, list[Command]]:
-        name, on_lost = self.runner.new_id(), self.on_lost
+    def _take_as_reader(
+        self, take: Callable[..., Steps[Hold | Blocked]], token: int, others: tuple[str, ...]
+    ) -> Steps[Hold | Blocked]:
+        """List a new reader in the lock's key, which expires only after all that it lists."""
+        key, name, lease = self.key, self.runner.new_id(), self.leases.milliseconds
+        on_lost = self.on_lost
         hold = self.leases.new_hold(
-            self._reader_key(name), is_kept=False, on_lost=on_lost and (lambda _: on_lost(self.key))
+            self._reader_key(name), is_kept=False, on_lost=lambda _: on_lost(key)
         )
-        listing = LockRecord(token=token, readers=(*others, name)).text
-        if not others:
-            hold.release += (("CAS", self.key, listing, free_text(token)),)
-        return hold, [("SET", self.key, listing)]
+        listing, leaving = LockRecord(token=token, readers=(*others, name)).text, hold.release
+        hold.listed_in = key
+        if others:
+            longer = ("PEXPIRE", key, lease, "GT")
+            return (yield from take(hold, ("SET", key, listing, "KEEPTTL"), longer))
+        if not token:
+            # The first RELEASE does nothing, but older chains refuse it. Their FLUSHDB would delete
+            # an expiring list.
+            passing = self._succession.passing_on
+            hold.release = (*leaving, passing(Hold(key, listing, ())))
+            commands = ("SET", key, listing, "PX", lease), passing(hold)
+            if found := (yield from offer(take(hold, *commands))):
+                return found
+        hold.release = (*leaving, ("CAS", key, listing, LockRecord(token=token).text))
+        return (yield from take(hold, ("SET", key, listing)))
 
     def _reader_key(self, name: str) -> str:
         return f"{self.key}{READERS}{name}"
@@ -207,6 +251,26 @@ class Lock(BaseLock):
     release = blocking(BaseLock._release)
     __enter__ = blocking(BaseLock._enter)
     __exit__ = blocking(BaseLock._exit)
+    _begin = blocking(BaseLock._begin_job)
+
+    def run_once(
+        self,
+        job: Callable[[int], object],
+        *,
+        period_seconds: float | None = None,
+        timeout_seconds: float | None = 0,
+    ) -> bool:
+        """
+        Call *job* with the token, as inside ``with``; return False if somebody else has the lock.
+
+        With *period_seconds*, also if somebody else has begun the job in the current period of the
+        clock. Raises if the cluster does not answer, and LockLostError if the lock was lost.
+        """
+        if hold := self._begin(job, period_seconds, timeout_seconds):
+            with ExitStack() as block:
+                block.push(self)
+                job(hold.token)
+        return hold is not None
 
 
 class AsyncLock(BaseLock):
@@ -214,11 +278,28 @@ class AsyncLock(BaseLock):
 
     is_async = True
     holder = awaiting(BaseLock._holder)
-    acquire = awaiting(BaseLock._acquire)
+    acquire = with_asker(awaiting(BaseLock._acquire))
     renew = awaiting(BaseLock._renew)
     release = awaiting(BaseLock._release)
     __aenter__ = awaiting(BaseLock._enter)
     __aexit__ = awaiting(BaseLock._exit)
+    _begin = awaiting(BaseLock._begin_job)
+
+    async def run_once(
+        self,
+        job: Callable[[int], Awaitable[object]],
+        *,
+        period_seconds: float | None = None,
+        timeout_seconds: float | None = 0,
+    ) -> bool:
+        """Do as :meth:`Lock.run_once`, and cancel the *job* if the lock is lost."""
+        if hold := await self._begin(job, period_seconds, timeout_seconds):
+            lost, on_lost = self.runner.signal(), self.on_lost
+            hold.on_lost = lambda _: (lost.set(), on_lost(self.key))
+            async with AsyncExitStack() as block:
+                block.push_async_exit(self)
+                await self.runner.work_until(lost, job(hold.token))
+        return hold is not None
 
 
 class ReadLock(Lock):

@@ -1,5 +1,5 @@
 """
-The record in the key of a free lock, which is also how an older library marks a held one.
+The record with which an older library marks a lock. A lock that has one keeps it when it is free.
 
 That library (commit e476841d and before) keeps ``{"token": 7, "owner": null, "renewals": 0}`` in
 the key for good, and takes the lock by compare-and-set. While we hold the lock, the key has a text
@@ -15,8 +15,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from math import ceil, inf
 
-from multipaxos.machines.state_machine import Command
-from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked
 from multipaxos.recipes.steps import Deadline, Steps, execute, transact
 
@@ -70,16 +68,6 @@ def parse_record(text: str | None) -> LockRecord:
     raise ValueError(f"this is not a lock, but another value: {text[:80]!r}")
 
 
-def free_text(token: int) -> str:
-    """Return ``LockRecord(token=token).text``, more quickly: each hand-over needs it twice."""
-    return f'{{"token": {token}, "owner": null, "renewals": 0}}'
-
-
-def freeing(hold: Hold) -> Command:
-    """Return the command that frees the lock of the exclusive *hold*."""
-    return ("SET", hold.key, free_text(hold.token))
-
-
 def wait_out(key: str, text: str, *, lease_seconds: float, deadline: Deadline) -> Steps[Blocked]:
     """Time the record *text* of an older holder in *key*, and free the lock once it is stale."""
     copy, timer = f"{key}#timed", f"{key}#silence"
@@ -99,7 +87,7 @@ def wait_out(key: str, text: str, *, lease_seconds: float, deadline: Deadline) -
         start = [("SET", copy, timing), ("SET", timer, "1", "PX", str(milliseconds))]
         yield from transact({key: text}, *start, deadline=deadline)
     elif running is None:
-        free = [("SET", key, free_text(record.token)), ("DEL", copy)]
+        free = [("SET", key, LockRecord(token=record.token).text), ("DEL", copy)]
         yield from transact({key: text, copy: copied, timer: None}, *free, deadline=deadline)
     else:
         return Blocked(link, {key: text, timer: running})

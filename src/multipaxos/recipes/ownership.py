@@ -1,19 +1,23 @@
 """
 What locks, elections and semaphores share: a hold belongs to the thread or task that acquired it.
 
-Callers that share an object wait in the same line as other programs do.
+Callers that share an object wait in the same line as other programs do. But a loop that
+polls may make each call in a new thread or task, so a poll continues the hold of an ended one.
 """
 
+import threading
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Unpack
+from math import inf
+from typing import Any, Unpack, cast
 from weakref import ref
 
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
+from multipaxos.recipes.runners import M
 from multipaxos.recipes.steps import Deadline, Steps, persist
 from multipaxos.system.forking import tell_after_fork
 
@@ -25,6 +29,8 @@ class Owned(KeyedRecipe, ABC):
     A hold that *is kept* is inside a ``with`` block, and stays listed until the block ends.
     """
 
+    shares_leases = True
+
     def __init__(self, session: Source, *, key: str, **options: Unpack[Options]) -> None:
         """Hold nothing yet."""
         super().__init__(session, key=key, **options)
@@ -34,6 +40,7 @@ class Owned(KeyedRecipe, ABC):
     def after_fork(self) -> None:
         """Forget all holds: they belong to the parent."""
         self._owners: dict[Hold, ref[object]] = {}
+        self._lock = threading.Lock()
 
     @abstractmethod
     def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Hold | Blocked]:
@@ -85,17 +92,35 @@ class Fenced(Owned, ABC):
     Something that a caller holds at most once, with a fencing token.
 
     The token is the number of the link that granted the hold, unless the recipe's keys show that a
-    higher one was given before.
+    higher one was given before. State: the hold of the last *poll*, and who asked for that poll.
     """
 
+    _polled: tuple[Hold, ref[object]] | None = None
+
     def _acquire_or_renew(
-        self, timeout_seconds: float | None, *, is_kept: bool = False
+        self, deadline: Deadline, *, is_kept: bool = False, asker: object = None
     ) -> Steps[Hold | None]:
-        """Return the caller's hold, with a whole new lease; None after *timeout_seconds*."""
-        deadline, before = self._deadline(timeout_seconds), self._own()
+        """Return the caller's hold, with a whole new lease; None after the *deadline*."""
+        caller, is_poll = self.runner.caller(), deadline.at < inf
+        if is_poll and self._polled is not None:
+            self._continue_poll(*self._polled, asker or caller)
+        hold = yield from self._renew_or_wait(deadline, is_kept=is_kept)
+        if is_poll and hold is not None:
+            self._polled = hold, ref(asker or caller)
+        return hold
+
+    def _continue_poll(self, hold: Hold, asked_by: ref[object], asker: object) -> None:
+        """Make *hold* the caller's if it is left over from a poll by somebody who has ended."""
+        with self._lock:
+            if hold in self._owners and not hold.is_kept:
+                users = {self._owners[hold](), asked_by()} - {None, asker}
+                if all(map(self.runner.has_ended, users)):
+                    self._owners[hold] = ref(self.runner.caller())
+
+    def _renew_or_wait(self, deadline: Deadline, *, is_kept: bool) -> Steps[Hold | None]:
+        before = self._own()
         if before is not None:
-            if not (yield from persist(partial(self._renew_own, before, deadline), deadline)):
-                return None
+            yield from persist(partial(self._renew_own, before, deadline), deadline)
             if self.leases.is_held(before):
                 if is_kept:
                     self._keep(before)
@@ -106,16 +131,15 @@ class Fenced(Owned, ABC):
             self._owners.pop(before, None)
         return hold
 
-    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[bool]:
-        yield from self.leases.renew([hold], deadline)
-        return True
+    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[None]:
+        return self.leases.renew([hold], deadline)
 
     def _enter(self) -> Steps[int]:
         """Wait for as long as it takes, renew in the background, and return the token."""
         own = self._own()
         if own is not None and own.is_kept:
             raise RuntimeError(f"this caller is already inside a with block of {self.key!r}")
-        hold = yield from self._acquire_or_renew(None, is_kept=True)
+        hold = yield from self._acquire_or_renew(self._deadline(None), is_kept=True)
         assert hold is not None, "there is no deadline"
         return hold.token
 
@@ -129,10 +153,6 @@ class Fenced(Owned, ABC):
         deadline: Deadline,
     ) -> Steps[Hold | Blocked]:
         """Take *hold* as :meth:`Leases.take` does, with a token *above* the given one."""
-        if ticket is None and not any(watched.values()):
-            # One link could hold a grant, a FLUSHDB and this grant, which would repeat its token.
-            # A condition that FLUSHDB makes false rules that out, and the ticket is one.
-            return Blocked()
         reply = yield from self.leases.take(
             hold, watched, *commands, ticket=ticket, deadline=deadline
         )
@@ -140,3 +160,18 @@ class Fenced(Owned, ABC):
             return Blocked()
         hold.token = max(reply.link, above + 1)
         return hold
+
+
+def with_asker(method: M) -> M:
+    """
+    Tell the coroutine *method* which task asks for it, as its argument *_asker*.
+
+    ``asyncio.wait_for`` may run it in a task of its own, which ends while the asker uses the hold.
+    """
+
+    class Asked:
+        def __get__(self, recipe: Fenced | None, _: type) -> Any:
+            function = cast("Callable[..., Any]", method)
+            return partial(function, recipe, _asker=recipe.runner.caller()) if recipe else method
+
+    return cast("M", Asked())

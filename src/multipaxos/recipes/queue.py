@@ -8,7 +8,8 @@ A work queue: each item is processed at least once, by one worker at a time.
 ('to Ada', 1, True, 0)
 
 Item n is in ``<key>/item/<n>`` until it is done, and its worker holds ``<key>/worker/<n>``.
-``<key>/last`` has the newest number, and all items below ``<key>/first`` are done.
+``<key>/last`` has the newest number, and all items below ``<key>/first`` are done. An empty
+queue has no keys, unless an older library uses it: that counts tokens in ``<key>/token``.
 
 Workers wait in line, but need not wait for their turn: the third in line takes the third free item.
 So they claim items side by side, and none races another.
@@ -19,6 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
+from typing import NamedTuple
 
 from typing_extensions import override
 
@@ -27,7 +29,7 @@ from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line, ticket_key
 from multipaxos.recipes.recipe import KeyedRecipe
 from multipaxos.recipes.runners import awaiting, blocking
-from multipaxos.recipes.steps import Deadline, Steps, execute, transact
+from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, execute, is_refusal, transact
 
 READ_TOGETHER = 32
 """The most items whose texts one request reads."""
@@ -55,23 +57,46 @@ class Item:
     hold: Hold = field(repr=False)
 
 
+class Extent(NamedTuple):
+    """The keys ``first``, ``last`` and ``token`` of a queue, as of *link*."""
+
+    link: int
+    first: str | None
+    last: str | None
+    token: str | None
+
+    @property
+    def numbers(self) -> range:
+        """The numbers of all items that may not be done."""
+        return range(int(self.first or 1), int(self.last or 0) + 1)
+
+    @property
+    def is_older(self) -> bool:
+        """Whether an older library has begun the queue, or worked on it."""
+        return self.first is None or self.token is not None
+
+
 class BaseQueue(KeyedRecipe):
     """Keeps items in order until a worker says that they are done."""
+
+    shares_leases = True
 
     def _put(self, text: str) -> Steps[int]:
         """Append an item and return its number. Raises UnknownOutcomeError if in doubt."""
         last_key = f"{self.key}/last"
         while True:
-            _, last = yield from execute("GET", last_key)
-            number = int(last or 0) + 1
-            item, counted = ("SET", self._item_key(number), text), ("SET", last_key, str(number))
+            link, last = yield from execute("GET", last_key)
+            # Each item takes a link, so numbers go on growing after the queue was empty.
+            number = int(last or link) + 1
+            puts = [("SET", self._item_key(number), text), ("SET", last_key, str(number))]
+            puts += [] if last else [("SET", f"{self.key}/first", str(number))]
             # An unknown outcome is left to the caller: a retry could add the item twice.
-            if (yield from transact({last_key: last}, item, counted)).result is not None:
+            if (yield from transact({last_key: last}, *puts)).result is not None:
                 return number
 
     def _take(self, *, timeout_seconds: float | None = None) -> Steps[Item | None]:
         """Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None."""
-        return WorkerLine(self, self._deadline(timeout_seconds)).wait()
+        return self._poll(lambda deadline: WorkerLine(self, deadline).wait(), timeout_seconds)
 
     def _done(self, item: Item) -> Steps[bool]:
         """
@@ -83,7 +108,24 @@ class BaseQueue(KeyedRecipe):
             ("DEL", item.hold.key, self._item_key(item.number)),
             ("CAS", f"{self.key}/first", str(item.number), str(item.number + 1)),
         )
-        return self.leases.release_now([item.hold])
+        was_held = yield from self.leases.release_now([item.hold])
+        with suppress(MultipaxosError):  # The next worker tries again.
+            yield from self._tidy((yield from self._extent(NO_DEADLINE)), NO_DEADLINE)
+        return was_held
+
+    def _extent(self, deadline: Deadline) -> Steps[Extent]:
+        keys = (f"{self.key}/{name}" for name in ("first", "last", "token"))
+        link, texts = yield from execute("MGET", *keys, deadline=deadline)
+        return Extent(link, *texts)
+
+    def _tidy(self, extent: Extent, deadline: Deadline) -> Steps[None]:
+        """Delete the keys of the queue if it is empty."""
+        if extent.last is None or extent.is_older or len(extent.numbers) > COUNTED_TOGETHER:
+            return
+        items = list(map(self._item_key, extent.numbers))
+        if not (items and (yield from execute("EXISTS", items[-1], deadline=deadline)).result):
+            ends = {f"{self.key}/first": extent.first, f"{self.key}/last": extent.last}
+            yield from transact(ends | dict.fromkeys(items), ("DEL", *ends), deadline=deadline)
 
     def _give_back(self, item: Item) -> Steps[bool]:
         """Return *item* to the queue for another worker; return False if the claim was lost."""
@@ -91,34 +133,29 @@ class BaseQueue(KeyedRecipe):
 
     def _length(self) -> Steps[int]:
         """Return the number of items that are not done, including those being worked on."""
-        _, (first, last) = yield from execute("MGET", f"{self.key}/first", f"{self.key}/last")
-        numbers, length = range(int(first or 1), int(last or 0) + 1), 0
+        numbers, length = (yield from self._extent(NO_DEADLINE)).numbers, 0
         for at in range(0, len(numbers), COUNTED_TOGETHER):
             keys = map(self._item_key, numbers[at : at + COUNTED_TOGETHER])
             length += (yield from execute("EXISTS", *keys)).result
         return length
 
     def _attempt(self, deadline: Deadline, ticket: Hold | None) -> Steps[Item | Blocked]:
-        last_key = f"{self.key}/last"
-        link, (first, last) = yield from execute(
-            "MGET", f"{self.key}/first", last_key, deadline=deadline
-        )
-        numbers = range(int(first or 1), int(last or 0) + 1)
-        workers = yield from self._scan(numbers, deadline)
+        extent = yield from self._extent(deadline)
+        workers = yield from self._scan(extent.numbers, deadline)
         free = [number for number, worker in workers.items() if worker is None]
-        if not free:
-            seen = {self._worker_key(number): worker for number, worker in workers.items()}
-            return Blocked(link, {last_key: last, **seen})
-        return (yield from self._claim_after(first, min(workers), free[0], ticket, deadline))
+        if free:
+            return (yield from self._claim_after(extent, min(workers), free[0], ticket, deadline))
+        if not workers:
+            yield from self._tidy(extent, deadline)
+        seen = {self._worker_key(number): worker for number, worker in workers.items()}
+        return Blocked(extent.link, {f"{self.key}/last": extent.last, **seen})
 
     def _attempt_behind(
         self, ahead: list[str], ticket: Hold | None, deadline: Deadline
     ) -> Steps[Item | Blocked | None]:
         """Leave a free item to each waiter *ahead*, and claim the next; None if there is none."""
-        _, (first, last) = yield from execute(
-            "MGET", f"{self.key}/first", f"{self.key}/last", deadline=deadline
-        )
-        numbers = range(int(first or 1), int(last or 0) + 1)[:CLAIMED_TOGETHER]
+        extent = yield from self._extent(deadline)
+        numbers = extent.numbers[:CLAIMED_TOGETHER]
         if len(numbers) <= len(ahead):
             return None
         # One transaction, because a waiter that claims an item leaves the line at the same instant.
@@ -133,14 +170,14 @@ class BaseQueue(KeyedRecipe):
         free = [number for number, worker in items.items() if worker is None]
         if len(free) <= waiting:
             return None
-        return (yield from self._claim_after(first, min(items), free[waiting], ticket, deadline))
+        return (yield from self._claim_after(extent, min(items), free[waiting], ticket, deadline))
 
     def _claim_after(
-        self, first: str | None, oldest: int, number: int, ticket: Hold | None, deadline: Deadline
+        self, extent: Extent, oldest: int, number: int, ticket: Hold | None, deadline: Deadline
     ) -> Steps[Item | Blocked]:
-        """Claim the item *number*; move the front from *first* to the *oldest* item if it lags."""
-        item = yield from self._claim(number, ticket, deadline)
-        finished = range(int(first or 1), oldest)
+        """Claim the item *number*; move the front to the *oldest* item if it lags."""
+        item = yield from self._claim(extent, number, ticket, deadline)
+        first, finished = extent.first, range(extent.numbers.start, oldest)
         if isinstance(item, Item) and (first is None or len(finished) >= SKIPPED_MAX):
             try:
                 yield from self._move_front(finished[:COUNTED_TOGETHER], first, item, deadline)
@@ -167,21 +204,32 @@ class BaseQueue(KeyedRecipe):
             numbers, size = numbers[size:], min(2 * size, COUNTED_TOGETHER)
         return workers
 
-    def _claim(self, number: int, ticket: Hold | None, deadline: Deadline) -> Steps[Item | Blocked]:
-        key = self._worker_key(number)
-        hold = self.leases.new_hold(key, is_kept=self.session is None, on_lost=self.on_lost)
-        # Older libraries count their tokens in this key.
-        commands = [("GET", self._item_key(number)), ("INCR", f"{self.key}/token")]
-        reply = yield from self.leases.take(
-            hold, {key: None}, *commands, ticket=ticket, deadline=deadline
-        )
+    def _claim(
+        self, extent: Extent, number: int, ticket: Hold | None, deadline: Deadline
+    ) -> Steps[Item | Blocked]:
+        key, item_key, leases = self._worker_key(number), self._item_key(number), self.leases
+        hold = leases.new_hold(key, is_kept=self.session is None, on_lost=self.on_lost)
+        take = partial(leases.take, hold, {key: None}, ("GET", item_key), deadline=deadline)
+        counting = [("INCR", f"{self.key}/token")] if extent.is_older else []
+        try:
+            reply = yield from take(*counting, ticket=ticket)
+        except MultipaxosError as error:
+            if not is_refusal(error):
+                raise
+            # The store is full, and only finished items make room.
+            try:
+                reply = yield from take(by=("CLAIM", key, item_key, hold.text, leases.milliseconds))
+            except MultipaxosError as second:
+                raise error if is_refusal(second) else second from None
+            if reply is not None and ticket is not None:
+                leases.abandon(ticket)
         if reply is None:
             return Blocked()
-        text, counted = reply.result
+        text, *counted = reply.result
         if text is None:
-            self.leases.abandon(hold)  # Another worker finished the item after our read.
+            leases.abandon(hold)  # Another worker finished the item after our read.
             return Blocked()
-        return Item(number, text, max(reply.link, counted), hold)
+        return Item(number, text, max([reply.link, *counted]), hold)
 
     def _move_front(
         self, finished: range, first: str | None, item: Item, deadline: Deadline

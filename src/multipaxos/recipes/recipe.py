@@ -2,14 +2,18 @@
 
 from collections.abc import Callable
 from inspect import iscoroutinefunction
-from typing import Any, ClassVar, TypeAlias, TypedDict, Unpack
+from typing import Any, ClassVar, TypeAlias, TypedDict, TypeVar, Unpack
+from weakref import WeakValueDictionary
 
 from multipaxos.client.async_methods import AsyncMethods
 from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import as_texts
+from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.leases import Hold, Leases, OnDoubt, OnLost
 from multipaxos.recipes.runners import AsyncRunner, Runner, ThreadRunner
-from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps
+from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, is_outage, log
+
+A = TypeVar("A")
 
 Source: TypeAlias = "BlockingMethods | AsyncMethods | Runner | Recipe"
 """What a recipe is built on: a store or a session. The simulator passes a runner."""
@@ -19,10 +23,10 @@ class Options(TypedDict, total=False):
     """
     The options of a session, and of a recipe that is given a store instead.
 
-    *name* is what others see. *lease_seconds* is how long holds outlast their holder (default: 10).
-    *clock_rate_error* is the tolerated error of *clock*'s rate (default: 0.01). *on_lost* is called
-    with a key that is no longer held. *on_doubt* is called with True when a renewal goes
-    unanswered, and with False when one is answered again.
+    *name* is what others see (default: host and process id). *lease_seconds* is how long holds
+    outlast their holder (default: 10). *clock_rate_error* is the tolerated error of *clock*'s rate
+    (default: 0.01). *on_lost* is called with a key that is no longer held (default: a warning).
+    *on_doubt* is called with True when a renewal goes unanswered, and with False when one succeeds.
     """
 
     name: str | None
@@ -37,10 +41,12 @@ class Recipe:
     """
     The base class of recipes and sessions.
 
-    *value* is the store. *leases* holds the keys: it is the session's, or the recipe's own.
+    *value* is the store. *leases* holds the keys: it is the session's, or the recipe's own. Recipes
+    that *share leases* have one among them for equal options, and so one renewal.
     """
 
     is_async: ClassVar = False
+    shares_leases: ClassVar = False
     leases_type: ClassVar[type[Leases]] = Leases
 
     def __init__(
@@ -69,8 +75,10 @@ class Recipe:
         self.leases: Leases = (
             self.session.leases if self.session else self.leases_type(_runner_of(value), **given)
         )
-        self.on_lost: OnLost | None = on_lost or (self.session.on_lost if self.session else None)
+        self.on_lost: OnLost = on_lost or (self.session.on_lost if self.session else _warn_of_loss)
         self.runner: Any = self.leases.runner
+        if self.shares_leases and not (self.session or on_doubt or clock):
+            self.leases = self.runner.shared((name, lease_seconds, clock_rate_error), self.leases)
         self.value = self.runner.store
         if isinstance(self.runner, AsyncRunner) != self.is_async:
             own = type(self).__name__
@@ -90,6 +98,9 @@ class Recipe:
 
     def _deadline(self, timeout_seconds: float | None) -> Deadline:
         return Deadline.after(self.runner.now, timeout_seconds)
+
+    def _paced(self, steps: Steps[A]) -> Steps[A]:
+        return self.leases.runner.paced(steps)
 
     def _hold_key(
         self, key: str, *, is_kept: bool, on_lost: OnLost | None, deadline: Deadline = NO_DEADLINE
@@ -122,10 +133,33 @@ class KeyedRecipe(Recipe):
         if not isinstance(self.key, str):
             raise TypeError(f"key must be a text, not {key!r}")
 
+    def _poll(self, wait: Callable[[Deadline], Steps[A]], seconds: float | None) -> Steps[A | None]:
+        """
+        Return the result of a *wait* for so many *seconds*; None if it ends in an outage.
+
+        A loop of such calls thus outlasts the outage. A single attempt raises instead.
+        """
+        try:
+            return (yield from wait(self._deadline(seconds)))
+        except MultipaxosError as error:
+            if not is_outage(error) or (seconds or 0) <= 0:
+                raise
+            log.warning("the wait for %r has ended without an answer: %s", self.key, error)
+            return None
+
+
+def _warn_of_loss(key: str) -> None:
+    log.warning("the hold on %r is lost: it was not renewed in time, or was deleted", key)
+
+
+_runners: WeakValueDictionary[int, Runner] = WeakValueDictionary()
+"""The runner of each store, by the store's identity."""
+
 
 def _runner_of(store: object) -> Runner:
     if isinstance(store, Runner):
         return store
     if not hasattr(store, "execute"):
         raise TypeError(f"a recipe needs a connected store or a session, not {store!r}")
-    return AsyncRunner(store) if iscoroutinefunction(store.execute) else ThreadRunner(store)
+    kind = AsyncRunner if iscoroutinefunction(store.execute) else ThreadRunner
+    return _runners.get(id(store)) or _runners.setdefault(id(store), kind(store))

@@ -3,14 +3,16 @@
 import asyncio
 import os
 import secrets
+import socket
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import closing, suppress
 from functools import partial
 from inspect import signature
 from math import inf
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
+from weakref import WeakValueDictionary
 
 from typing_extensions import override
 
@@ -18,22 +20,27 @@ from multipaxos.client.errors import ClosedError
 from multipaxos.client.following import follow, follow_async
 from multipaxos.client.watching import Change
 from multipaxos.machines.patterns import literal
+from multipaxos.recipes.crowds import Gate, paced
 from multipaxos.recipes.steps import (
-    CloseWatch,
     Execute,
     ListKeys,
     NextChange,
-    OpenWatch,
     RecipeStep,
+    Signal,
     Sleep,
     Steps,
+    Wait,
     Watch,
 )
 from multipaxos.system.clock import boot_seconds, wall_milliseconds
+from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")
 P = ParamSpec("P")
 M = TypeVar("M")
+
+CALLS_MAX, JOBS_MAX = 8, 4
+"""So many calls, and so many jobs in the background, send requests to one store at a time."""
 
 
 class Job(Protocol):
@@ -47,11 +54,32 @@ class Job(Protocol):
 
 
 class Runner(ABC):
-    """What recipes need from their surroundings, apart from steps. *store* is the client."""
+    """
+    What the recipes of one *store* need from their surroundings, apart from steps.
+
+    State: its *id*; the *name* of this process; the gates for calls and jobs; what recipes *share*.
+    """
 
     def __init__(self, store: Any) -> None:
         """Send requests to *store*."""
         self.store = store
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget the parent's callers."""
+        self.id, self.name = self.new_id(), f"{socket.gethostname()}:{os.getpid()}"
+        self._calls, self._jobs = Gate(CALLS_MAX, self.signal), Gate(JOBS_MAX, self.signal)
+        self._shared: WeakValueDictionary[object, Any] = WeakValueDictionary()
+
+    def shared(self, name: object, new: A) -> A:
+        """Return what the store's recipes share under *name*; *new* if nobody has such a thing."""
+        return cast("A", self._shared.setdefault(name, new))
+
+    def paced(self, steps: Steps[A], *, is_job: bool = False) -> Steps[A]:
+        """Return *steps* that take turns with others. No crowd of calls delays a renewal."""
+        gate = self._jobs if is_job else self._calls
+        return paced(steps, gate, self.now, self.store.timeout_seconds)
 
     def now(self) -> float:
         """Return the boot time, so that a holder sees its lease end while its machine sleeps."""
@@ -68,6 +96,14 @@ class Runner(ABC):
     @abstractmethod
     def caller(self) -> object:
         """Return the thread or task that is running."""
+
+    @abstractmethod
+    def has_ended(self, caller: Any) -> bool:
+        """Tell whether the thread or task *caller* has ended."""
+
+    @abstractmethod
+    def signal(self) -> Signal:
+        """Return a signal that is not set."""
 
     @abstractmethod
     def job(self, steps: Steps[None]) -> Job:
@@ -89,8 +125,16 @@ class ThreadRunner(Runner):
         return threading.current_thread()
 
     @override
+    def has_ended(self, caller: threading.Thread) -> bool:
+        return not caller.is_alive()
+
+    @override
+    def signal(self) -> Signal:
+        return threading.Event()
+
+    @override
     def job(self, steps: Steps[None]) -> "ThreadJob":
-        return ThreadJob(self, steps)
+        return ThreadJob(self, self.paced(steps, is_job=True))
 
     def run(self, steps: Steps[A]) -> A:
         """Perform *steps* in this thread, and return their result."""
@@ -115,23 +159,21 @@ class _Call:
             steps.close()
             self._end_watch()
 
-    def _perform(self, step: RecipeStep) -> Any:  # noqa: PLR0911 - a case for each step
+    def _perform(self, step: RecipeStep) -> Any:
         match step:
             case Execute():
                 return self._runner.execute(step)
             case NextChange():
                 seconds = None if step.timeout_seconds == inf else step.timeout_seconds
-                return (step.watch or self._watch).next(seconds)
+                return self._watch.next(seconds)
             case ListKeys(prefix=prefix):
                 return self._runner.store.keys(f"{literal(prefix)}*")
             case Watch(key=key, prefix=prefix, from_link=link):
-                self._end_watch()
+                old = self._watch
                 self._watch = self._runner.store.watch(key, prefix=prefix, from_link=link)
-                return None
-            case OpenWatch(key=key, from_link=link):
-                return self._runner.store.watch(key, prefix=None, from_link=link)
-            case CloseWatch(watch=watch):
-                return watch.close()
+                return old and old.close()  # Only now, so that the new one gets its connection.
+            case Wait(signal=signal, seconds=seconds):
+                return signal.wait(min(seconds, threading.TIMEOUT_MAX))
             case Sleep(seconds=seconds):
                 return self._sleep(min(seconds, threading.TIMEOUT_MAX))
 
@@ -225,8 +267,16 @@ class AsyncRunner(Runner):
             return self  # Twisted drives this coroutine, and has no tasks.
 
     @override
+    def has_ended(self, caller: Any) -> bool:
+        return caller is not self and caller.done()
+
+    @override
+    def signal(self) -> Signal:
+        return asyncio.Event()
+
+    @override
     def job(self, steps: Steps[None]) -> Job:
-        return _AsyncJob(partial(self.run, steps))
+        return _AsyncJob(partial(self.run, self.paced(steps, is_job=True)))
 
     async def run(self, steps: Steps[A]) -> A:
         """Perform *steps*, and return their result."""
@@ -242,6 +292,24 @@ class AsyncRunner(Runner):
         """Wait *seconds*."""
         await asyncio.sleep(seconds)
 
+    async def wait_for(self, signal: Any, seconds: float) -> None:
+        """Wait until *signal* is set, but at most *seconds*."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == inf else seconds):
+                await signal.wait()
+
+    async def work_until(self, signal: Any, work: Awaitable[object]) -> None:
+        """Await *work*, but cancel it once *signal* is set."""
+        working, waiting = asyncio.ensure_future(work), asyncio.ensure_future(signal.wait())
+        waiting.add_done_callback(lambda _: working.cancel())
+        try:
+            await working
+        except asyncio.CancelledError:
+            if not signal.is_set() or cast("asyncio.Task[Any]", self.caller()).cancelling():
+                raise
+        finally:
+            waiting.cancel()
+
     async def next_change(self, watch: Any, seconds: float) -> Change | None:
         """Return the next change of *watch*, or None after *seconds*."""
         with suppress(TimeoutError):
@@ -252,22 +320,19 @@ class AsyncRunner(Runner):
                 return change
         return None
 
-    async def _perform(self, watches: list[Any], step: RecipeStep) -> Any:  # noqa: PLR0911 - as above
+    async def _perform(self, watches: list[Any], step: RecipeStep) -> Any:
         match step:
             case Execute(command=command):
                 return await self.store.execute(*command, **self._timeout_of(step))
             case ListKeys(prefix=prefix):
                 return await self.store.keys(f"{literal(prefix)}*")
             case Watch(key=key, prefix=prefix, from_link=link):
-                while watches:
-                    await watches.pop().close()
-                return watches.append(self.store.watch(key, prefix=prefix, from_link=link))
-            case OpenWatch(key=key, from_link=link):
-                return self.store.watch(key, prefix=None, from_link=link)
-            case CloseWatch(watch=watch):
-                return await watch.close()
-            case NextChange(timeout_seconds=seconds, watch=watch):
-                return await self.next_change(watch or watches[0], seconds)
+                watches.append(self.store.watch(key, prefix=prefix, from_link=link))
+                return watches[1:] and await watches.pop(0).close()
+            case NextChange(timeout_seconds=seconds):
+                return await self.next_change(watches[0], seconds)
+            case Wait(signal=signal, seconds=seconds):
+                return await self.wait_for(signal, seconds)
             case Sleep(seconds=seconds):
                 return await self.sleep(seconds)
 
@@ -301,6 +366,8 @@ class HasRunner(Protocol):
     def runner(self) -> Any:
         """The runner of its steps."""
 
+    def _paced(self, steps: Steps[A]) -> Steps[A]: ...
+
 
 R = TypeVar("R", bound=HasRunner)
 
@@ -309,7 +376,7 @@ def blocking(steps_of: Callable[Concatenate[R, P], Steps[A]]) -> Callable[Concat
     """Turn a method that returns steps into one that blocks."""
 
     def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
-        result: A = self.runner.run(_own(steps_of, self)(*arguments, **options))
+        result: A = self.runner.run(_steps(self, steps_of, arguments, options))
         return result
 
     return _described(method, steps_of)
@@ -321,15 +388,15 @@ def awaiting(
     """Turn a method that returns steps into a coroutine method."""
 
     async def method(self: R, /, *arguments: P.args, **options: P.kwargs) -> A:
-        result: A = await self.runner.run(_own(steps_of, self)(*arguments, **options))
+        result: A = await self.runner.run(_steps(self, steps_of, arguments, options))
         return result
 
     return _described(method, steps_of)
 
 
-def _own(method: Callable[..., object], recipe: object) -> Any:
-    """Return *method* as *recipe* has it: a subclass may override it."""
-    return getattr(recipe, method.__name__)
+def _steps(recipe: HasRunner, method: Callable[..., object], arguments: Any, options: Any) -> Any:
+    """Return the steps of *method* as *recipe* has it: a subclass may override it."""
+    return recipe._paced(getattr(recipe, method.__name__)(*arguments, **options))  # noqa: SLF001
 
 
 def _described(method: M, steps_of: Callable[..., object]) -> M:

@@ -23,6 +23,10 @@ class BaseSession(Recipe):
     leases_type = SessionLeases
     leases: SessionLeases
 
+    def after_fork(self) -> None:
+        """Forget all holds: they belong to the parent. A forked process does this by itself."""
+        self.leases.after_fork()
+
     def holds(self, key: str) -> bool:
         """Return whether *key* is held. A pause can make the answer stale."""
         return self.leases.find(key) is not None
@@ -44,6 +48,7 @@ class BaseSession(Recipe):
         """Stop renewing, and release everything."""
         self.leases.keeps_all = False
         yield from self.leases.release(*self.leases.holds)
+        self.leases.stop_idle_keeper()
 
 
 class Session(BaseSession):

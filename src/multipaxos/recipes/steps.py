@@ -5,14 +5,20 @@ A recipe decides but never waits. Its methods are generators that yield steps, s
 runs in threads, under asyncio and in the simulator.
 """
 
+import logging
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass
 from math import inf, isnan
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from multipaxos.chain.links import Chosen
 from multipaxos.client.calls import result_of
-from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
+from multipaxos.client.errors import (
+    CommandError,
+    NotReachableError,
+    RefusedError,
+    UnknownOutcomeError,
+)
 from multipaxos.client.request_state import BUSY, SENT_AWAY
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.pipelines import pack_transaction
@@ -22,9 +28,11 @@ from multipaxos.machines.state_machine import Command
 A = TypeVar("A")
 
 GRACE_SECONDS = 1.0
-"""How long requests may go on after a deadline, so that a timeout of 0 still makes one attempt."""
+"""How long requests may go on after a deadline. A single attempt has the store's timeout."""
 RETRY_SECONDS = 0.1
 """The pause before a failed request is repeated."""
+
+log = logging.getLogger("multipaxos.recipes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,30 +64,28 @@ class Watch:
 
 
 @dataclass(frozen=True, slots=True)
-class OpenWatch:
-    """Return a watch of *key*, from *from_link* on, that outlasts this call."""
-
-    key: str
-    from_link: int
-
-
-@dataclass(frozen=True, slots=True)
-class CloseWatch:
-    """End a *watch* that :class:`OpenWatch` returned."""
-
-    watch: Any
-
-
-@dataclass(frozen=True, slots=True)
 class NextChange:
-    """
-    Return the next change of *watch*, or None after *timeout_seconds*. May raise ClosedError.
-
-    The default is the watch of this call.
-    """
+    """Return the watch's next change, or None after *timeout_seconds*. May raise ClosedError."""
 
     timeout_seconds: float = inf
-    watch: Any = None
+
+
+class Signal(Protocol):
+    """An event of the runner's kind, which one caller sets for another."""
+
+    def set(self) -> None:
+        """End the wait."""
+
+    def is_set(self) -> bool:
+        """Tell whether it was set."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Wait until *signal* is set, but at most *seconds*."""
+
+    signal: Any
+    seconds: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +95,7 @@ class Sleep:
     seconds: float
 
 
-RecipeStep: TypeAlias = Execute | ListKeys | Watch | OpenWatch | CloseWatch | NextChange | Sleep
+RecipeStep: TypeAlias = Execute | ListKeys | Watch | NextChange | Wait | Sleep
 
 Steps: TypeAlias = Generator[RecipeStep, Any, A]
 """
@@ -114,7 +120,7 @@ class Deadline:
         if timeout_seconds is not None and isnan(timeout_seconds):
             raise ValueError("timeout_seconds must be a number of seconds or None, not nan")
         seconds = inf if timeout_seconds is None else max(0.0, timeout_seconds)
-        return cls(clock, clock() + seconds, GRACE_SECONDS)
+        return cls(clock, clock() + seconds, GRACE_SECONDS if seconds else inf)
 
     @property
     def seconds_left(self) -> float:
@@ -167,14 +173,27 @@ def is_outage(error: MultipaxosError) -> bool:
     return isinstance(error, NotReachableError | UnknownOutcomeError)
 
 
-def persist(attempt: Callable[[], Steps[A]], deadline: Deadline) -> Steps[A | None]:
-    """Return the result of *attempt*, repeating it through outages; None after the *deadline*."""
+def is_refusal(error: BaseException) -> bool:
+    """Tell whether *error* says that nothing was done, as when the chain is too old or full."""
+    return isinstance(error, CommandError | RefusedError) and not is_outage(error)
+
+
+def offer(steps: Steps[A]) -> Steps[A | None]:
+    """Return the result of *steps*; None if the chain refuses one of their requests."""
+    try:
+        return (yield from steps)
+    except MultipaxosError as error:
+        if not is_refusal(error):
+            raise
+        return None
+
+
+def persist(attempt: Callable[[], Steps[A]], deadline: Deadline) -> Steps[A]:
+    """Return the result of *attempt*, repeating it through outages until the *deadline*."""
     while True:
         try:
             return (yield from attempt())
         except MultipaxosError as error:
-            if not is_outage(error):
+            if not is_outage(error) or deadline.is_over:
                 raise
-        if deadline.is_over:
-            return None
         yield Sleep(max(0.0, min(RETRY_SECONDS, deadline.seconds_left)))

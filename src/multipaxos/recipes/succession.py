@@ -1,24 +1,26 @@
 """
 A busy lock passes from its holder to the next waiter, the *heir*, in the holder's own write.
 
-A writer enters the line with LOCK, and at first watches only its bell. The holder's UNLOCK gives
-the lock's key the heir's text and the expiry of its ticket, and rings the bell. So the lease is
-still the heir's own, and counts from when it entered. Its token is the link of the ring. See
-:mod:`multipaxos.machines.lines` for both commands.
+A writer enters the line with ACQUIRE, and at first watches only the bell of its store. The holder's
+RELEASE gives the lock's key the heir's text and the expiry of its ticket, and rings the bell. So
+the lease is still the heir's own, and counts from when it entered. Its token is the link of the
+ring. See :mod:`multipaxos.machines.lines` for the commands.
 
 A waiter that hears nothing in time goes on like any other in line. If it finds there that the lock
 was handed to it, it takes the lock anew. If it gives up, it frees the lock.
 """
 
+from contextlib import suppress
+from dataclasses import dataclass
+
 from typing_extensions import override
 
-from multipaxos.client.errors import CommandError, RefusedError
 from multipaxos.machines.lines import HEIR, WAITING, bell_key
-from multipaxos.recipes.bells import Bell, Bells
-from multipaxos.recipes.leases import Hold, Leases, OnLost
+from multipaxos.machines.state_machine import Command
+from multipaxos.recipes.leases import IDLE_SECONDS, Hold, Leases, OnLost
 from multipaxos.recipes.line import Attempt, Blocked, Line, line_key, ticket_key
-from multipaxos.recipes.lock_record import free_text, freeing
-from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Reply, Steps, execute, is_outage
+from multipaxos.recipes.lock_record import LockRecord
+from multipaxos.recipes.steps import Deadline, NextChange, Sleep, Steps, Watch, execute, offer
 
 BELL_SECONDS = 0.25
 """How long a waiter relies on its bell, which stays silent if the holder dies, for example."""
@@ -27,24 +29,37 @@ WRITES_PER_TURN = 5
 BELL_WAITS_PER_LEASE = 8
 """It leaves its bell long before its ticket is due for renewal."""
 
-_FREE = free_text(0)
 
+@dataclass(eq=False)
+class Bell:
+    """The *key* that the heirs of one store watch, and the *link* in which one last entered."""
 
-def _offer(*command: str, deadline: Deadline = NO_DEADLINE) -> Steps[Reply | None]:
-    """Return the reply to *command*; None if servers of an older release or a quota refuse it."""
-    try:
-        return (yield from execute(*command, deadline=deadline))
-    except (CommandError, RefusedError) as error:
-        if is_outage(error):
-            raise
+    key: str
+    link: int = 0
+
+    def hear(self, heir: str, link: int, end: Deadline) -> Steps[int | None]:
+        """Return the link, from *link* on, in which it rings for *heir*; None at the *end*."""
+        yield Watch(key=self.key, from_link=link)
+        while (seconds := end.seconds_left) > 0 and (change := (yield NextChange(seconds))):
+            if change.missed or change.value == heir:
+                return None if change.missed else int(change.link)
         return None
+
+    def stay_connected(self) -> Steps[None]:
+        """Watch for as long as heirs keep coming, so that their watches need no new connection."""
+        link = 0
+        while link != (link := self.link):
+            yield Watch(key=self.key, from_link=link)
+            yield Sleep(IDLE_SECONDS)
+        self.link = 0
 
 
 class Succession:
     """
     What the exclusive holders of one lock object at *key* share.
 
-    State: their *bells*; whether one of them *has held* the lock; how long a write takes.
+    State: whether one of them *has held* the lock; whether it *has a record* of an older library,
+    which must stay; how long a write takes.
     """
 
     def __init__(self, leases: Leases, key: str, *, on_lost: OnLost | None) -> None:
@@ -52,8 +67,7 @@ class Succession:
         self.leases = leases
         self.key = key
         self.on_lost = on_lost
-        self.bells = Bells(leases.runner)
-        self.has_held = False
+        self.has_held, self.has_record = False, True
         self._write_seconds = 0.0
 
     def time_write(self, seconds: float) -> None:
@@ -65,12 +79,27 @@ class Succession:
         seconds = BELL_SECONDS + WRITES_PER_TURN * self._write_seconds * (1 + ahead)
         return min(seconds, self.leases.lease_seconds / BELL_WAITS_PER_LEASE)
 
+    def freeing(self, hold: Hold) -> Command:
+        """Return the command that frees the lock of *hold* on any chain."""
+        free = LockRecord(token=hold.token).text
+        return ("SET", self.key, free) if self.has_record else ("DEL", self.key)
+
+    def passing_on(self, hold: Hold) -> Command:
+        """Return the command that gives the lock of *hold* to the next heir, or else frees it."""
+        words = (
+            self.key,
+            line_key(self.key),
+            hold.ticket_key or ticket_key(self.key, ""),
+            hold.text,
+        )
+        if self.has_record:
+            return ("UNLOCK", *words, LockRecord(token=hold.token).text)
+        return ("RELEASE", *words)
+
     def pass_on(self, hold: Hold) -> Steps[bool]:
         """Release *hold*, to the next waiter if possible; return whether that was done."""
         self.has_held = True
-        line, free = line_key(self.key), free_text(hold.token)
-        ticket = hold.ticket_key or ticket_key(self.key, "")
-        reply = yield from _offer("UNLOCK", self.key, line, ticket, hold.text, free)
+        reply = yield from offer(execute(*self.passing_on(hold)))
         return reply is not None and reply.result is True
 
 
@@ -99,38 +128,29 @@ class HeirLine(Line[Hold]):
 
     def _enter_as_heir(self) -> Steps[Hold | Blocked | None]:
         """Return the lock if it comes soon, else Blocked; None if the chain refuses heirs."""
-        bell = self._succession.bells.borrow()
-        try:
-            return (yield from self._listen(bell))
-        finally:
-            self._succession.bells.put_back(bell)
-
-    def _listen(self, bell: Bell) -> Steps[Hold | Blocked | None]:
-        leases, key, asked_at = self._leases, self._key, self._leases.runner.now()
-        name = f"{bell.id}{HEIR}{leases.runner.new_id()}"
-        hold = self._due = leases.new_hold(key, is_kept=False, on_lost=self._succession.on_lost)
-        hold.ticket_key, hold.release = ticket_key(key, name), (("SET", key, _FREE),)
-        leaving = ("DEL", hold.ticket_key), ("CAS", key, hold.text, _FREE)
-        ticket = Hold(hold.ticket_key, WAITING + hold.text, leaving)
+        leases, key, succession = self._leases, self._key, self._succession
+        name, asked_at = f"{leases.runner.id}{HEIR}{leases.runner.new_id()}", leases.runner.now()
+        hold = self._due = leases.new_hold(key, is_kept=False, on_lost=succession.on_lost)
+        hold.ticket_key = ticket_key(key, name)
+        hold.release = (succession.passing_on(hold),)
+        leaving = ("DEL", hold.ticket_key), *hold.release
+        ticket = Hold(hold.ticket_key, WAITING + hold.text, leaving, listed_in=self._line_key)
         hold.until = ticket.until = leases.now() + leases.trusted_seconds
-        entering = ("LOCK", key, self._line_key, ticket.key, hold.text, leases.milliseconds)
+        words = (key, self._line_key, ticket.key, hold.text, leases.milliseconds)
+        entering = ("LOCK" if succession.has_record else "ACQUIRE", *words)
         try:
-            reply = yield from _offer(*entering, deadline=self._deadline)
+            reply = yield from offer(execute(*entering, deadline=self._deadline))
         except BaseException:
             leases.abandon(hold, ticket)  # The command may have been applied.
             raise
         if reply is None:
             return None
-        self._succession.time_write(leases.runner.now() - asked_at)
+        succession.time_write(leases.runner.now() - asked_at)
         if reply.result is True:
             return (yield from self._inherit(hold, reply.link))
         self._ticket = ticket
-        if reply.result is not None:
-            end = Deadline.after(leases.runner.now, self._succession.bell_seconds(reply.result))
-            end = min(end, self._deadline, key=lambda deadline: deadline.at)
-            ring = yield from bell.hear(bell_key(key, name), name, from_link=reply.link, end=end)
-            if ring is not None:
-                return (yield from self._inherit(hold, ring.link))
+        if reply.result is not None and (link := (yield from self._listen(name, *reply))):
+            return (yield from self._inherit(hold, link))
         _, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
         before, own, _ = (listing or "").partition(f"{name} ")
         self._listing, self._ahead = (before + own, before.split()) if own else ("", [])
@@ -138,12 +158,22 @@ class HeirLine(Line[Hold]):
         leases.add(ticket)
         return Blocked()
 
+    def _listen(self, name: str, link: int, ahead: int) -> Steps[int | None]:
+        runner, key = self._leases.runner, bell_key(self._key, name)
+        bell = runner.shared(key, Bell(key))
+        was_idle, bell.link = not bell.link, link
+        if was_idle:
+            with suppress(RuntimeError):  # The program or its event loop is ending.
+                runner.job(bell.stay_connected()).start()
+        end = Deadline.after(runner.now, self._succession.bell_seconds(ahead))
+        return bell.hear(name, link, min(end, self._deadline, key=lambda deadline: deadline.at))
+
     def _inherit(self, hold: Hold, link: int) -> Steps[Hold | Blocked]:
         """Return *hold*, which was granted in *link*, or a new one if its lease is not fresh."""
         if self._leases.is_due(hold):
             return (yield from self._take_anew(hold))
         self._ticket, hold.token = None, link
-        hold.release = (freeing(hold), ("DEL", hold.ticket_key))
+        hold.release = (self._succession.freeing(hold), ("DEL", hold.ticket_key))
         self._leases.add(hold)
         return hold
 
@@ -155,7 +185,7 @@ class HeirLine(Line[Hold]):
         if reply is None:
             return Blocked()
         self._ticket, hold.token = None, reply.link
-        hold.release = (freeing(hold),)
+        hold.release = (self._succession.freeing(hold),)
         return hold
 
     @override

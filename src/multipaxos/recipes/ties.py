@@ -8,15 +8,13 @@ late could move a key to a lease that ends sooner than its holder believes.
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from contextlib import suppress
 from itertools import islice
 from math import inf
 
 from typing_extensions import override
 
-from multipaxos.client.errors import CommandError, RefusedError
 from multipaxos.recipes.leases import ANCHOR, Hold, Leases, batches
-from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, transact
+from multipaxos.recipes.steps import NO_DEADLINE, Deadline, Steps, offer, transact
 
 NAMED_MAX = 10
 """A session ties its holds once more are loose. Each renewal checks this many tied ones in turn."""
@@ -55,10 +53,9 @@ class SessionLeases(Leases):
                 self._tied.move_to_end(hold)
         yield from self.renew([*checked, *holds], deadline)
         loose = [hold for hold in holds if self.is_held(hold) and hold is not self._anchor]
+        loose = [hold for hold in loose if hold.listed_in is None]
         if len(loose) > NAMED_MAX:
-            # Servers of an older release refuse this, and so may a full store.
-            with suppress(CommandError, RefusedError):
-                yield from self._tie(loose, deadline)
+            yield from offer(self._tie(loose, deadline))
 
     def _tie(self, holds: Sequence[Hold], deadline: Deadline) -> Steps[None]:
         if self._anchor is None:

@@ -87,7 +87,7 @@ class SilentLoss(AsyncLock):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Drop the callback."""
         super().__init__(*arguments, **options)
-        self.on_lost = None
+        self.on_lost = lambda _: None
 
 
 class NoLine(AsyncLock):
@@ -145,9 +145,8 @@ class PollWithoutRenewal(AsyncElection):
     """A leader's poll answers from memory, and starts no new lease."""
 
     @override
-    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[bool]:
+    def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[None]:
         yield from ()
-        return True
 
 
 class InventedAnswer(AsyncCounter):

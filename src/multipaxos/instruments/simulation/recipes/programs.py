@@ -1,6 +1,6 @@
 """A simulated program: its clock, its tasks and its client, for the asyncio recipes."""
 
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import partial
 from math import inf
 from random import Random
@@ -76,6 +76,25 @@ class Task:
                 raise
 
 
+class TaskSignal:
+    """A signal for the one *task* that waits for it."""
+
+    def __init__(self) -> None:
+        """Begin unset."""
+        self.task: Task | None = None
+        self._is_set = False
+
+    def set(self) -> None:
+        """Wake the task that waits, if any."""
+        self._is_set = True
+        if self.task is not None:
+            self.task.wake()
+
+    def is_set(self) -> bool:
+        """Tell whether it was set."""
+        return self._is_set
+
+
 class Program(AsyncRunner):
     """
     A process whose clock has its own *rate*. It is the runner of its recipes, and their store.
@@ -86,14 +105,14 @@ class Program(AsyncRunner):
 
     def __init__(self, feed: Feed, name: str, *, rate: float, timeout_seconds: float) -> None:
         """Begin without tasks."""
-        super().__init__(self)
-        self.name = name
         self.feed = feed
         self.time = feed.cluster.time
         self.rng = Random(f"{feed.cluster.seed}/{name}")
+        super().__init__(self)
+        self.name = name
         self.timeout_seconds = timeout_seconds
         self.tasks: dict[Task, None] = {}
-        self.task: Task | None = None
+        self.task = Task(self, partial(self.sleep, 0))
         self.paused_until = self.cut_off_until = 0.0
         self.is_dead = False
         self._rate = rate
@@ -155,12 +174,28 @@ class Program(AsyncRunner):
 
     @override
     def caller(self) -> Task:
-        assert self.task is not None, "only tasks call recipes"
         return self.task
 
     @override
     def job(self, steps: Steps[None]) -> Task:
-        return Task(self, lambda: self.run(steps))
+        return Task(self, lambda: self.run(self.paced(steps, is_job=True)))
+
+    @override
+    def has_ended(self, caller: Task) -> bool:
+        return caller not in self.tasks
+
+    @override
+    def signal(self) -> TaskSignal:
+        return TaskSignal()
+
+    @override
+    async def wait_for(self, signal: TaskSignal, seconds: float) -> None:
+        signal.task = self.caller()
+        await self.wait(signal.is_set, seconds)
+
+    @override
+    async def work_until(self, signal: TaskSignal, work: Awaitable[object]) -> None:
+        await work  # A simulated job watches its lock itself.
 
     @override
     async def sleep(self, seconds: float) -> None:

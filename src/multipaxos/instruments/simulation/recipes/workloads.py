@@ -22,6 +22,7 @@ from multipaxos.recipes import (
 )
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.ownership import Owned
+from multipaxos.recipes.steps import is_outage
 from multipaxos.recipes.ties import NAMED_MAX
 
 TIMEOUTS = (0.0, 0.3, 1.5, 5.0, None)
@@ -254,8 +255,7 @@ class Workload:
         with self._claim(name) as claim:
             for _ in range(self._rng.choice((1, 1, 2, 3))):
                 asked_at, true_asked_at = program.now(), checker.now
-                token = await acquire(timeout_seconds if claim.token is None else 0.0)
-                checker.returned(program, true_asked_at, timeout_seconds)
+                token = await self._try(acquire, timeout_seconds if claim.token is None else 0.0)
                 if token is None or claim.token not in (None, token):
                     break
                 until, claim.renewed_at = (
@@ -269,6 +269,20 @@ class Workload:
             if token is not None or claim.token is not None:
                 claim.trusts = lambda: False
                 await release()
+
+    async def _try(
+        self, wait: Callable[[float | None], Awaitable[Any]], seconds: float | None
+    ) -> Any:
+        """Return the result of a *wait* for so many *seconds*. Only a single attempt may raise."""
+        asked_at = self._checker.now
+        try:
+            result = await wait(seconds)
+        except MultipaxosError as error:
+            if seconds != 0 or not is_outage(error):
+                raise
+            return None
+        self._checker.returned(self._program, asked_at, seconds or None)
+        return result
 
     def _is_promised(self, until: float) -> bool:
         return self._program.now() < until
