@@ -325,9 +325,8 @@ class Leases:
             # A hold that is taken from now on needs nothing for this long, so nobody must wake us.
             look_at = min([now + self._renewal_seconds, *map(self._loss_time, holds)])
             if now < renewal_at - self._tick_seconds:
-                yield Sleep(
-                    min(self._until_last_tick(renewal_at - now), look_at - now, IDLE_SECONDS)
-                )
+                seconds = self._until_last_tick(min(renewal_at - now, IDLE_SECONDS))
+                yield Sleep(min(seconds, look_at - now))
                 continue
             try:
                 yield from self._renew_kept(kept[:HOLDS_PER_REQUEST], Deadline(self.now, look_at))
@@ -336,8 +335,7 @@ class Leases:
 
     def _until_last_tick(self, seconds: float) -> float:
         """Return the time until the last tick within so many *seconds*."""
-        past = (self.runner.time_of_day() + seconds) % self._tick_seconds if seconds < inf else 0
-        return seconds - past
+        return seconds - (self.runner.time_of_day() + seconds) % self._tick_seconds
 
     def is_due(self, hold: Hold) -> bool:
         """Tell whether *hold* is due for renewal."""
