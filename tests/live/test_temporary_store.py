@@ -32,7 +32,8 @@ def test_stores_are_apart_and_leave_nothing(
     """Neither a file nor a port."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with temporary_store() as first, temporary_store(master=True) as second:
-        first.set("a", 1)
+        with connect(first.addresses[0].replace("127.0.0.1", "localhost")) as by_name:
+            by_name.set("a", 1)
         assert second.size() == 0
 
     assert list(tmp_path.iterdir()) == []

@@ -12,6 +12,7 @@ import hiredis
 
 from multipaxos.client.errors import ClosedError, NoReplyError, NotReachableError, ProtocolError
 from multipaxos.client.following import follow
+from multipaxos.client.lookup import open_in_time
 from multipaxos.client.steps import (
     ClientStep,
     Close,
@@ -52,7 +53,7 @@ class BlockingShell:
         seconds: Callable[[], float] = time.monotonic,
     ) -> None:
         """Start without a connection. *seconds* is the clock for the steps' deadlines."""
-        self._connect = connect
+        self._connect = open_in_time if connect is socket.create_connection else connect
         self._seconds = seconds
         self._socket: socket.socket | None = None
         self._reader = hiredis.Reader(notEnoughData=INCOMPLETE)

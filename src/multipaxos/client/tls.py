@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from multipaxos.client.blocking import Connect
+from multipaxos.client.lookup import open_in_time
 from multipaxos.client.steps import Endpoint
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.tls_files import TlsFiles
@@ -67,7 +68,7 @@ def opens_sockets(context: RenewedContext) -> Connect:
     """Return a function that opens a TLS socket."""
 
     def connect(server: Endpoint, timeout_seconds: float) -> socket.socket:
-        with socket.create_connection(server, timeout_seconds) as opened:
+        with open_in_time(server, timeout_seconds) as opened:
             return context.current().wrap_socket(opened, server_hostname=server[0])
 
     return connect

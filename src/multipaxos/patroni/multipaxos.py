@@ -9,6 +9,7 @@ failsafe mode could not keep the primary. All other methods return False, and Pa
 import atexit
 import json
 import logging
+import sys
 import threading
 import time
 from collections import defaultdict
@@ -41,7 +42,7 @@ class Multipaxos(dcs.AbstractDCS):
     """Keeps Patroni's keys in a multipaxos cluster, and runs one of its servers if told to."""
 
     def __init__(self, config: dict[str, Any], mpp: Any) -> None:
-        """Read our section, *config*. Raises PatroniFatalException if it cannot be used."""
+        """Read our section, *config*. End the program with a sentence if it cannot be used."""
         super().__init__(config, mpp)
         self._ttl = int(config.get("ttl") or TTL_SECONDS)
         try:
@@ -55,7 +56,9 @@ class Multipaxos(dcs.AbstractDCS):
                 return
             self._server = _start_server(section)
         except (MultipaxosError, ImportError) as error:
-            raise PatroniFatalException(f"multipaxos: {error}") from None
+            if self._ctl:
+                raise PatroniFatalException(f"multipaxos: {error}") from None
+            sys.exit(f"multipaxos: {error}")  # As Patroni does for a mistake in its own sections.
         threading.Thread(target=self._follow, args=[section.connect], daemon=True).start()
 
     # -- settings ----------------------------------------------------------------------------------
