@@ -522,6 +522,12 @@ class SocketCluster(FakeCluster):
                 self._flush(connection, far)
         return outcome
 
+    @property
+    def watchers(self) -> int:
+        """The number of open connections that watch."""
+        pairs = tuple(self._connections)
+        return sum(one.watched is not None and far.fileno() >= 0 for one, far in pairs)
+
     def kill(self, endpoint: Endpoint) -> None:
         """Let a server be gone, and its connections with it."""
         with self._lock:

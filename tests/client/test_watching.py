@@ -16,7 +16,9 @@ from tests.client.cluster import (
 )
 from typing_extensions import override
 
+from multipaxos.client.calls import as_texts
 from multipaxos.client.errors import CommandError
+from multipaxos.client.following import follow
 from multipaxos.client.servers import Progress, Servers
 from multipaxos.client.steps import Close, Endpoint, Pause
 from multipaxos.client.watching import (
@@ -359,13 +361,20 @@ def test_probe_connections_are_closed(scene: Scene) -> None:
     assert not any(isinstance(step, Close | Pause) for step in scene.shell.steps)
 
 
+def _starting_link(scene: Scene, key: str | None) -> int:
+    session, deadline = make_session(scene.clock), scene.clock.time + 1
+    return follow(
+        newest_link(session.progress, key),
+        lambda read: scene.shell.run(session.execute(as_texts(read), deadline=deadline)),
+    )
+
+
 @pytest.mark.parametrize("machine", [None, Dictionary()])
 def test_a_watch_starts_after_a_read(machine: StateMachine | None) -> None:
     """Any state machine can be watched whole: a read gives the starting link."""
     scene = Scene(machine=machine)
-    session = make_session(scene.clock)
 
-    link = scene.shell.run(newest_link(session, None, deadline=scene.clock.time + 1))
+    link = _starting_link(scene, None)
 
     assert link == len(scene.cluster.links) - 1
 
@@ -388,19 +397,17 @@ class Counter(StateMachine):
 def test_watching_a_key_of_an_unkeyed_machine_is_an_error() -> None:
     """What cannot be read cannot be watched; the error is the server's."""
     scene = Scene(machine=Counter())
-    session = make_session(scene.clock)
 
     with pytest.raises(CommandError, match="unknown command"):
-        scene.shell.run(newest_link(session, "k", deadline=scene.clock.time + 1))
+        _starting_link(scene, "k")
 
 
 def test_a_machine_without_a_known_read_can_be_watched() -> None:
     """The watch starts after the links known to be decided, so it misses nothing new."""
     scene = Scene(machine=Counter())
     scene.cluster.someone_does("ADD")
-    session = make_session(scene.clock)
 
-    link = scene.shell.run(newest_link(session, None, deadline=scene.clock.time + 1))
+    link = _starting_link(scene, None)
 
     assert link == 1
 

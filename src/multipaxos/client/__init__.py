@@ -17,7 +17,7 @@ Reading order:
 2. The core, which decides but never waits: ``steps``, ``session``, ``request_state``, ``servers``,
    ``watching`` and ``reconfiguration``.
 3. The shells, which perform its steps over sockets: ``blocking`` and ``asynchronous``.
-4. Many callers at once: ``pool`` and ``coalescing``.
+4. Many callers at once: ``pool``, ``coalescing`` and ``streams``.
 
 ``client`` makes a single attempt, for the command line.
 

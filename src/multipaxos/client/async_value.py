@@ -1,5 +1,6 @@
 """The replicated value for asyncio, with the same methods as the blocking one."""
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Generator, Mapping
 from functools import partial
@@ -15,14 +16,16 @@ from multipaxos.client.asynchronous import AsyncShell, ConnectStreams, connect_s
 from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
 from multipaxos.client.cluster import File, Where, find_cluster
 from multipaxos.client.errors import ClosedError
+from multipaxos.client.following import follow_async
 from multipaxos.client.member_list import MemberList
-from multipaxos.client.pool import Pool, Slot
+from multipaxos.client.pool import Pool
 from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
 from multipaxos.client.servers import Identity, check_timeout
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps
+from multipaxos.client.streams import Subscription
 from multipaxos.client.value import TIMEOUT_SECONDS
-from multipaxos.client.watching import Change, Watching, link_before
+from multipaxos.client.watching import Change, link_before, newest_link
 
 A = TypeVar("A")
 
@@ -145,6 +148,7 @@ class AsyncValue(AsyncMethods):
             prefix=prefix,
             from_link=from_link,
             timeout_seconds=self.timeout_seconds,
+            coalescer=self._coalescer,
         )
 
     async def meet(self) -> None:
@@ -191,7 +195,7 @@ class AsyncWatch(AsyncIterator[Change]):
 
     One task iterates; any task may close it.
 
-    State: the watch's own slot, and its position, once it has started.
+    State: its subscription, once it has started.
     """
 
     def __init__(
@@ -202,28 +206,46 @@ class AsyncWatch(AsyncIterator[Change]):
         prefix: Text | None = None,
         from_link: int | None = None,
         timeout_seconds: float,
+        coalescer: AsyncCoalescer | None = None,
     ) -> None:
         """Start without a connection. Use :meth:`AsyncValue.watch`."""
         self._pool = lanes
-        self._slot: Slot[AsyncShell] = lanes.make()
         self._key = key
         self._prefix = prefix
-        self._from_link = from_link
         self._timeout_seconds = timeout_seconds
-        self._watching: Watching | None = None
+        self._coalescer = coalescer or AsyncCoalescer(lanes)
+        self._is_closed = False
+        self._subscription: Subscription | None = None
+        if from_link is not None:
+            self._subscription = Subscription(lanes, link_before(from_link), key, prefix)
 
     @override
     async def __anext__(self) -> Change:
         """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
         try:
-            watching = await self._begin()
-            return await self._slot.shell.run(watching.next_change())
+            return await self._next(await self._begin())
         except ClosedError:
             raise StopAsyncIteration from None
 
+    async def _next(self, subscription: Subscription) -> Change:
+        try:
+            while not isinstance(
+                found := subscription.take((woken := asyncio.Event()).set), Change
+            ):
+                if found is None:
+                    await woken.wait()
+                else:
+                    with subscription.reading(found) as read:
+                        read.append(await found.slot.shell.run(found.watching.next_change()))
+            return found
+        finally:
+            subscription.rest()
+
     async def close(self) -> None:
         """End the watch."""
-        self._pool.drop(self._slot)
+        self._is_closed = True
+        if self._subscription is not None:
+            self._subscription.close()
 
     async def __aenter__(self) -> Self:
         await self._begin()
@@ -232,14 +254,14 @@ class AsyncWatch(AsyncIterator[Change]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _begin(self) -> Watching:
-        if self._watching is None:
-            session = self._slot.session
-            deadline = session.seconds() + self._timeout_seconds
-            link = await self._slot.shell.run(
-                link_before(session, self._key, self._from_link, deadline=deadline)
+    async def _begin(self) -> Subscription:
+        if self._subscription is None and not self._is_closed:
+            link = await follow_async(
+                newest_link(self._pool.progress, self._key),
+                lambda read: self._coalescer.execute(calls.as_words(read), self._timeout_seconds),
             )
-            self._watching = Watching(
-                session, self._pool.make_session(), link=link, key=self._key, prefix=self._prefix
-            )
-        return self._watching
+            if not self._is_closed:
+                self._subscription = Subscription(self._pool, link, self._key, self._prefix)
+        if self._subscription is None:
+            raise ClosedError("this watch is closed")
+        return self._subscription

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from random import Random
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 from weakref import WeakSet
 
 from multipaxos.client.servers import Identity, Progress, Servers
@@ -38,7 +38,8 @@ class Pool(Generic[S]):
 
     Each name has at most one request in flight, because the chain remembers only the newest request
     of each name. State: the *idle* slots, the last used one at the end; the *shells* in use, held
-    weakly so that an abandoned watch disappears; whether the client is closed.
+    weakly so that an abandoned watch disappears, like the *streams* of the watches; whether the
+    client is closed.
     """
 
     name: str
@@ -50,8 +51,9 @@ class Pool(Generic[S]):
     progress: Progress = field(default_factory=Progress)
     idle: list[Slot[S]] = field(default_factory=list)
     shells: WeakSet[S] = field(default_factory=WeakSet)
+    streams: WeakSet[Any] = field(default_factory=WeakSet)
     is_closed: bool = False
-    lock: threading.Lock = field(default_factory=threading.Lock)
+    lock: threading.RLock = field(default_factory=threading.RLock)
 
     def __post_init__(self) -> None:
         """Register for :meth:`after_fork`."""
@@ -63,7 +65,7 @@ class Pool(Generic[S]):
 
         Each slot's session and shell handle forks themselves.
         """
-        self.lock = threading.Lock()
+        self.lock = threading.RLock()
 
     def take(self) -> Slot[S]:
         """

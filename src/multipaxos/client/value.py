@@ -1,9 +1,11 @@
 """The replicated value as a blocking object, which threads may share."""
 
 import socket
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from math import inf
 from typing import Any, Self, TypeVar
 
 from typing_extensions import override
@@ -15,14 +17,16 @@ from multipaxos.client.blocking_methods import BlockingMethods
 from multipaxos.client.calls import Argument, StaleValue, Text, Timeout
 from multipaxos.client.cluster import File, Where, find_cluster
 from multipaxos.client.errors import ClosedError
+from multipaxos.client.following import follow
 from multipaxos.client.member_list import MemberList
-from multipaxos.client.pool import Pool, Slot
+from multipaxos.client.pool import Pool
 from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
 from multipaxos.client.servers import Identity, check_timeout, shown
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps, cut_short
+from multipaxos.client.streams import Subscription
 from multipaxos.client.thread_coalescing import ThreadCoalescer, run
-from multipaxos.client.watching import Change, Watching, link_before
+from multipaxos.client.watching import Change, link_before, newest_link
 
 A = TypeVar("A")
 
@@ -182,7 +186,10 @@ class Value(BlockingMethods):
         True
         2 hello
         """
-        link = self._run(link_before, key, from_link)
+        if from_link is None:
+            link = follow(newest_link(self._pool.progress, key), lambda read: self.execute(*read))
+        else:
+            link = link_before(from_link)
         return Watch(self._pool, link=link, key=key, prefix=prefix)
 
     def meet(self) -> None:
@@ -227,7 +234,7 @@ class Watch(Iterator[Change]):
 
     One thread iterates; any thread may close it.
 
-    State: the watch's own slot, and the position up to which changes were reported.
+    State: its subscription.
     """
 
     def __init__(
@@ -240,30 +247,43 @@ class Watch(Iterator[Change]):
     ) -> None:
         """Start after *link*. Use :meth:`Value.watch`."""
         self._pool = lanes
-        self._slot: Slot[BlockingShell] = lanes.make()
-        self._watching = Watching(
-            self._slot.session, lanes.make_session(), link=link, key=key, prefix=prefix
-        )
+        self._subscription = Subscription(lanes, link, key, prefix)
 
     @override
     def __next__(self) -> Change:
         """Wait for the next change; the iteration ends when the watch, or its client, is closed."""
         try:
-            return self._slot.shell.run(self._watching.next_change())
+            change = self.next()
         except ClosedError:
             raise StopIteration from None
+        assert change is not None, "there is no timeout"
+        return change
 
     def next(self, timeout_seconds: float | None = None) -> Change | None:
         """Return the next change, or None after *timeout_seconds*. ClosedError once closed."""
-        steps, seconds = self._watching.next_change(), self._pool.seconds
-        if timeout_seconds is None:
-            return self._slot.shell.run(steps)
-        deadline = seconds() + check_timeout(timeout_seconds)
-        return self._slot.shell.run(cut_short(steps, deadline=deadline, seconds=seconds))
+        subscription, seconds = self._subscription, self._pool.seconds
+        deadline = inf if timeout_seconds is None else seconds() + check_timeout(timeout_seconds)
+        try:
+            while not isinstance(
+                found := subscription.take((woken := threading.Event()).set), Change
+            ):
+                if found is None:
+                    woken.wait(min(deadline - seconds(), threading.TIMEOUT_MAX))
+                else:
+                    steps = cut_short(
+                        found.watching.next_change(), deadline=deadline, seconds=seconds
+                    )
+                    with subscription.reading(found) as read:
+                        read.append(found.slot.shell.run(steps))
+                if seconds() >= deadline and not subscription.changes:
+                    return None
+            return found
+        finally:
+            subscription.rest()
 
     def close(self) -> None:
         """End the watch."""
-        self._pool.drop(self._slot)
+        self._subscription.close()
 
     def __enter__(self) -> Self:
         return self

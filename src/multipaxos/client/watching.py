@@ -1,15 +1,15 @@
 """The core of a watch: every change once, in order, from whichever server reports it."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from dataclasses import dataclass, replace
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 
 import hiredis
 
-from multipaxos.chain.links import Chosen
-from multipaxos.client.calls import Text, as_texts, as_words, chosen_in
+from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.client.calls import Text, as_texts, chosen_in
 from multipaxos.client.errors import (
     BadArgumentError,
     ClientError,
@@ -19,7 +19,7 @@ from multipaxos.client.errors import (
     OtherServerError,
     ProtocolError,
 )
-from multipaxos.client.servers import REST_SECONDS_MAX
+from multipaxos.client.servers import REST_SECONDS_MAX, Progress
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Close, Elsewhere, Endpoint, Pause, Receive, Steps
 from multipaxos.client.wire import from_json, given, in_bytes, outcome_of, pack, text_or_none
@@ -58,9 +58,17 @@ class Change:
     missed: bool = False
 
 
-def newest_link(session: ClientSession, key: Text | None, *, deadline: float) -> Steps[int]:
+class Position(NamedTuple):
+    """The place of a change, in the chain that the client knew after so many *setbacks*."""
+
+    setbacks: int
+    link: int
+    place: int
+
+
+def newest_link(progress: Progress, key: Text | None) -> Generator[tuple[Text, ...], Outcome, int]:
     """
-    Return a link such that every change requested from now on comes after it.
+    Yield reads, and return a link such that every change requested from now on comes after it.
 
     It is the link of a read through the chain. The read already sees changes that come before it in
     the same link; changes after it were requested before the read was answered. Raises whatever the
@@ -68,7 +76,7 @@ def newest_link(session: ClientSession, key: Text | None, *, deadline: float) ->
     """
     # A dictionary has no value without a key.
     for command in (("GET",), ("DBSIZE",)) if key is None else (("GET", key),):
-        outcome = yield from session.execute(as_words(command), deadline=deadline)
+        outcome = yield command
         try:
             return chosen_in(outcome).link
         except CommandError:
@@ -76,15 +84,11 @@ def newest_link(session: ClientSession, key: Text | None, *, deadline: float) ->
                 raise
     # A user's state machine may have neither command. Changes requested from now on are in no link
     # below the one in progress, but the first reported changes may be older.
-    return max(0, session.progress.link - 1)
+    return max(0, progress.link - 1)
 
 
-def link_before(
-    session: ClientSession, key: Text | None, from_link: int | None, *, deadline: float
-) -> Steps[int]:
-    """Return the link after which a watch begins: before *from_link*, or else the newest."""
-    if from_link is None:
-        return (yield from newest_link(session, key, deadline=deadline))
+def link_before(from_link: int) -> int:
+    """Return the link after which a watch begins that is to include *from_link*."""
     return max(0, check_link(from_link) - 1)
 
 
@@ -135,6 +139,15 @@ class Watching:
         self._goal = 0
         self._goal_since = 0.0
         self._scout_at = 0.0
+
+    @property
+    def position(self) -> Position:
+        """The position up to which changes were reported."""
+        return Position(self._setbacks, self.link, self.index)
+
+    @position.setter
+    def position(self, position: Position) -> None:
+        self._setbacks, self.link, self.index = position
 
     def next_change(self) -> Steps[Change]:
         """Return the next change, whenever it comes; ClosedError once the client is closed."""

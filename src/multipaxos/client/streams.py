@@ -1,0 +1,285 @@
+"""
+The watches of one client share a few connections.
+
+A *stream* is one connection that watches something. Watches of the same thing share one. Once there
+are several streams, all further watches share a *wide* one, which watches their common prefix.
+
+No thread or task reads in the background. A caller that waits for a change reads the stream for all
+its members, and the others wait until it wakes them.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from os.path import commonprefix
+from typing import Any, NamedTuple
+from weakref import WeakSet
+
+from multipaxos.client.calls import Text, as_texts
+from multipaxos.client.errors import ClosedError
+from multipaxos.client.pool import Pool
+from multipaxos.client.watching import Change, Position, Watching
+from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.system.forking import tell_after_fork
+
+NARROW_MAX = 6
+"""So many streams get only the changes that their watches want."""
+KEPT_MAX = 1024
+"""The most changes kept for a slow watch, and for watches that begin a moment in the past."""
+KEPT_VALUE_MAX = 4096
+"""A longer value is not kept for later watches."""
+
+
+class Target(NamedTuple):
+    """The watched *key*, or else None; what all watched keys *begin with*; the type of changes."""
+
+    key: str | None
+    begins_with: str
+    is_in_bytes: bool
+
+    def typed(self, text: str) -> Text:
+        """Return *text* in the type of the changes."""
+        return text.encode(errors="surrogateescape") if self.is_in_bytes else text
+
+    def covers(self, key: str | None) -> bool:
+        """Tell whether a change of *key* is wanted, by the rule of the servers."""
+        if self.key is None:
+            return key is None or key.startswith(self.begins_with)
+        return key == self.key
+
+
+class Stream:
+    """
+    One connection of *pool* that watches *target*, for several subscriptions.
+
+    State: the *position* up to which its *members*, by key, have all changes; the *recent* changes,
+    which are complete after *begin*; the *reader*, and the members *waiting* for it; whether it
+    must start again, for example for *newcomers* that want more than it has.
+    """
+
+    def __init__(
+        self, pool: Pool[Any], target: Target, position: Position, *, is_wide: bool
+    ) -> None:
+        """Begin after *position*, without members or a connection."""
+        self.pool, self.is_wide = pool, is_wide
+        self.members: dict[str | None, WeakSet[Subscription]] = {}
+        self.newcomers: WeakSet[Subscription] = WeakSet()
+        self._start(target, position)
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget the callers of the parent."""
+        self.reader: Subscription | None = None
+        self.waiting: dict[Subscription, Callable[[], None]] = {}
+
+    def _start(self, target: Target, position: Position) -> None:
+        self.target, self.position, self.begin = target, position, position
+        self.recent: deque[tuple[Position, Change]] = deque()
+        self.is_interrupted = False
+        self.slot = self.pool.make()
+        text = target.typed(target.begins_with)
+        is_all = target == Target(None, "", is_in_bytes=False)
+        self.watching = Watching(
+            self.slot.session,
+            self.pool.make_session(),
+            link=0,
+            key=None if target.key is None else text,
+            prefix=text if target.key is None and not is_all else None,
+        )
+        self.watching.position = position
+
+    def serves(self, one: "Subscription") -> bool:
+        """Tell whether this stream has every change that is due to *one*."""
+        wanted, own = one.target, self.target
+        is_wider = own.key is None and wanted.begins_with.startswith(own.begins_with)
+        is_alike = wanted.is_in_bytes == own.is_in_bytes and one.position >= self.begin
+        return is_alike and (wanted == own or (self.is_wide and is_wider))
+
+    def add(self, one: "Subscription") -> None:
+        """Make *one* a member, at once if this stream serves it."""
+        one.stream = self
+        if not self.serves(one):
+            self.newcomers.add(one)
+            self.interrupt()
+            return
+        self.members.setdefault(one.target.key, WeakSet()).add(one)
+        if one.position < self.position:
+            for position, change in self.recent:
+                one.offer(position, change)
+
+    def remove(self, one: "Subscription") -> None:
+        """Let *one* go on elsewhere; close the connection if nobody is left."""
+        members = self.members.get(one.target.key, WeakSet())
+        if one in members:
+            one.position = max(one.position, self.position)
+            members.remove(one)
+        if not members:
+            self.members.pop(one.target.key, None)
+        self.newcomers.discard(one)
+        one.stream = None
+        self.wake(one)
+        if not (self.newcomers or any(self.members.values())):
+            self.pool.streams.discard(self)
+            self.interrupt()
+        elif self.reader is one:
+            self.interrupt()
+        _find_reader(self)
+
+    def wake(self, one: "Subscription") -> None:
+        """End the wait of *one*, if it waits."""
+        if wake := self.waiting.pop(one, None):
+            wake()
+
+    def interrupt(self) -> None:
+        """Close the connection, which stops the reader. The next one starts again."""
+        self.is_interrupted = True
+        self.pool.drop(self.slot)
+
+    def restart(self) -> None:
+        """Prepare a connection that serves all members and newcomers."""
+        members = self._everybody()
+        for one in members:
+            one.position = max(one.position, self.position)
+        members += self.newcomers
+        target = self.target
+        if any(one.target != target for one in members):
+            begins_with = commonprefix([one.target.begins_with for one in members])  # noqa: RUF071
+            target = Target(None, begins_with, target.is_in_bytes)
+        self._start(target, min(one.position for one in members))
+        while self.newcomers:
+            self.add(self.newcomers.pop())
+
+    def pass_on(self, change: Change | None) -> None:
+        """Give the members what the reader got, if anything."""
+        position = self.watching.position
+        if change is not None and change.missed:
+            self._part(position, change)
+        elif change is not None:
+            for key in {None, _key_of(change)}:
+                for one in tuple(self.members.get(key, ())):
+                    if len(one.changes) >= KEPT_MAX:
+                        self.remove(one)
+                    elif one.offer(position, change):
+                        self.wake(one)
+            self.recent.append((position, change))
+            is_long = isinstance(change.value, str | bytes) and len(change.value) > KEPT_VALUE_MAX
+            while len(self.recent) > (0 if is_long else KEPT_MAX):
+                self.begin, _ = self.recent.popleft()
+        self.position = position
+
+    def _part(self, position: Position, gap: Change) -> None:
+        """Dissolve at a *gap*. A watch of a key needs a stream of that key to learn its value."""
+        self.pool.streams.discard(self)
+        for one in [*self._everybody(), *self.newcomers]:
+            has_missed = one not in self.newcomers and one.position <= self.position
+            self.remove(one)
+            one.is_alone = has_missed and one.target.key != self.target.key
+            if has_missed and not one.is_alone:
+                one.position = position
+                one.changes.append(gap)
+
+    def _everybody(self) -> list["Subscription"]:
+        return [one for members in self.members.values() for one in members]
+
+
+class Subscription:
+    """
+    A watch's share of the streams of *pool*.
+
+    State: its *target*; the *changes* that it has not taken yet, and a *position* up to which it
+    has all; its *stream*; whether it must be *alone* on its next one; whether it is closed.
+    """
+
+    def __init__(self, pool: Pool[Any], link: int, key: Text | None, prefix: Text | None) -> None:
+        """Start after *link*, with *key*, or all keys that begin with *prefix*."""
+        what = key if prefix is None else prefix
+        text = "" if what is None else as_texts([what])[0]
+        if not isinstance(text, str):
+            raise TypeError(f"a watch needs a text, not {what!r}")
+        is_key = prefix is None and key is not None
+        self.target = Target(text if is_key else None, text, isinstance(what, bytes))
+        self.position = Position(pool.progress.setbacks, link, END_OF_LINK)
+        self.changes: deque[Change] = deque()
+        self.stream: Stream | None = None
+        self.is_alone = self._is_closed = False
+        self._pool = pool
+        with pool.lock:
+            self._join()
+
+    def offer(self, position: Position, change: Change) -> bool:
+        """Keep *change* if it is wanted and new; tell whether it is."""
+        is_due = position > self.position and self.target.covers(_key_of(change))
+        if is_due:
+            self.position = position
+            self.changes.append(change)
+        return is_due
+
+    def take(self, wake: Callable[[], None]) -> Change | Stream | None:
+        """Return the next change; or the stream to read; or None, and call *wake* later."""
+        with self._pool.lock:
+            if self._is_closed or self._pool.is_closed:
+                raise ClosedError("this client is closed")
+            stream = self.stream if self.changes else self.stream or self._join()
+            if self.changes or stream is None:
+                return self.changes.popleft()
+            if stream.reader is not None:
+                stream.waiting[self] = wake
+                return None
+            if stream.is_interrupted:
+                stream.restart()
+            stream.reader = self
+            return stream
+
+    @contextmanager
+    def reading(self, stream: Stream) -> Iterator[list[Change | None]]:
+        """Give a list for what the caller reads from *stream*, and pass that on."""
+        read: list[Change | None] = [None]
+        try:
+            yield read
+        except ClosedError:
+            pass  # It was interrupted; the next call of take() knows why.
+        finally:
+            with self._pool.lock:
+                stream.reader = None
+                stream.pass_on(read[-1])
+                if self.stream is not stream:
+                    _find_reader(stream)
+
+    def rest(self) -> None:
+        """Stop waiting, and let another member read."""
+        with self._pool.lock:
+            if self.stream is not None:
+                self.stream.wake(self)
+                _find_reader(self.stream)
+
+    def close(self) -> None:
+        """End the watch, and the wait of its caller."""
+        with self._pool.lock:
+            self._is_closed = True
+            if self.stream is not None:
+                self.stream.remove(self)
+
+    def _join(self) -> Stream:
+        streams: list[Stream] = [*self._pool.streams]
+        is_wide = sum(not each.is_wide for each in streams) >= NARROW_MAX and not self.is_alone
+        found = [each for each in streams if each.serves(self) and not self.is_alone]
+        if is_wide:
+            kind = self.target.is_in_bytes
+            found += [each for each in streams if each.is_wide and each.target.is_in_bytes == kind]
+        stream = (
+            found[0] if found else Stream(self._pool, self.target, self.position, is_wide=is_wide)
+        )
+        self._pool.streams.add(stream)
+        stream.add(self)
+        return stream
+
+
+def _find_reader(stream: Stream) -> None:
+    """Wake the member that came last, which has the most time left, if nobody reads."""
+    if stream.reader is None and stream.waiting:
+        stream.wake(next(reversed(stream.waiting)))
+
+
+def _key_of(change: Change) -> str | None:
+    return None if change.key is None else as_texts([change.key])[0]
