@@ -195,7 +195,7 @@ def test_a_start_waits_for_the_process_that_it_replaces(
             with pytest.raises(StorageError, match=f"held by process {old.pid}"):
                 new.start()
         starting = pool.submit(new.start)
-        assert wait_until(lambda: "Waiting 35 seconds" in caplog.text, seconds=WAIT_SECONDS_MAX)
+        assert wait_until(lambda: "waiting 35 seconds" in caplog.text, seconds=WAIT_SECONDS_MAX)
 
     starting.result()
     assert new.get("k") == "old"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from multipaxos.cli.entry import BadInputError, FailedError, OutputLostError
+from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told, interruption_told
 from multipaxos.cli.parameters import (
     check_value,
@@ -14,6 +14,7 @@ from multipaxos.cli.parameters import (
     server_of,
     timeout_option,
 )
+from multipaxos.cli.requests import tell
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
@@ -50,7 +51,7 @@ def client(
         with targets.client() as connection:
             if no_wait:
                 connection.propose_without_waiting(value, timeout_seconds=timeout_seconds)
-                _print("sent, without waiting for the outcome", "The value was sent. This")
+                tell(targets, "sent, without waiting for the outcome", done="The value was sent")
                 return
             with wait_explained(targets), interruption_told():
                 outcome = connection.propose(value, timeout_seconds=timeout_seconds)
@@ -74,14 +75,5 @@ def client(
                 "later, or never; 'multipaxos get' reads the current one."
             )
         case _:
-            _print(
-                f"chosen: link {outcome.link} = {printable(value)}",
-                f"The value was chosen, in link {outcome.link}. This",
-            )
-
-
-def _print(line: str, what: str) -> None:
-    try:
-        click.echo(line)
-    except OSError as error:
-        raise OutputLostError(what, error) from error
+            line = f"chosen: link {outcome.link} = {printable(value)}"
+            tell(targets, line, done=f"The value was chosen, in link {outcome.link}")

@@ -1,21 +1,20 @@
 """``multipaxos members``: show the members, and change them while the cluster runs."""
 
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
 import click
 
-from multipaxos.cli.connections import opener
-from multipaxos.cli.entry import EXIT_FAILED, BadInputError
-from multipaxos.cli.failures import NoResultError, interruption_told
+from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.failures import NoResultError
 from multipaxos.cli.parameters import host_and_port, seconds_option
-from multipaxos.cli.requests import tell
+from multipaxos.cli.requests import asking, tell
 from multipaxos.cli.results import table_lines
 from multipaxos.cli.targets import Targets, client_options
-from multipaxos.client import ClientError, Member, RefusedError, Value, connect
+from multipaxos.client import ClientError, Member, RefusedError, Value
 from multipaxos.client.reconfiguration import AFTERWARDS, JUST_NOW
 from multipaxos.configuration.address import Address
 from multipaxos.runtime.codec import is_uid
@@ -85,25 +84,29 @@ def members(
     Exit code 0: done. Exit code 1: the servers refused, no server answered, or the new server does
     not vote yet. Exit code 2: the command is invalid.
     """
-    deadline = time.monotonic() + wait_seconds
     match change, uids:
         case None, ():
             _refuse_addresses(peer, client, "describe a new server: use them with add or replace")
-            _show(targets)
+            with asking(targets, is_read=True) as value:
+                found = value.members()
+            table, plain = "\n".join(lines_of(found)), list(map(asdict, found))
+            tell(targets, table, done="The members were read", members=plain)
         case "add", (uid,):
             where = _addresses(targets, uid, peer, client)
-            _change(targets, lambda value: value.add_member(uid, **where, force=force))
-            _await_vote(targets, uid, deadline, wait_seconds)
+            change_chain(targets, lambda value: value.add_member(uid, **where, force=force))
+            _await_vote(targets, uid, wait_seconds)
         case "replace", (old, uid):
             where = _addresses(targets, uid, peer, client)
-            _change(targets, lambda value: value.replace_member(old, uid, **where, force=force))
-            _await_vote(targets, uid, deadline, wait_seconds)
+            change_chain(
+                targets, lambda value: value.replace_member(old, uid, **where, force=force)
+            )
+            _await_vote(targets, uid, wait_seconds)
         case "remove", (uid,):
             _refuse_addresses(
                 peer, client, "describe a new server: to remove one, give only its name"
             )
-            link = _change(targets, lambda value: value.remove_member(uid, force=force))
-            _await_next_link(targets, uid, link, deadline, wait_seconds)
+            link = change_chain(targets, lambda value: value.remove_member(uid, force=force))
+            _await_next_link(targets, uid, link, wait_seconds)
         case _:
             typed = printable(" ".join([change or "", *uids]))
             raise BadInputError(
@@ -114,18 +117,6 @@ def members(
 
 
 # ------------------------------------------------------------------------------------------ to show
-
-
-def _show(targets: Targets) -> None:
-    with targets.value(is_read=True) as value:
-        found = value.members()
-    lines = lines_of(found)
-    tell(
-        targets,
-        "\n".join(lines),
-        done="The members were read",
-        members=[asdict(member) for member in found],
-    )
 
 
 def lines_of(found: Sequence[Member]) -> list[str]:
@@ -172,25 +163,20 @@ def _refuse_addresses(peer: Address | None, client: Address | None, why: str) ->
         raise BadInputError(f"--peer and --client {why}.")
 
 
-def _change(targets: Targets, change: Callable[[Value], int]) -> int:
-    with targets.value() as value, interruption_told(), force_explained():
-        return change(value)
+def change_chain(targets: Targets, change: Callable[[Value], int]) -> int:
+    """Make a *change* of members or rules; if it is refused, explain --force and what it risks."""
+    with asking(targets) as value:
+        try:
+            return change(value)
+        except RefusedError as error:
+            for reason, hint in HINTS.items():
+                if str(error).startswith(reason):
+                    said = f"refused, and certainly not done: {error}. {hint}"
+                    raise NoResultError("refused", said) from error
+            raise
 
 
-@contextmanager
-def force_explained() -> Iterator[None]:
-    """If a change is refused, explain how to force it, and what that risks."""
-    try:
-        yield
-    except RefusedError as error:
-        for reason, hint in HINTS.items():
-            if str(error).startswith(reason):
-                said = f"refused, and certainly not done: {error}. {hint}"
-                raise NoResultError("refused", said) from error
-        raise
-
-
-def _await_vote(targets: Targets, uid: str, deadline: float, wait_seconds: float) -> None:
+def _await_vote(targets: Targets, uid: str, wait_seconds: float) -> None:
     """Wait until *uid* votes."""
     if not targets.as_json:
         click.echo(f"{uid} is added: waiting until it runs, has caught up, and votes", err=True)
@@ -201,32 +187,28 @@ def _await_vote(targets: Targets, uid: str, deadline: float, wait_seconds: float
             raise NoResultError("refused", f"{uid} is no longer expected: somebody removed it.")
         return found if found.votes else None
 
-    if _wait_for(targets, look, deadline) is None:
+    if _wait_for(targets, look, wait_seconds) is None:
         raise NoResultError(
             "pending",
             f"{uid} does not vote yet, after {wait_seconds:g} seconds. It will vote as soon as it "
             f"runs and has caught up. Is it running, and does its configuration list {uid} and "
             f"the members? To give up, use 'multipaxos members remove {uid}'.",
-            EXIT_FAILED,
         )
     tell(targets, f"done: {uid} votes", done=f"{uid} votes", uid=uid, votes=True)
 
 
-def _await_next_link(
-    targets: Targets, uid: str, link: int, deadline: float, wait_seconds: float
-) -> None:
+def _await_next_link(targets: Targets, uid: str, link: int, wait_seconds: float) -> None:
     """Wait until a link after *link* is decided: until then the cluster may need *uid*."""
 
     def look(value: Value) -> int | None:
         newest: int = value.status()["link"]
         return newest if newest > link else None
 
-    if _wait_for(targets, look, deadline, without=uid) is None:
+    if _wait_for(targets, look, wait_seconds, without=uid) is None:
         raise NoResultError(
             "pending",
             f"{uid} is removed as of link {link}, but no later link was decided within "
             f"{wait_seconds:g} seconds: keep {uid} running until 'multipaxos status' shows one.",
-            EXIT_FAILED,
         )
     said = f"{uid} is no longer a member: you can stop it"
     tell(targets, f"done: {said}", done=said, uid=uid, votes=False, link=link)
@@ -235,30 +217,22 @@ def _await_next_link(
 def _wait_for(
     targets: Targets,
     look: Callable[[Value], Any],
-    deadline: float,
+    wait_seconds: float,
     *,
     without: str | None = None,
 ) -> Any:
     """Call *look* on members other than *without* until it finds something; None if time is up."""
+    deadline = time.monotonic() + wait_seconds
     with targets.value() as value:
         addresses = [
             member.client
             for member in value.members()
             if member.votes and member.client is not None and member.uid != without
         ]
-    while time.monotonic() < deadline:
-        try:
-            with connect(
-                addresses,
-                timeout_seconds=targets.timeout_seconds,
-                password=targets.config.client_password,
-                open_socket=opener(targets.config),
-            ) as value:
-                while time.monotonic() < deadline:
-                    found = look(value)
-                    if found is not None:
-                        return found
-                    time.sleep(POLL_SECONDS)
-        except ClientError:
-            time.sleep(POLL_SECONDS)
+    while addresses and time.monotonic() < deadline:
+        with suppress(ClientError), targets.only(",".join(addresses)).connect() as value:
+            while (found := look(value)) is None and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+            return found
+        time.sleep(POLL_SECONDS)
     return None

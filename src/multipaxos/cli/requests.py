@@ -1,7 +1,7 @@
 """Send one request through the client library, and print its result."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, NoReturn
 
@@ -15,9 +15,10 @@ from multipaxos.cli.entry import (
     FailedError,
     OutputLostError,
 )
-from multipaxos.cli.failures import NoResultError, interruption_told
+from multipaxos.cli.failures import NoResultError, failure_of, interruption_told
 from multipaxos.cli.parameters import check_text
 from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
+from multipaxos.cli.usages import usage_hint
 from multipaxos.cli.waiting import wait_explained
 from multipaxos.client import ClientError, CommandError, Value
 from multipaxos.client.calls import chosen_in
@@ -31,28 +32,45 @@ def check_texts(targets: Targets, *texts: str) -> None:
         check_text(text, targets.config)
 
 
-def ask(targets: Targets, *command: str) -> Chosen:
-    """Execute *command*; return its link and its result."""
-    check_texts(targets, *command)
-    with wait_explained(targets), targets.value() as value, interruption_told():
-        return chosen_in(value.execute(*command))
-
-
-def ask_about(targets: Targets, key: str | None, *command: str, is_read: bool = False) -> Chosen:
+@contextmanager
+def asking(
+    targets: Targets, *texts: str, key: str | None = None, is_read: bool = False
+) -> Iterator[Value]:
     """
-    Execute a *command* about *key*, or about a state without keys if that is None.
+    Connect for a request with these *texts*, and explain whatever goes wrong or takes long.
 
-    If the servers hold the other kind of state, the error says so.
+    The request is about *key*, or about a state without keys if that is None.
     """
-    check_texts(targets, *command)
-    interruption = nullcontext() if is_read else interruption_told()
+    check_texts(targets, *texts)
     with (
         wait_explained(targets),
         targets.value(is_read=is_read) as value,
         keys_explained(value, key),
-        interruption,
+        nullcontext() if is_read else interruption_told(),
     ):
+        yield value
+
+
+def ask(targets: Targets, key: str | None, *command: str, is_read: bool = False) -> Chosen:
+    """Execute a *command* about *key*; return its link and its result."""
+    with asking(targets, *command, key=key, is_read=is_read) as value:
         return chosen_in(value.execute(*command))
+
+
+def execute_any(
+    targets: Targets, value: Value, command: Sequence[str], *, hint: str = ""
+) -> Chosen:
+    """Execute any *command*. An error shows its right form, or *hint* if it is unknown."""
+    name = command[0].upper()
+    try:
+        return chosen_in(value.execute(name, *command[1:]))
+    except ClientError as error:
+        failure = failure_of(error)
+        if failure.kind == "command":
+            is_unknown = hint and "unknown command" in failure.message.lower()
+            more = hint if is_unknown else usage_hint(name, failure.message, targets.usages())
+            failure = NoResultError("command", failure.message + more, EXIT_USAGE)
+        raise failure from error
 
 
 @contextmanager
@@ -62,30 +80,24 @@ def keys_explained(value: Value, key: str | None) -> Iterator[None]:
         yield
     except CommandError as error:
         is_about_form = str(error).startswith(("wrong number of arguments", "unknown command"))
-        sentence = _about_keys(_kind_of(value), key) if is_about_form else None
+        sentence = _about_keys(value, key) if is_about_form else None
         if sentence is None:
             raise
         raise NoResultError("command", sentence, EXIT_USAGE) from error
 
 
-def _kind_of(value: Value) -> object:
+def _about_keys(value: Value, key: str | None) -> str | None:
     value.timeout_seconds = EXPLANATION_SECONDS_MAX
     with suppress(ClientError):
-        return value.status().get("state")
+        match value.status().get("state"):
+            case "register" if key is not None:
+                return (
+                    "This chain has no keys yet. Once all servers run this version, add them with: "
+                    "'multipaxos rules set machine_version 2'"
+                )
+            case "dictionary" if key is None:
+                return "These servers hold a dictionary: give the key first."
     return None
-
-
-def _about_keys(kind: object, key: str | None) -> str | None:
-    match kind:
-        case "register" if key is not None:
-            return (
-                "This chain has no keys yet. Once all servers run this version, add them with: "
-                "'multipaxos rules set machine_version 2'"
-            )
-        case "dictionary" if key is None:
-            return "These servers hold a dictionary: give the key first."
-        case _:
-            return None
 
 
 def refuse_count(what: str, takes: str, arguments: tuple[str, ...]) -> BadInputError:

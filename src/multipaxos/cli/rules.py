@@ -3,8 +3,7 @@
 import click
 
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.failures import interruption_told
-from multipaxos.cli.members import force_explained, force_option
+from multipaxos.cli.members import change_chain, force_option
 from multipaxos.cli.requests import tell
 from multipaxos.cli.results import table_lines
 from multipaxos.cli.statuses import answered, ask_everybody
@@ -41,8 +40,7 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
             number = int(text)
             if name == "machine_version" and not force:
                 _check_versions(targets, number)
-            with targets.value() as value, interruption_told(), force_explained():
-                link = value.set_rule(name, number, force=force)
+            link = change_chain(targets, lambda value: value.set_rule(name, number, force=force))
             said = f"{name} is {number} after link {link}"
             tell(targets, f"done: {said}", done=said, link=link, name=name, value=number)
         case _:

@@ -2,17 +2,14 @@
 
 import sys
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 import click
 
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError, OutputLostError
 from multipaxos.cli.failures import error_as_json
+from multipaxos.cli.shell_session import EndOfShellError, ShellSession
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.text_file import decoded, standard_input
-
-if TYPE_CHECKING:
-    from multipaxos.cli.shell_session import ShellSession
 
 
 @click.command(cls=ClientCommand, short_help="Type commands at a prompt, or pipe them in.")
@@ -34,8 +31,6 @@ def shell(targets: Targets) -> None:
     condition did not hold; 2, it was invalid; 1, no server answered, the servers refused, or the
     outcome is unknown.
     """
-    from multipaxos.cli.shell_session import ShellSession
-
     with targets.value() as value:
         session = ShellSession(targets, value)
         if sys.stdin is not None and sys.stdin.isatty() and sys.stdout.isatty():
@@ -55,10 +50,8 @@ def _input_lines() -> Iterable[str]:
     return decoded(standard_input())
 
 
-def _run(session: "ShellSession", lines: Iterable[str]) -> int:
+def _run(session: ShellSession, lines: Iterable[str]) -> int:
     """Execute *lines*; return the exit code of the first that fails."""
-    from multipaxos.cli.shell_session import EndOfShellError
-
     first = 0
     for number, line in enumerate(lines, start=1):
         try:

@@ -6,19 +6,17 @@ from functools import cached_property
 import click
 from rich.text import Text
 
-from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, EXIT_USAGE, BadInputError
-from multipaxos.cli.failures import NoResultError, failure_of
+from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, BadInputError
+from multipaxos.cli.failures import failure_of
 from multipaxos.cli.output import open_console
-from multipaxos.cli.requests import check_texts, keys_explained, tell
+from multipaxos.cli.requests import check_texts, execute_any, keys_explained, tell
 from multipaxos.cli.results import result_lines
 from multipaxos.cli.shell_words import QuotingError, words_of
 from multipaxos.cli.status import print_statuses
 from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import Targets
-from multipaxos.cli.usages import usage_hint
 from multipaxos.cli.watch import print_changes
 from multipaxos.client import ClientError, Value
-from multipaxos.client.calls import chosen_in
 from multipaxos.machines.values import result_to_plain
 
 OWN_USAGES: Mapping[str, str] = {
@@ -75,30 +73,19 @@ class ShellSession:
         self.value.timeout_seconds = self.targets.timeout_seconds
         name, *arguments = words
         own = self._own.get(name.lower())
-        return self._execute(name.upper(), arguments) if own is None else own(arguments)
+        return self._execute(words) if own is None else own(arguments)
 
     # -- the state machine's -----------------------------------------------------------------------
 
-    def _execute(self, name: str, arguments: Sequence[str]) -> int:
-        check_texts(self.targets, name, *arguments)
-        try:
-            chosen = chosen_in(self.value.execute(name, *arguments))
-        except ClientError as error:
-            raise self._explained(name, failure_of(error)) from error
+    def _execute(self, words: Sequence[str]) -> int:
+        check_texts(self.targets, *words)
+        chosen = execute_any(self.targets, self.value, words, hint=' Type "help" for the list.')
         if self.targets.as_json:
             result = result_to_plain(chosen.result)
             tell(self.targets, "", done="It was done", link=chosen.link, result=result)
         else:
             self._show(result_lines(chosen.result), chosen.link)
         return EXIT_NOT_DONE if chosen.result is False else 0
-
-    def _explained(self, name: str, error: NoResultError) -> NoResultError:
-        if error.kind != "command":
-            return error
-        said = error.message
-        if "unknown command" in said.lower():
-            return NoResultError("command", f'{said} Type "help" for the list.', EXIT_USAGE)
-        return NoResultError("command", said + usage_hint(name, said, self.usages), EXIT_USAGE)
 
     def _show(self, lines: Sequence[str], link: int) -> None:
         where = (f"link {link}", "dim")

@@ -1,20 +1,18 @@
 """``--with``, ``--without`` and ``--plain``: choose the strategies of the servers."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from traceback import walk_tb
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from typing_extensions import override
 
 from multipaxos.chain.strategy import StrategyError
 from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.parameters import look_here, shortened
+from multipaxos.cli.parameters import F, look_here, shortened
 from multipaxos.trace import printable
 from multipaxos.trace.words.values import capitalized
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 PLAIN = f"{__name__}.plain"
 """The key in the context that records ``--plain``."""

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import wraps
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TypeVar, cast
+from typing import Any, NamedTuple, Self, cast
 
 import click
 from typing_extensions import override
@@ -14,6 +14,7 @@ from typing_extensions import override
 from multipaxos.cli.connections import as_addresses_say, opener, read_via
 from multipaxos.cli.failures import errors_told, failure_of
 from multipaxos.cli.parameters import (
+    F,
     bad_config_refused,
     config_option,
     json_option,
@@ -30,8 +31,6 @@ from multipaxos.configuration.config import Config
 TIMEOUT_SECONDS = 5.0
 EXPLANATION_SECONDS_MAX = 1.0
 """How long a command asks the servers for details that make an error clearer."""
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Server(NamedTuple):
@@ -102,6 +101,16 @@ class Targets:
             return client.usages(timeout_seconds=EXPLANATION_SECONDS_MAX)
         return {}
 
+    def connect(self) -> Value:
+        """Connect to the replicated value."""
+        return connect(
+            [shown(server.endpoint) for server in self.servers.values()],
+            timeout_seconds=self.timeout_seconds,
+            password=self.config.client_password,
+            identities=self.identities,
+            open_socket=opener(self.config),
+        )
+
     @contextmanager
     def value(self, *, is_read: bool = False) -> Iterator[Value]:
         """
@@ -111,13 +120,7 @@ class Targets:
         """
         deadline = time.monotonic() + self.timeout_seconds
         try:
-            with connect(
-                [shown(server.endpoint) for server in self.servers.values()],
-                timeout_seconds=self.timeout_seconds,
-                password=self.config.client_password,
-                identities=self.identities,
-                open_socket=opener(self.config),
-            ) as value:
+            with self.connect() as value:
                 # The timeout covers both finding a server and asking it.
                 value.timeout_seconds = max(0.0, deadline - time.monotonic())
                 yield value

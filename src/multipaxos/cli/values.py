@@ -8,14 +8,12 @@ from typing import Any
 
 import click
 
-from multipaxos.cli.entry import EXIT_USAGE, BadInputError
-from multipaxos.cli.failures import NoResultError
+from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import shortened
 from multipaxos.cli.requests import (
     ask,
-    ask_about,
-    check_texts,
-    keys_explained,
+    asking,
+    execute_any,
     refuse_as_not_done,
     refuse_count,
     tell,
@@ -23,8 +21,7 @@ from multipaxos.cli.requests import (
 )
 from multipaxos.cli.results import plain_lines, result_lines
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
-from multipaxos.cli.usages import usage_hint
-from multipaxos.client.calls import StaleValue, compare_and_set_command
+from multipaxos.client.calls import compare_and_set_command
 from multipaxos.machines.values import result_to_plain
 
 
@@ -52,7 +49,7 @@ def set(targets: Targets, arguments: tuple[str, ...], nx: bool, xx: bool) -> Non
             key = arguments[0] if len(arguments) > 1 else None
         case _:
             raise refuse_count("set", "VALUE, or KEY and VALUE", arguments)
-    chosen = ask_about(targets, key, "SET", *arguments, *["NX"] * nx, *["XX"] * xx)
+    chosen = ask(targets, key, "SET", *arguments, *["NX"] * nx, *["XX"] * xx)
     tell_done(targets, chosen, key, why_not="the key exists" if nx else "the key does not exist")
 
 
@@ -74,30 +71,22 @@ def get(targets: Targets, key: str | None, stale: bool) -> None:
     Exit code 0: the value was read, or there is none, which a message on standard error says. Exit
     code 1: no server answered in time.
     """
-    if stale:
-        found = _read_stale(targets, key)
-        fields = {"link": found.link, "key": key, "value": found.value}
-        server = targets.name_of(found.server)
-        _print(targets, found.value, {**fields, "stale": True, "server": server})
-        if not targets.as_json:
-            what = f"read from server {server}, as of link {found.link}"
-            click.echo(f"stale: {what}; a newer value may exist", err=True)
+    keys = () if key is None else (key,)
+    if not stale:
+        chosen = ask(targets, key, "GET", *keys, is_read=True)
+        _print(targets, link=chosen.link, key=key, value=chosen.result)
         return
-    chosen = ask_about(targets, key, "GET", *_key_if_any(key), is_read=True)
-    _print(targets, chosen.result, {"link": chosen.link, "key": key, "value": chosen.result})
+    with asking(targets, *keys, key=key, is_read=True) as value:
+        found = value.stale_get(*keys)
+    server = targets.name_of(found.server)
+    _print(targets, link=found.link, key=key, value=found.value, stale=True, server=server)
+    if not targets.as_json:
+        what = f"read from server {server}, as of link {found.link}"
+        click.echo(f"stale: {what}; a newer value may exist", err=True)
 
 
-def _read_stale(targets: Targets, key: str | None) -> StaleValue:
-    check_texts(targets, *_key_if_any(key))
-    with targets.value(is_read=True) as value, keys_explained(value, key):
-        return value.stale_get(*_key_if_any(key))
-
-
-def _key_if_any(key: str | None) -> tuple[str, ...]:
-    return () if key is None else (key,)
-
-
-def _print(targets: Targets, value: Any, fields: dict[str, Any]) -> None:
+def _print(targets: Targets, **fields: Any) -> None:
+    value = fields["value"]
     if value is None and not targets.as_json:
         absent = "no value has been set yet" if fields["key"] is None else None
         click.echo(absent or f"there is no key {shortened(fields['key'])}", err=True)
@@ -128,7 +117,7 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
         raise refuse_count(what, takes, arguments)
     key = arguments[0] if len(arguments) > count else None
     texts = (*arguments[:-1], None, arguments[-1]) if absent else arguments
-    chosen = ask_about(targets, key, *compare_and_set_command(*texts))
+    chosen = ask(targets, key, *compare_and_set_command(*texts))
     tell_done(
         targets,
         chosen,
@@ -147,7 +136,7 @@ def delete(targets: Targets, keys: tuple[str, ...]) -> None:
     Exit code 0: none of the keys exists any more; the output says how many existed. Exit code 1: no
     server answered, the servers refused, or the outcome is unknown; the message says which.
     """
-    chosen = ask_about(targets, keys[0], "DEL", *keys)
+    chosen = ask(targets, keys[0], "DEL", *keys)
     count = len(dict.fromkeys(keys))
     said = f"deleted {chosen.result} of {count} {'key' if count == 1 else 'keys'}"
     tell(
@@ -177,14 +166,8 @@ def execute(targets: Targets, command: str, arguments: tuple[str, ...]) -> None:
     value. Exit code 1: no server answered, the servers refused, or the outcome is unknown; the
     message says which.
     """
-    name = command.upper()
-    try:
-        chosen = ask(targets, name, *arguments)
-    except NoResultError as error:
-        if error.kind != "command":
-            raise
-        sentence = f"{error.message}{usage_hint(name, error.message, targets.usages())}"
-        raise NoResultError("command", sentence, EXIT_USAGE) from error
+    with asking(targets, command, *arguments) as value:
+        chosen = execute_any(targets, value, (command, *arguments))
     if chosen.result is not False or targets.as_json:
         tell(
             targets,

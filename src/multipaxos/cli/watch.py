@@ -7,7 +7,7 @@ import click
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import number_option
-from multipaxos.cli.requests import check_texts, keys_explained, tell
+from multipaxos.cli.requests import asking, tell
 from multipaxos.cli.results import in_quotes
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
 from multipaxos.client import Change, Value
@@ -40,8 +40,7 @@ def watch(targets: Targets, key: str | None, prefix: str | None, count_max: int 
     if key is not None and prefix is not None:
         raise BadInputError("KEY and --prefix exclude each other: use one of them.")
     named = prefix if key is None else key
-    check_texts(targets, named or "")
-    with targets.value(is_read=True) as value, keys_explained(value, named):
+    with asking(targets, named or "", key=named, is_read=True) as value:
         print_changes(value, key, prefix=prefix, targets=targets, count_max=count_max)
 
 

@@ -41,15 +41,15 @@ class BlockingReplicatedValue(BlockingMethods):
         """Check the arguments; nothing runs before :meth:`start`. Raises ConfigError."""
         self._value = ReplicatedValue(uid, config, **options)
         self._thread: _LoopThread | None = None
-        self._why_not = "it was not started"
         tell_after_fork(self)
 
     def start(self) -> None:
         """Start the server and its thread. See :meth:`ReplicatedValue.start`."""
         if self.is_running:
-            raise NotStartedError(f"server {self._uid} is already running in this program")
+            uid = self._value.options.uid
+            raise NotStartedError(f"server {uid} is already running in this program")
         self.stop()  # The thread of a server that halted is still there.
-        self._thread = _LoopThread(f"multipaxos server {self._uid}")
+        self._thread = _LoopThread(f"multipaxos server {self._value.options.uid}")
         try:
             self._run(self._value.start)
         except BaseException:
@@ -64,14 +64,12 @@ class BlockingReplicatedValue(BlockingMethods):
         """Stop the server and its thread. Open requests have an unknown outcome."""
         if (thread := self._thread) is not None:
             self._run(self._value.stop)
-            self._thread, self._why_not = None, "it was stopped"
+            self._thread = None
             thread.end()
 
     def after_fork(self) -> None:
         """Leave the server to the parent; its thread does not exist here."""
-        if self._thread is not None:
-            self._thread = None
-            self._why_not = "it runs in the process that this one was forked from"
+        self._thread = None
 
     def __enter__(self) -> Self:
         self.start()
@@ -120,13 +118,9 @@ class BlockingReplicatedValue(BlockingMethods):
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         return self._run(lambda: self._value._reconfigure(change, force=force))  # noqa: SLF001
 
-    @property
-    def _uid(self) -> str:
-        return self._value.options.uid
-
     def _running(self) -> "_LoopThread":
         if (thread := self._thread) is None:
-            raise NotRunningError(f"server {self._uid} is not running: {self._why_not}")
+            raise self._value._not_running()  # noqa: SLF001
         return thread
 
     def _run(self, work: Callable[[], Awaitable[A]]) -> A:

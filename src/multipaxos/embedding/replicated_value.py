@@ -168,7 +168,8 @@ class ReplicatedValue(AsyncMethods):
             except (StorageError, NotStartedError) as error:
                 if self._waits_until is None and _is_held_by_another_process(error):
                     self._waits_until = boot_seconds() + PREDECESSOR_SECONDS_MAX
-                    self._warn(f"{error}. Waiting {PREDECESSOR_SECONDS_MAX:g} seconds for that")
+                    seconds = f"{PREDECESSOR_SECONDS_MAX:g} seconds"
+                    self._warn(f"another process has its state; waiting {seconds} for that to end")
                 # The other process may close its sockets a moment after its files.
                 if self._waits_until is None or boot_seconds() > self._waits_until:
                     raise
@@ -265,7 +266,10 @@ class ReplicatedValue(AsyncMethods):
             self._event_loop.let_go()
             # Keep a reference: a forked process must not close a database that it did not open.
             self._parent_server, self.server, self._event_loop = self.server, None, None
-            self._stop_reason = "it runs in the process that this one was forked from"
+            self._stop_reason = (
+                "it runs in the process that this one was forked from. Use connect() here, or "
+                "start it after the fork"
+            )
         self._forget_children()
         self._free_names.clear()
         self._open.clear()
@@ -378,9 +382,12 @@ class ReplicatedValue(AsyncMethods):
 
     def _running(self) -> tuple[Server, EventLoop]:
         if self.server is None or self._event_loop is None or self.server.driver.halted:
-            raise NotRunningError(f"server {self.options.uid} is not running: {self._stop_reason}")
+            raise self._not_running()
         self._event_loop.check_thread()
         return self.server, self._event_loop
+
+    def _not_running(self) -> NotRunningError:
+        return NotRunningError(f"server {self.options.uid} is not running: {self._stop_reason}")
 
     def _take_name(self) -> RequestID:
         if not self._free_names:
