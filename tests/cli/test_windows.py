@@ -25,7 +25,7 @@ for module in pkgutil.walk_packages(multipaxos.__path__, "multipaxos.", onerror=
 """
 ONLY_FOR_SERVERS = (
     *("__main__", ".runtime.", ".embedding", ".bench", ".cli.server", ".cli.restore"),
-    *(".cli.cluster", ".cli.demo", ".testing", ".patroni.multipaxos"),
+    *(".cli.cluster", ".cli.demo", ".cli.lock", ".cli.watchdog", ".testing", ".patroni.multipaxos"),
 )
 """Parts of the names of modules that nobody has to import on Windows."""
 

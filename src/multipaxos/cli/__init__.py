@@ -12,6 +12,8 @@ NAMES = {
         "server",
         "client",
         "watch",
+        "lock",
+        "locks",
         "shell",
         "status",
         "history",

@@ -1,0 +1,277 @@
+"""
+Three hosts start a job each second, while masters, holders and wrappers are killed and paused.
+
+One job runs through ``multipaxos lock``, and one through ``Lock.run_once``. Each start is a forked
+process, to save its imports. Each job appends lines to a journal, whose order is the judge: no
+period may run twice, no two runs may overlap, and whoever skips a period must say so or be killed.
+"""
+
+import json
+import multiprocessing
+import os
+import random
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import cycle, groupby, pairwise, product
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+from typing import Any
+
+import click
+
+from multipaxos import ClientError, Value, connect
+from multipaxos.cli.lock import lock as lock_command
+from multipaxos.client import Watch
+from multipaxos.configuration.config import Config
+from multipaxos.instruments.cli.processes import (
+    ServerProcess,
+    end_all,
+    loopback_servers,
+    write_config,
+)
+from multipaxos.recipes import Lock
+from multipaxos.recipes.leases import holder_in
+from multipaxos.recipes.periods import PERIOD
+
+FORMS = ("command", "python")
+HOSTS = 3
+LEASE_SECONDS = 2.0
+PAUSE_SECONDS = 3.0
+"""Longer than the lease of the lock, and than that of the master."""
+STEPS, STEPS_MAX, STEP_SECONDS = 3, 50, 0.1
+"""A job takes a few steps, but many if a fault hits it, so that it would outlast its lease."""
+
+JOB = f"""
+trap '' TERM
+step() {{ echo "$1 $MULTIPAXOS_TOKEN $$" >> command.journal; }}
+for i in $(seq {STEPS_MAX}); do
+    [ $i -gt {STEPS} -a ! -e $0.hit ] && break
+    step $0; sleep {STEP_SECONDS}
+done &
+wait
+"""
+"""It ignores SIGTERM, and does its work in a child."""
+
+FORKS = multiprocessing.get_context("fork")
+
+
+def start(form: str, name: str, store: Value) -> None:
+    """Be one start of the job; what it says goes to a file."""
+    os.dup2(os.open(f"{name}.said", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())
+    Path(f"{name}.began").write_text(str(time.time()))
+    if form == "command":
+        options = ["--config=cluster.toml", "--period=1", f"--lease={LEASE_SECONDS}", "--timeout=5"]
+        lock_command([form, *options, f"--name={name}", "--", "sh", "-c", JOB, name])
+    lock = Lock(store, key=form, name=name, lease_seconds=LEASE_SECONDS)
+
+    def job(token: int) -> None:
+        for step in range(STEPS_MAX):
+            if not lock.seconds_left or (step >= STEPS and not Path(f"{name}.hit").exists()):
+                return
+            with Path("python.journal").open("a") as journal:
+                journal.write(f"{name} {token} {os.getpid()}\n")
+            time.sleep(STEP_SECONDS)
+
+    lock.run_once(job, period_seconds=1)
+
+
+def steps_in(journal: Path) -> list[list[str]]:
+    """Return the name, the token and the process of each step in *journal*."""
+    return [line.split() for line in journal.read_text().splitlines()]
+
+
+class Cron:
+    """Starts the jobs, and kills or pauses some. State: the *starts*; whom to wake, and when."""
+
+    def __init__(self, folder: Path, seconds: int, gap_seconds: float, seed: int) -> None:
+        """Run for *seconds* in *folder*, with a fault about every *gap_seconds*."""
+        self.folder, self.seconds, self.gap_seconds = folder, seconds, gap_seconds
+        self.random = random.Random(seed)
+        self.starts: dict[str, BaseProcess] = {}
+        self.codes: dict[str, int | None] = {}
+        self.paused: list[tuple[float, int]] = []
+        self.faults: Counter[str] = Counter()
+
+    def run(self) -> None:
+        """Write the exit codes and the faults to a file in the end."""
+        os.chdir(self.folder)
+        store = connect("cluster.toml", timeout_seconds=600)
+        store.get("ready")
+        store.timeout_seconds = 5
+        victims = ("wrapper", "python holder", "command", "starting process")
+        plan = cycle(product((signal.SIGKILL, signal.SIGSTOP), victims))
+        fault, fault_at, second, count = next(plan), 0.0, int(time.time()), 0
+        while count < self.seconds or self.starts:
+            now = time.time()
+            if int(now) > second and count < self.seconds:
+                second, count = int(now), count + 1
+                for form, host in product(FORMS, range(HOSTS)):
+                    name = f"{form}-{second}-{host}"
+                    self.starts[name] = FORKS.Process(target=start, args=(form, name, store))
+                    self.starts[name].start()
+            self._tidy(now)
+            if now > fault_at and count < self.seconds and self._hit(*fault):
+                fault, fault_at = next(plan), now + self.gap_seconds * self.random.uniform(0.5, 1.5)
+            time.sleep(0.02)
+        Path("cron.json").write_text(json.dumps([self.codes, self.faults]))
+
+    def _tidy(self, now: float) -> None:
+        for name, process in list(self.starts.items()):
+            if process.exitcode is not None:
+                self.codes[name] = self.starts.pop(name).exitcode
+        while self.paused and self.paused[0][0] < now:
+            with suppress(ProcessLookupError):
+                os.kill(self.paused.pop(0)[1], signal.SIGCONT)
+
+    def _hit(self, number: signal.Signals, victim: str) -> bool:
+        """Send the signal *number* to such a *victim*; return whether there is one now."""
+        if victim == "starting process":
+            names = [name for name in self.starts if f"-{int(time.time())}-" in name]
+            name = self.random.choice(names or [""])
+            pid = None
+        else:
+            journal = Path("python.journal" if victim == "python holder" else "command.journal")
+            if time.time() - journal.stat().st_mtime > STEP_SECONDS or not journal.stat().st_size:
+                return False
+            name, _, its_pid = steps_in(journal)[-1]
+            pid = -int(its_pid) if victim == "command" else None  # With its children.
+        if name not in self.starts or Path(f"{name}.hit").exists():
+            return False
+        pid = pid or self.starts[name].pid
+        assert pid is not None
+        Path(f"{name}.hit").touch()
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+        if number == signal.SIGSTOP:
+            self.paused.append((time.time() + PAUSE_SECONDS, pid))
+        self.faults[f"{victim} {'paused' if number == signal.SIGSTOP else 'killed'}"] += 1
+        return True
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """What became of the periods of one job, as counts, and what must not have happened."""
+
+    ran: int
+    skipped_aloud: int
+    twice: list[int | None]
+    overlaps: list[str]
+    taken_in_silence: list[int]
+    untaken_in_silence: list[int]
+
+
+def judge(folder: Path, form: str, periods: dict[str, int], codes: dict[str, int]) -> Verdict:
+    """Judge the job *form*, given the period that each start has taken, and its exit code."""
+    steps = steps_in(folder / f"{form}.journal")
+    runs = [run for run, _ in groupby((name, int(token)) for name, token, _ in steps)]
+    overlaps = [f"{b} after {a}" for a, b in pairwise(runs) if b[1] <= a[1]]
+    ran = Counter(periods.get(name) for name in dict(runs))
+    files = folder.glob(f"{form}-*.began")
+    began = {path.stem: int(float(text)) for path in files if (text := path.read_text())}
+    takers = {name: period for name, period in periods.items() if name.startswith(form)}
+
+    def silent(starts: dict[str, int]) -> set[int]:
+        """Return the periods for which none of these *starts* has said anything, or was killed."""
+        aloud = [n for n in starts if codes[n] < 0 or (folder / f"{n}.said").read_text()]
+        return set(starts.values()) - {starts[name] for name in aloud} - ran.keys()
+
+    skipped = {*began.values(), *takers.values()} - ran.keys()
+    taken, untaken = silent(takers), silent(began) - set(takers.values())
+    return Verdict(
+        ran=len(ran),
+        skipped_aloud=len(skipped) - len(taken) - len(untaken),
+        twice=[period for period, count in ran.items() if count > 1 or period is None],
+        overlaps=overlaps,
+        taken_in_silence=sorted(taken),
+        untaken_in_silence=sorted(untaken),
+    )
+
+
+def periods_taken(store: Value, watch: Watch) -> Iterator[tuple[str, int]]:
+    """Yield the name of each start that has taken a recent period, and that period."""
+    texts = [item for form in FORMS for item in store.get_prefix(form + PERIOD).items()]
+    while change := watch.next(0.01):  # A period that is given back leaves no key.
+        texts.append((change.key or "", change.value))
+    for key, text in texts:
+        if PERIOD in key and text:
+            yield holder_in(text) or "", int(key.partition(PERIOD)[2])
+
+
+def trial(
+    folder: Path, *, seconds: int, gap_seconds: float, seed: int
+) -> tuple[dict[str, Verdict], Counter[str]]:
+    """Run the trial in *folder*; return the verdict on each job, and the faults."""
+    config = Config(cluster="jobs", servers=loopback_servers("ABC"))
+    write_config(folder / "cluster.toml", config)
+    for form in FORMS:
+        (folder / f"{form}.journal").touch()
+    options = [f"--config={folder}/cluster.toml", f"--state-dir={folder}", "--elect-master"]
+    cron = FORKS.Process(target=Cron(folder, seconds, gap_seconds, seed).run)
+    cron.start()  # Before this process has threads.
+    servers = {uid: ServerProcess(uid, [*options, "--quiet"]) for uid in config.servers}
+    faults: Counter[str] = Counter()
+    periods: dict[str, int] = {}
+    try:
+        with connect(config, timeout_seconds=60) as store, store.watch() as watch:
+            for fault in cycle(("master killed", "master paused")):
+                cron.join(2 * gap_seconds)
+                periods |= periods_taken(store, watch)
+                if cron.exitcode is not None:
+                    break
+                if (uid := _master(store)) is None:
+                    continue
+                faults[fault] += 1
+                if fault == "master killed":
+                    servers[uid].kill()
+                    servers[uid] = ServerProcess(uid, [*options, "--quiet"])
+                else:
+                    servers[uid].stop()
+                    time.sleep(PAUSE_SECONDS)
+                    servers[uid].go_on()
+    finally:
+        cron.kill()
+        end_all(list(servers.values()))
+    codes, others = json.loads((folder / "cron.json").read_text())
+    return {form: judge(folder, form, periods, codes) for form in FORMS}, faults + Counter(others)
+
+
+def _master(store: Value) -> Any:
+    with suppress(ClientError):
+        return store.status()["master"]
+    return None
+
+
+@click.command(help=__doc__)
+@click.option("--seconds", default=300, help="How many periods to start.")
+@click.option("--gap", default=8.0, help="The mean time between two faults of a job.")
+@click.option("--seed", default=1, help="For the moments and the victims of faults.")
+@click.option("--keep", type=click.Path(path_type=Path), help="A new folder to keep all files in.")
+def main(seconds: int, gap: float, seed: int, keep: Path | None) -> None:
+    """Print the verdicts; exit with 1 if one is bad."""
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = (keep or Path(temporary, "jobs")).absolute()
+        folder.mkdir()
+        verdicts, faults = trial(folder, seconds=seconds, gap_seconds=gap, seed=seed)
+    click.echo(", ".join(f"{fault}: {count}" for fault, count in sorted(faults.items())))
+    for form, verdict in verdicts.items():
+        click.echo(f"{form}: {verdict}")
+    sys.exit(
+        any(
+            not one.ran
+            or one.twice
+            or one.overlaps
+            or one.taken_in_silence
+            or one.untaken_in_silence
+            for one in verdicts.values()
+        )
+    )
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,242 @@
+"""``multipaxos lock`` and ``multipaxos locks``, with real processes."""
+
+import json
+import os
+import pty
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
+from tests.live.test_embedding import config
+
+from multipaxos import BlockingReplicatedValue
+from multipaxos.cli import main
+from multipaxos.instruments.cli.processes import wait_until, write_config
+from multipaxos.recipes import Lock
+
+pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+
+STUBBORN = "trap '' TERM; setsid sh -c 'echo $$; exec sleep 600' & echo $$; sleep 600"
+"""Prints its own process id and that of a daemon; both ignore SIGTERM."""
+
+Wrapper = subprocess.Popen[str]
+Start = Callable[..., Wrapper]
+
+
+@pytest.fixture(scope="module")
+def config_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the configuration of a cluster of one."""
+    path = tmp_path_factory.mktemp("lock") / "cluster.toml"
+    write_config(path, config("A"), SETTINGS)
+    return path
+
+
+@pytest.fixture(scope="module")
+def store(config_path: Path) -> Iterator[BlockingReplicatedValue]:
+    """Run that cluster."""
+    options: dict[str, Any] = {"master": True, "timeout_seconds": WAIT_SECONDS_MAX}
+    with BlockingReplicatedValue("A", config_path, directory=config_path.parent, **options) as one:
+        one.wait_until_ready()
+        yield one
+
+
+@pytest.fixture
+def start(store: BlockingReplicatedValue, config_path: Path) -> Iterator[Start]:
+    """Return what starts a wrapper around a shell script."""
+    assert store.is_running
+    started: list[Wrapper] = []
+
+    def wrapper(key: str, script: str, *options: str, **how: Any) -> Wrapper:
+        words = ["lock", key, "--config", str(config_path), *options, "--", "sh", "-c", script]
+        how = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | how
+        command = [sys.executable, "-m", "multipaxos", *words]
+        started.append(subprocess.Popen(command, text=True, start_new_session=True, **how))
+        return started[-1]
+
+    yield wrapper
+    for each in started:
+        with each:
+            each.kill()
+
+
+def line_of(wrapper: subprocess.Popen[str]) -> str:
+    """Return the next line that the command prints."""
+    assert wrapper.stdout is not None
+    return wrapper.stdout.readline().strip()
+
+
+def end_of(wrapper: Wrapper) -> tuple[int, str, str]:
+    """Return the exit code and both outputs."""
+    out, err = wrapper.communicate(timeout=WAIT_SECONDS_MAX)
+    return wrapper.returncode, out, err
+
+
+def runs(pid: str) -> bool:
+    """Tell whether the process *pid* exists and is no zombie."""
+    try:
+        return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return False
+
+
+def test_callers_wait_or_try_once_and_are_listed(start: Start, config_path: Path) -> None:
+    """Input, output and exit code are the command's, and tokens grow."""
+
+    def listed(*options: str) -> str:
+        return CliRunner().invoke(main, ["locks", "a/", f"--config={config_path}", *options]).output
+
+    first = start("a/job", "echo $MULTIPAXOS_TOKEN; read code; exit $code", "--name", "one\x1b")
+    token = int(line_of(first))
+    second = start("a/job", "echo $MULTIPAXOS_TOKEN")
+    assert wait_until(lambda: "waits" in listed(), seconds=WAIT_SECONDS_MAX)
+
+    assert end_of(start("a/job", "echo no", "--no-wait")) == (3, "", "")
+    holder, waiter = json.loads(listed("--json"))["locks"]
+    assert (holder["key"], holder["role"], holder["name"]) == ("a/job", "holds", "one\x1b")
+    assert waiter["name"].endswith(f":{second.pid}")
+    assert listed().splitlines()[1].split()[:3] == ["a/job", "holds", "one\\x1b"]
+
+    first.communicate("42\n")
+    assert first.returncode == 42
+    assert int(end_of(second)[1]) > token
+    assert listed() == "nothing is held\n"
+
+
+def test_the_list_follows_changes(store: BlockingReplicatedValue, config_path: Path) -> None:
+    """With one line of JSON for each."""
+    words = ["-m", "multipaxos", "locks", "f/", "--follow", "--json", f"--config={config_path}"]
+    with subprocess.Popen([sys.executable, *words], stdout=subprocess.PIPE, text=True) as follower:
+        try:
+            assert json.loads(line_of(follower)) == {"locks": []}
+            with Lock(store, key="f/job", name="me", lease_seconds=600):
+                assert json.loads(line_of(follower))["locks"][0]["name"] == "me"
+            assert json.loads(line_of(follower)) == {"locks": []}
+        finally:
+            follower.kill()
+
+
+def test_a_period_runs_once_and_leaves_no_process(start: Start) -> None:
+    """What the command has left in the background ends before the lock is released."""
+    once = ("--period", "99999d", "--busy-code", "0")
+
+    code, pid, _ = end_of(start("period", "setsid sleep 600 & echo $!", *once))
+
+    assert (code, runs(pid.strip())) == (0, False)
+    assert end_of(start("period", "echo again", *once)) == (0, "", "")
+
+
+def test_signals_are_passed_on(start: Start, store: BlockingReplicatedValue) -> None:
+    """A command that a signal ends gives the exit code that a shell would."""
+    script = "trap 'echo hup' HUP; echo ready; while :; do sleep 0.05 & wait; done"
+    wrapper = start("signals", script)
+    assert line_of(wrapper) == "ready"
+
+    wrapper.send_signal(signal.SIGHUP)
+    assert line_of(wrapper) == "hup"
+    wrapper.terminate()
+
+    assert end_of(wrapper) == (128 + signal.SIGTERM, "", "")
+    assert Lock(store, key="signals").holder() is None
+
+
+@pytest.mark.parametrize("fault", ["killed", "paused", "revoked", "watchdog killed"])
+def test_the_command_and_its_children_end_when_the_lock_cannot_be_trusted(
+    start: Start, store: BlockingReplicatedValue, fault: str
+) -> None:
+    """Also those that ignore SIGTERM or have left the process group."""
+    wrapper = start(fault, STUBBORN, "--lease", "4")
+    pids = [line_of(wrapper), line_of(wrapper)]
+    assert all(map(runs, pids))
+
+    if fault == "revoked":
+        store.call("FLUSHDB")
+    elif fault == "watchdog killed":
+        parents = [Path(f"/proc/{pid}/stat").read_text().split()[3] for pid in pids]
+        os.kill(int(*set(parents) - set(pids)), signal.SIGKILL)
+    else:
+        os.killpg(wrapper.pid, signal.SIGKILL if fault == "killed" else signal.SIGSTOP)
+
+    assert wait_until(lambda: not any(map(runs, pids)), seconds=WAIT_SECONDS_MAX)
+    wrapper.send_signal(signal.SIGCONT)
+    code, _, said = end_of(wrapper)
+    assert (code, bool(said)) == ((-signal.SIGKILL, False) if fault == "killed" else (1, True))
+
+
+def test_the_command_ends_if_wrapper_and_watchdog_are_killed_together(start: Start) -> None:
+    """So do its children, as far as they are in its process group."""
+    wrapper = start("both", "trap 'echo hup' HUP; sleep 600 & echo $PPID $!; wait; wait")
+    watchdog, child = line_of(wrapper).split()
+    wrapper.send_signal(signal.SIGHUP)
+    assert line_of(wrapper) == "hup", "the watchdog is at work"
+    wrapper.send_signal(signal.SIGSTOP)
+
+    os.kill(int(watchdog), signal.SIGKILL)
+    wrapper.kill()
+
+    assert wait_until(lambda: not runs(child), seconds=WAIT_SECONDS_MAX)
+
+
+def test_a_command_can_ask_at_the_terminal(start: Start) -> None:
+    """As sudo and ssh do, although it has a process group of its own."""
+    keyboard, terminal = pty.openpty()
+    name = os.ttyname(terminal)
+    script = "read answer < /dev/tty; echo $answer"
+    wrapper = start("tty", script, preexec_fn=lambda: os.close(os.open(name, os.O_RDWR)))
+
+    os.write(keyboard, b"yes\n")
+
+    assert end_of(wrapper) == (0, "yes\n", "")
+    os.close(keyboard)
+    os.close(terminal)
+
+
+def test_a_key_that_holds_something_else_is_refused(
+    start: Start, store: BlockingReplicatedValue
+) -> None:
+    """Its value stays."""
+    store.set("colour", "blue")
+
+    code, out, said = end_of(start("colour", "echo ran"))
+
+    assert (code, out, store.get("colour")) == (2, "", "blue")
+    assert said == "Error: This is not a lock, but another value: 'blue'.\n"
+
+
+@pytest.mark.parametrize(
+    "words, code, said",
+    [
+        ("job ls -l", 2, "Put -- before the command"),
+        ("job extra -- ls", 2, "Put one KEY before --"),
+        ("-- ls -l", 2, "Put one KEY before --"),
+        ("job --period daily -- ls", 2, "--period must be a time above 0"),
+        ("job --lease 0.1 -- ls", 2, "--lease must be at least 1 second"),
+        ("job --wait 1h --no-wait -- ls", 2, "exclude each other"),
+        ("job -- no-such-program", 127, '"no-such-program" is not found'),
+        ("job -- /dev/null", 126, "cannot be executed"),
+    ],
+)
+def test_a_wrong_line_is_refused_before_a_server_is_asked(
+    config_path: Path, words: str, code: int, said: str
+) -> None:
+    """So a host that lacks the program uses up no period."""
+    result = CliRunner().invoke(main, ["lock", f"--config={config_path}", *words.split()])
+
+    assert (result.exit_code, said in result.output) == (code, True)
+
+
+def test_no_period_runs_twice_under_faults(tmp_path: Path) -> None:
+    """A few seconds of ``benchmarks/jobs.py``, whose journal also shows any overlap."""
+    script = Path(__file__).parents[2] / "benchmarks" / "jobs.py"
+    command = [sys.executable, str(script), "--seconds=4", "--gap=1", f"--keep={tmp_path}/jobs"]
+
+    out = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+    # On a busy machine, all starts of a period may come too late to take it.
+    assert out.count("twice=[], overlaps=[], taken_in_silence=[]") == 2, out
+    assert "wrapper killed" in out
