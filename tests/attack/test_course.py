@@ -1,24 +1,20 @@
 """``multipaxos course``: starters, and grading what learning platforms export."""
 
 import csv
-import io
 import json
 import re
 import shutil
 import sys
-import zipfile
-from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
 from tests.attack.support import HASTY, PYTHON, SOLUTIONS, attacked, source_of
+from tests.attack.test_exports import export, zipped
 from tests.docs.commands import run_here
 from tests.docs.documents import blocks_in
 
 from multipaxos.cli import main
-from multipaxos.instruments.course import hand_ins as reading
-from multipaxos.instruments.course.hand_ins import hand_ins, one_hand_in
 from multipaxos.instruments.course.milestones import MILESTONES
 
 RIGHT = (SOLUTIONS / "one_value.py").read_bytes()
@@ -33,25 +29,6 @@ def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def course(line: str) -> Result:
     """Run the command line."""
     return CliRunner().invoke(main, f"course {line}", catch_exceptions=False)
-
-
-def zipped(files: Mapping[str, bytes]) -> bytes:
-    """Return a zip file of *files*."""
-    contents = io.BytesIO()
-    with zipfile.ZipFile(contents, "w", zipfile.ZIP_DEFLATED) as archive:
-        for name, data in files.items():
-            archive.writestr(name, data)
-    return contents.getvalue()
-
-
-def export(files: Mapping[str, bytes], *, is_zipped: bool = True) -> Path:
-    """Write *files* as a zip file or as a folder."""
-    path = Path("export.zip" if is_zipped else "export")
-    if is_zipped:
-        path.write_bytes(zipped(files))
-    else:
-        zipfile.ZipFile(io.BytesIO(zipped(files))).extractall(path)
-    return path
 
 
 def test_the_starter_runs_solves_nothing_and_overwrites_nothing() -> None:
@@ -96,63 +73,6 @@ def test_the_first_page_shows_what_its_server_gets(monkeypatch: pytest.MonkeyPat
     assert run_here(shown, Path.cwd()) == shown.text
 
 
-@pytest.mark.parametrize("is_zipped", [True, False])
-@pytest.mark.parametrize(
-    "names, students",
-    [
-        (
-            [f"Zoë Li_7_assignsubmission_file{end}" for end in ("_/server.py", "_/a/b.py")],
-            {"Zoë Li_7": ["a/b.py", "server.py"]},
-        ),
-        (
-            ["Al_7_assignsubmission_file_server.py", "Al_8_assignsubmission_file_server.py"],
-            {"Al_7": ["server.py"], "Al_8": ["server.py"]},
-        ),
-        (
-            ["lial_LATE_7_100_server-2.py", "lial_LATE_7_101_my_log.py", "wubo_8_102_hw.zip"],
-            {"lial_7": ["my_log.py", "server.py"], "wubo_8": ["hw.zip"]},
-        ),
-        (
-            [f"HW 1_al_attempt_2026-01-0{day}-10-00-00_{day}.py" for day in "21"],
-            {"al": ["2.py"]},
-        ),
-        (
-            ["class/submission_1/server.py", "class/submission_2/server.js", "class/meta.yml"],
-            {"meta": ["meta.yml"], "submission_1": ["server.py"], "submission_2": ["server.js"]},
-        ),
-        (
-            ["al.py", "al.zip", "bo/", "__MACOSX/._al.py", ".DS_Store"],
-            {"al": ["al.py", "al.zip"], "bo": ["nothing"]},
-        ),
-        (["al/server.py", "al/notes.txt"], {"al": ["notes.txt", "server.py"]}),
-    ],
-)
-def test_files_are_grouped_by_student(
-    names: list[str], students: dict[str, list[str]], is_zipped: bool
-) -> None:
-    """Moodle, Canvas, Blackboard and Gradescope each name them in their own way."""
-    found = hand_ins(export(dict.fromkeys(names, b""), is_zipped=is_zipped))
-
-    assert {each.student: sorted(map(str, each.files)) for each in found} == students
-
-
-def test_an_archive_that_cannot_be_unpacked_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is written outside the folder, or beyond the limit."""
-    monkeypatch.setattr(reading, "HAND_IN_BYTES_MAX", reading.MIB)
-    inner = zipped({"../out.py": b"", "a\\ok.py": b"", "bomb": bytes(2 * reading.MIB)})
-    hand_in = one_hand_in(export({"a.rar": b"", "b.zip": b"torn", "c.zip": inner}))
-
-    hand_in.unpack(Path("here"))
-
-    assert [remark.split()[0] for remark in hand_in.remarks] == [
-        "a.rar",
-        "b.zip",
-        "../out.py",
-        "bomb",
-    ]
-    assert [path.as_posix() for path in Path().rglob("*.py")] == ["here/a/ok.py"]
-
-
 def test_every_student_gets_a_row_and_a_result() -> None:
     """A missing starter's plumbing is added, and a name is never a formula."""
     files = {
@@ -194,6 +114,30 @@ def test_the_topmost_server_is_graded() -> None:
     assert "Milestones 1, 2: Not run: it is not clear" in result.output
 
 
+def test_results_stay_in_their_folder_and_apart() -> None:
+    """A name may lead out of it, or differ from another only in case."""
+    files = dict.fromkeys(["x_.._a", "x_Al_a", "x_al_a", "../x_b_a", "other"], b"")
+
+    result = course(f"grade {export(files)} --layout x_{{student}}_a --gradescope out/results")
+
+    found = [path.parent.as_posix() for path in sorted(Path().rglob("results.json"))]
+    assert found == ["out/results/._", "out/results/Al", "out/results/al_2"]
+    assert "Not graded:\n  ../x_b_a: it is hidden, or leads out" in result.output
+    assert "other: its name does not fit" in result.output
+
+
+def test_a_dry_run_shows_whose_each_file_is() -> None:
+    """Nothing runs, and nothing is written."""
+    path = export({"al_1_5_server.py": b"", "al_1_6_log.py": b""})
+
+    result = course(f"grade {path} --dry-run --csv grades.csv")
+
+    assert result.output == (
+        "Found 1 hand-in, in the layout canvas.\nal_1: al_1_5_server.py, al_1_6_log.py\n"
+    )
+    assert not Path("grades.csv").exists()
+
+
 def test_an_autograder_gets_one_result() -> None:
     """Gradescope hands over one submission at a time."""
     folder = export({"server.py": RIGHT}, is_zipped=False)
@@ -214,6 +158,10 @@ def test_an_autograder_gets_one_result() -> None:
         ("--csv x", "only for 'course grade FOLDER'"),
         ("grade missing", "missing cannot be read"),
         ("grade .", "holds no hand-ins"),
+        ("grade . --layout {name}", "There is no layout {name}"),
+        ("grade . --layout moodle", "fits the layout moodle"),
+        ("grade . --layout gradescope", "has no submission_metadata.yml"),
+        ("grade . --layout plain --one", "does not go with --one"),
         ("grade . --points 7=1", 'cannot use "7=1"'),
         ("grade . --points 1=nan", 'cannot use "1=nan"'),
         ("grade . --points 1=1,1=2", 'cannot use "1=2"'),

@@ -44,6 +44,13 @@ from multipaxos.cli.parameters import (
     help="How long one milestone of one student may take. Default: 1800.",
 )
 @click.option("--one", is_flag=True, help="FOLDER is the hand-in of one student.")
+@click.option(
+    "--layout",
+    metavar="NAME",
+    help="Whose each file is: moodle, blackboard, canvas, gradescope, plain, or a template such as "
+    "'{student}_{file}'. Default: what the names show, if they leave no doubt.",
+)
+@click.option("--dry-run", is_flag=True, help="List each student's files, and grade nobody.")
 @file_option("--csv", help="Write the grades to FILE, for a spreadsheet.")
 @directory_option(
     "--gradescope",
@@ -63,4 +70,6 @@ def course(words: tuple[str, ...], **options: Any) -> None:
 
     if words[:1] != ("grade",):
         refuse_options(options, "{option} is only for 'course grade FOLDER'.")
+    if options["one"]:
+        refuse_options(["layout"], "{option} does not go with --one: leave out one of the two.")
     run_course(words, options)

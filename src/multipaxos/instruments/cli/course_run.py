@@ -3,25 +3,36 @@
 import json
 import math
 import os
+import re
 import shlex
 import shutil
-from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
-from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.instruments.course.grading import Grade, Scheme, as_csv, for_gradescope, grade
-from multipaxos.instruments.course.hand_ins import ExportError, hand_ins, one_hand_in
+from multipaxos.cli.entry import BadInputError, FailedError, writing
+from multipaxos.instruments.course.exports import read_export
+from multipaxos.instruments.course.grading import (
+    Grade,
+    Scheme,
+    csv_head,
+    csv_row,
+    for_gradescope,
+    grade,
+)
+from multipaxos.instruments.course.hand_ins import ExportError, HandIn, one_hand_in
 from multipaxos.instruments.course.milestones import MILESTONES, Milestone
 from multipaxos.instruments.course.starter import LANGUAGES
 from multipaxos.trace import printable
+from multipaxos.trace.words.values import counted
 
 USAGE = (
     "Use 'course', 'course start python', 'course start javascript' or 'course grade FOLDER', not "
     "'course {typed}'."
 )
+UNSAFE = re.compile(r'[\x00-\x1f/\\:*?"<>|]|[. ]$')
+FOLDER_LENGTH_MAX = 60
 
 
 def run_course(words: tuple[str, ...], options: dict[str, Any]) -> None:
@@ -75,21 +86,36 @@ def _grade(export: Path, options: dict[str, Any]) -> None:
         seconds_max=options["time_limit"],
     )
     try:
-        students = [one_hand_in(export)] if options["one"] else hand_ins(export)
+        students = [one_hand_in(export)] if options["one"] else _class_in(export, options)
     except ExportError as error:
         raise BadInputError(printable(str(error))) from error
-    if not students:
-        raise BadInputError(f"{printable(str(export))} holds no hand-ins.")
-    grades: list[Grade] = []
-    _write(grades, scheme, options)  # A file that cannot be written shows now, not in an hour.
+    if options["dry_run"]:
+        for hand_in in students:
+            entries = dict.fromkeys(file.path.parts[0] for _, file in hand_in.files)
+            _tell(f"{hand_in.student}: {', '.join(entries) or 'nothing'}", hand_in.remarks)
+        return
+    results = _Results(scheme, options)  # A file that cannot be written shows now, not in an hour.
     click.echo("The students' programs run unconfined, with all your rights.")
+    total = sum(scheme.points.values())
     for hand_in in students:
-        grades.append(graded := grade(hand_in, scheme))
-        total = sum(scheme.points.values())
-        click.echo(f"{printable(graded.student)}: {graded.points:g} of {total:g} points")
-        for note in graded.notes:
-            click.echo(f"  {printable(note)}")
-        _write(grades, scheme, options)
+        graded = grade(hand_in, scheme)
+        _tell(f"{graded.student}: {graded.points:g} of {total:g} points", graded.notes)
+        results.add(graded)
+
+
+def _class_in(path: Path, options: dict[str, Any]) -> list[HandIn]:
+    export = read_export(path, options["layout"], has_command=bool(options["command"]))
+    if export.unused:
+        _tell("Not graded:", export.unused)
+    if not export.hand_ins:
+        raise ExportError(f"{path} holds no hand-ins.")
+    count = counted(len(export.hand_ins), "hand-in")
+    _tell(f"Found {count}, in the layout {' and '.join(export.layouts)}.", [])
+    return export.hand_ins
+
+
+def _tell(line: str, notes: list[str]) -> None:
+    click.echo("\n  ".join(map(printable, [line, *notes])))
 
 
 def _points(typed: str | None) -> dict[Milestone, float]:
@@ -112,21 +138,38 @@ def _points(typed: str | None) -> dict[Milestone, float]:
     return points
 
 
-def _write(grades: Sequence[Grade], scheme: Scheme, options: dict[str, Any]) -> None:
-    """Write the table so far, and the newest grade for Gradescope."""
-    table, folder = options["csv"], options["gradescope"]
-    try:
-        if table is not None and grades:
-            # The byte-order mark tells Excel that names are in UTF-8.
-            table.write_bytes(as_csv(grades, scheme).encode("utf-8-sig", errors="replace"))
-        elif table is not None:
-            table.open("ab").close()
-        if folder is not None:
-            folder.mkdir(parents=True, exist_ok=True)
-        if folder is not None and grades:
-            folder /= "" if options["one"] else grades[-1].student
-            folder.mkdir(exist_ok=True)
-            results = json.dumps(for_gradescope(grades[-1]), indent=2)
-            (folder / "results.json").write_text(f"{results}\n", encoding="utf-8")
-    except OSError as error:
-        raise FailedError(f"{error.filename} cannot be written: {error.strerror}.") from error
+class _Results:
+    """Writes each grade as it comes. State: the names of the students' folders so far."""
+
+    def __init__(self, scheme: Scheme, options: dict[str, Any]) -> None:
+        self._table: Path | None = options["csv"]
+        self._folder: Path | None = options["gradescope"]
+        self._is_for_one = options["one"]
+        self._head = csv_head(scheme)
+        self._taken: set[str] = set()
+        if self._table is not None:
+            with writing(self._table):
+                self._table.open("ab").close()
+        if self._folder is not None:
+            with writing(self._folder):
+                self._folder.mkdir(parents=True, exist_ok=True)
+
+    def add(self, graded: Grade) -> None:
+        if self._table is not None:
+            with writing(self._table), self._table.open("wb" if self._head else "ab") as table:
+                table.write((self._head + csv_row(graded)).encode(errors="replace"))
+            self._head = ""
+        if self._folder is not None:
+            folder = self._folder / ("" if self._is_for_one else self._free_name(graded.student))
+            with writing(folder):
+                folder.mkdir(exist_ok=True)
+                results = json.dumps(for_gradescope(graded), indent=2)
+                (folder / "results.json").write_text(f"{results}\n", encoding="utf-8")
+
+    def _free_name(self, student: str) -> str:
+        """Return a name for the folder of *student* that any file system keeps apart."""
+        name = UNSAFE.sub("_", student[:FOLDER_LENGTH_MAX])
+        while name.casefold() in self._taken:
+            name = f"{name}_{len(self._taken)}"
+        self._taken.add(name.casefold())
+        return name

@@ -6,16 +6,18 @@ import shutil
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from multipaxos.instruments.attack.campaign import campaign
 from multipaxos.instruments.attack.process import CannotStartError, Program
-from multipaxos.instruments.course.hand_ins import HandIn
+from multipaxos.instruments.course.hand_ins import HandIn, shared_start
 from multipaxos.instruments.course.milestones import Milestone
-from multipaxos.instruments.course.starter import LANGUAGES
+from multipaxos.instruments.course.starter import LANGUAGES, SERVERS, is_dependency, sources_among
 
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
 """A spreadsheet would evaluate a cell that begins with one of these."""
+
+CELL_LENGTH_MAX = 32_000
 
 
 class NoProgramError(Exception):
@@ -85,9 +87,9 @@ class Grade:
 def grade(hand_in: HandIn, scheme: Scheme) -> Grade:
     """Attack a copy of *hand_in* for each milestone of *scheme*."""
     with tempfile.TemporaryDirectory(prefix="multipaxos-", ignore_cleanup_errors=True) as name:
-        hand_in.unpack(Path(name))
+        paths = hand_in.unpack(Path(name))
         try:
-            folder, command = _program_in(Path(name), scheme.command)
+            folder, command = _program_in(Path(name), paths, scheme.command)
             failures = [_failure(command, folder, milestone, scheme) for milestone in scheme.points]
         except (NoProgramError, CannotStartError) as error:
             failures = [f"Not run: {error}"] * len(scheme.points)
@@ -111,35 +113,28 @@ def _failure(command: Sequence[str], folder: Path, milestone: Milestone, scheme:
     return "" if violation is None else "\n".join([str(violation), *violation.log])
 
 
-def _program_in(folder: Path, command: Sequence[str]) -> tuple[Path, Sequence[str]]:
+def _program_in(
+    folder: Path, paths: Sequence[PurePosixPath], command: Sequence[str]
+) -> tuple[Path, Sequence[str]]:
     """Return where to run what. Add the starter's plumbing if the student left it out."""
-    files = [path for path in sorted(folder.rglob("*")) if path.is_file()]
-    if not files:
+    own = [path for path in paths if not is_dependency(path)]
+    if not own:
         raise NoProgramError("nothing was handed in that can be used.")
     if command:
-        while len(inside := list(folder.iterdir())) == 1 and inside[0].is_dir():
-            folder = inside[0]
-        return folder, command
-    server = _server_among([path.relative_to(folder) for path in files])
-    language = next(each for each in LANGUAGES.values() if each.server.endswith(server.suffix))
+        return folder.joinpath(*shared_start([path.parts[:-1] for path in own])), command
+    server = _server_among(own)
+    ending = server.suffix.lower()
+    language = next(each for each in LANGUAGES.values() if each.server.endswith(ending))
     folder /= server.parent
     if not (folder / language.plumbing).exists():
         shutil.copy(language.files[1], folder)
     return folder, language.command(f"./{server.name}")
 
 
-def _server_among(paths: Sequence[Path]) -> Path:
+def _server_among(paths: Sequence[PurePosixPath]) -> PurePosixPath:
     """Return the topmost file named like a starter's server, or else the only source file."""
-    servers = [language.server for language in LANGUAGES.values()]
-    plumbing = [language.plumbing for language in LANGUAGES.values()]
-    sources = [
-        path
-        for path in paths
-        if path.suffix in {Path(server).suffix for server in servers}
-        and path.name not in plumbing
-        and "node_modules" not in path.parts
-    ]
-    named = [path for path in sources if path.name.lower() in servers]
+    sources = sources_among(paths)
+    named = [path for path in sources if path.name.lower() in SERVERS]
     depth = min((len(path.parts) for path in named), default=0)
     candidates = [path for path in named if len(path.parts) == depth] or sources
     if len(candidates) == 1:
@@ -147,19 +142,24 @@ def _server_among(paths: Sequence[Path]) -> Path:
     listed = ", ".join(path.as_posix() for path in (candidates or paths)[:10])
     if candidates:
         raise NoProgramError(f"it is not clear which of these is the server: {listed}.")
-    raise NoProgramError(f"there is no {' or '.join(servers)}, only {listed}.")
+    raise NoProgramError(f"there is no {' or '.join(SERVERS)}, only {listed}.")
 
 
-def as_csv(grades: Sequence[Grade], scheme: Scheme) -> str:
-    """Return a row for each of *grades*, escaped so that a spreadsheet sees no formulas."""
-    text = io.StringIO()
-    writer = csv.writer(text)
+def csv_head(scheme: Scheme) -> str:
+    """Return the first line of the table. A byte-order mark tells Excel that it is in UTF-8."""
     milestones = [f"milestone {milestone.number}" for milestone in scheme.points]
-    writer.writerow(["student", *milestones, "total", "notes"])
-    for each in grades:
-        points = [f"{points:g}" for points in (*(mark.points for mark in each.marks), each.points)]
-        cells = [each.student, *points, " ".join(each.notes)]
-        writer.writerow(f"'{cell}" if cell.startswith(FORMULA) else cell for cell in cells)
+    return "\ufeff" + _csv_line(["student", *milestones, "total", "notes"])
+
+
+def csv_row(graded: Grade) -> str:
+    """Return the line of the table for *graded*."""
+    points = [f"{points:g}" for points in (*(mark.points for mark in graded.marks), graded.points)]
+    return _csv_line([graded.student, *points, " ".join(graded.notes)[:CELL_LENGTH_MAX]])
+
+
+def _csv_line(cells: Sequence[str]) -> str:
+    text = io.StringIO()
+    csv.writer(text).writerow(f"'{cell}" if cell.startswith(FORMULA) else cell for cell in cells)
     return text.getvalue()
 
 

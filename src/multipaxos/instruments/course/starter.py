@@ -1,8 +1,9 @@
-"""The files that a student begins with."""
+"""The files that a student begins with, and how to tell their code from other files."""
 
 import sys
+from collections.abc import Iterable
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 STARTERS = Path(__file__).with_name("starters")
 
@@ -33,3 +34,21 @@ LANGUAGES = {
         Language("javascript", "server.js", "node.cjs", "node"),
     )
 }
+SERVERS = tuple(language.server for language in LANGUAGES.values())
+DEPENDENCIES = frozenset({"node_modules", "site-packages", "venv"})
+
+
+def is_dependency(path: PurePosixPath) -> bool:
+    """Tell whether a tool has put *path* into a student's folder: a library, or a hidden file."""
+    return any(part in DEPENDENCIES or part.startswith(".") for part in path.parts)
+
+
+def sources_among(paths: Iterable[PurePosixPath]) -> list[PurePosixPath]:
+    """Return those of *paths* that are a student's own code, in one of the LANGUAGES."""
+    endings = {PurePosixPath(server).suffix for server in SERVERS}
+    plumbing = {language.plumbing for language in LANGUAGES.values()}
+    return [
+        path
+        for path in paths
+        if path.suffix.lower() in endings and path.name not in plumbing and not is_dependency(path)
+    ]

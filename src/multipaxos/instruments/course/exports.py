@@ -1,0 +1,298 @@
+"""
+Tells whose each file of a class's export is, or refuses to guess.
+
+The patterns follow Moodle's ``mod/assign/classes/downloader.php`` and Canvas'
+``lib/content_zipper.rb``. Blackboard and Gradescope publish no source; theirs follow their exports.
+"""
+
+import re
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path, PurePosixPath
+
+import yaml
+
+from multipaxos.instruments.course.hand_ins import (
+    ZIP_ERRORS,
+    ExportError,
+    File,
+    HandIn,
+    files_in,
+    first_name,
+    leads_out,
+    shared_start,
+)
+from multipaxos.instruments.course.starter import SERVERS, sources_among
+
+PATTERNS = {
+    # Ada Lovelace_1234_assignsubmission_file, then /server.py, _/server.py or _server.py
+    "moodle": r"(?P<student>[^/]+?)_assignsubmission_[a-z0-9]+_?/?(?P<file>.+)",
+    # Paxos_ada_attempt_2026-01-31-23-59-00_server.py, and a receipt that ends in -00.txt
+    "blackboard": r"(?P<student>[^/]+?)_attempt_(?P<attempt>\d{4}(-\d\d){5})[_/]?(?P<file>.+)",
+    # lovelaceada_LATE_1234_5678_server.py, LATE_anon_Xk3pQ_5678_server.py, ada_1234_text.html
+    "canvas": r"(?:(?:LATE_)?(?P<anonymous>anon_[A-Za-z0-9]{5})"
+    r"|(?P<student>[^/]*?)(?:_LATE|_late)?(?P<id>_\d+))"
+    r"_(?:(?P<upload>\d+)_|(?=(?:text|link)\.html$))(?P<file>.+)",
+}
+LAYOUTS = (*PATTERNS, "gradescope", "plain")
+PLACEHOLDERS = {
+    "{student}": "(?P<student>[^/]+?)",
+    "{attempt}": "(?P<attempt>[^/]+?)",
+    "{file}": "(?P<file>.+)",
+    "*": "[^/]*?",
+}
+GRADESCOPE_INDEX = "submission_metadata.yml"
+INDEXES = (".csv", ".html", ".xlsx", ".yml")
+"""A loose file with one of these endings is the platform's or the teacher's."""
+
+RECEIPT = ".txt"
+INDEX_BYTES_MAX = 500 * 2**20
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """The name of *file* says that *student* handed it in as *path*, in some *attempt*."""
+
+    file: File
+    layout: str
+    student: str
+    path: PurePosixPath
+    attempt: str = ""
+    upload: int = 0
+
+    @property
+    def entry(self) -> str:
+        """The file or folder at the top of the export."""
+        return self.file.path.parts[0]
+
+
+@dataclass(slots=True)
+class Export:
+    """The *hand_ins* of a class, the *layouts* that gave them, and what is *unused*, and why."""
+
+    hand_ins: list[HandIn] = field(default_factory=list)
+    layouts: list[str] = field(default_factory=list)
+    unused: list[str] = field(default_factory=list)
+
+
+def read_export(path: Path, layout: str | None = None, *, has_command: bool = False) -> Export:
+    """
+    Read the folder or zip file *path*. Raises ExportError.
+
+    *layout* is one of LAYOUTS or a template; without it, the names must leave no doubt. If the
+    teacher *has_command*, a program need not have a file that is called server.
+    """
+    unused: dict[str, str] = {}
+    files = []
+    for file in files_in(path):
+        if leads_out(file.path) or file.path.parts[0].startswith("."):
+            name = str(file.path) if leads_out(file.path) else file.path.parts[0]
+            unused[name] = "it is hidden, or leads out of the export"
+        else:
+            files.append(file)
+    is_template = layout is not None and layout not in LAYOUTS
+    files = files if is_template else _without_wrapper(files, is_sure=layout is not None)
+    index = next((file for file in files if str(file.path) == GRADESCOPE_INDEX), None)
+    if layout == "gradescope" and index is None:
+        raise ExportError(f"{path} has no {GRADESCOPE_INDEX}, which names the students.")
+    names = _submitters(index) if index and layout in (None, "gradescope") else {}
+    patterns = _patterns("gradescope" if names else layout)
+    claims = [_claim(file, patterns) for file in files]
+    if layout is None:
+        claims = _without_doubt(claims, has_command=has_command)
+    elif patterns and all(claim.layout == "plain" for claim in claims):
+        raise ExportError(f"No name in {path} fits the layout {layout}.")
+    for claim in claims:
+        if claim.layout == "plain" and is_template:
+            unused[str(claim.file.path)] = "its name does not fit the layout"
+        elif claim.layout == "plain" and _is_loose(claim) and claim.path.suffix in INDEXES:
+            unused[claim.entry] = "it is no hand-in"
+    claims = [claim for claim in claims if str(claim.file.path) not in unused]
+    layouts = ["gradescope"] if names else sorted({claim.layout for claim in claims})
+    lines = [f"{name}: {why}." for name, why in unused.items()]
+    return Export(_hand_ins(claims, names), layouts, lines)
+
+
+def _patterns(layout: str | None) -> dict[str, re.Pattern[str]]:
+    if layout is None or layout in LAYOUTS:
+        chosen = (name for name in PATTERNS if layout in (None, name))
+        return {name: re.compile(PATTERNS[name]) for name in chosen}
+    parts = re.split(r"(\{\w*\}|\*)", layout)
+    counts = Counter(part for part in parts if part.startswith("{"))
+    if "{student}" not in counts or max(counts.values()) > 1 or {*counts} - {*PLACEHOLDERS}:
+        raise ExportError(
+            f"There is no layout {layout}. Choose from {', '.join(LAYOUTS)}, or write a template "
+            "with {student}, and perhaps {file}, {attempt} and *."
+        )
+    pattern = "".join(PLACEHOLDERS.get(part) or re.escape(part) for part in parts)
+    return {layout: re.compile(pattern + ("" if "{file}" in counts else "(?:/(?P<file>.+))?"))}
+
+
+def _claim(file: File, patterns: dict[str, re.Pattern[str]]) -> Claim:
+    for layout, pattern in patterns.items():
+        if match := pattern.fullmatch(str(file.path)):
+            parts = defaultdict(str, match.groupdict(""))
+            student = parts["anonymous"] or parts["student"] + parts["id"]
+            path = PurePosixPath(parts["file"] or file.path.name)
+            if layout == "canvas" and first_name(path).name in SERVERS:
+                path = first_name(path)  # So the later of two uploads replaces the earlier.
+            return Claim(file, layout, student, path, parts["attempt"], int(parts["upload"] or 0))
+    first, *rest = file.path.parts
+    return Claim(file, "plain", first if rest else file.path.stem, PurePosixPath(*rest or [first]))
+
+
+def _is_loose(claim: Claim) -> bool:
+    return len(claim.file.path.parts) == 1
+
+
+def _by_student(claims: Iterable[Claim]) -> dict[str, list[Claim]]:
+    found = defaultdict(list)
+    for claim in claims:
+        found[claim.student].append(claim)
+    return found
+
+
+# -- doubt -----------------------------------------------------------------------------------------
+
+
+def _doubt(why: str, ways: str) -> ExportError:
+    return ExportError(f"The layout is not clear, so nobody was graded: {why}. Say {ways}.")
+
+
+def _without_wrapper(files: list[File], *, is_sure: bool) -> list[File]:
+    """Step into the folders that hold the whole class."""
+    inner, patterns = files, _patterns(None)
+    while len({file.path.parts[0] for file in inner}) == 1:
+        if any(len(file.path.parts) == 1 for file in inner):
+            return files
+        if _claim(inner[0], patterns).layout != "plain":
+            return inner
+        inner = [replace(file, path=PurePosixPath(*file.path.parts[1:])) for file in inner]
+    claims = [_claim(file, patterns) for file in inner]
+    if inner is files or any(first_name(file.path).as_posix().lower() in SERVERS for file in inner):
+        return files
+    is_plain = all(c.layout == "plain" and c.entry != GRADESCOPE_INDEX for c in claims)
+    with_programs = [own for own in _by_student(claims).values() if _programs(own)]
+    if is_plain and len(with_programs) == 1 and not is_sure:
+        why = f"{files[0].path.parts[0]} may hold one student's work, or a class"
+        raise _doubt(why, "--one, or --layout plain")
+    return inner
+
+
+def _without_doubt(claims: list[Claim], *, has_command: bool) -> list[Claim]:
+    """Return *claims*, or better ones. Only Canvas' names and plain ones can deceive."""
+    canvas = [claim for claim in claims if claim.layout == "canvas"]
+    students = _by_student(canvas)
+    entries = {claim.entry: claim.upload for claim in canvas if claim.upload}
+    share_a_name = len(entries) > 1 and len({name.rsplit("_", 1)[0] for name in students}) == 1
+    share_a_name &= not any(name.startswith("anon_") for name in students)
+    crowded = _crowded(students.values(), counts_sources=not has_command)
+    if crowded or len({*entries.values()}) < len(entries) or (share_a_name and len(students) > 1):
+        are_whole = all(not _is_loose(c) or c.path.suffix.lower() == ".zip" for c in canvas)
+        if len(entries) > len(students) and not (share_a_name and are_whole):
+            example = max(students.values(), key=len)
+            why = f"{example[0].entry} and {example[-1].entry} may be one student's, or two"
+            raise _doubt(why, "--layout canvas, --layout plain, or a template")
+        claims = [_claim(c.file, {}) if c.layout == "canvas" else c for c in claims]
+    plain = [claim for claim in claims if claim.layout == "plain"]
+    if crowded := _crowded(_by_student(plain).values(), counts_sources=False):
+        why = f"{crowded[0].entry} holds several programs, which may be several students'"
+        raise _doubt(why, "--layout plain, or a template such as '*/{student}/{file}'")
+    _refuse_scattered_files(sorted({claim.entry for claim in plain}))
+    return claims
+
+
+def _programs(claims: Sequence[Claim]) -> list[PurePosixPath]:
+    """Return the topmost servers and zip files of one student."""
+    paths = [first_name(claim.path) for claim in claims]
+    found = [path for path in sources_among(paths) if path.name.lower() in SERVERS]
+    found = found or [path for path in paths if path.suffix.lower() == ".zip"]
+    depth = min((len(path.parts) for path in found), default=0)
+    return [path for path in found if len(path.parts) == depth]
+
+
+def _crowded(students: Iterable[list[Claim]], *, counts_sources: bool) -> list[Claim]:
+    """Return the files of a student with several programs, if most students have several."""
+    counts = [
+        (len(_programs(own) or sources_among([c.path for c in own if counts_sources])), own)
+        for own in students
+    ]
+    crowded = [own for count, own in counts if count > 1]
+    return crowded[0] if 2 * len(crowded) > sum(count > 0 for count, _ in counts) else []
+
+
+def _refuse_scattered_files(entries: list[str]) -> None:
+    """Refuse sorted *entries* among which one student seems to have several."""
+    for entry in entries:
+        name = first_name(PurePosixPath(entry)).name
+        if name.lower() in SERVERS:
+            raise _doubt(f"{entry} seems to be part of one hand-in", "--one, or --layout plain")
+        if start := re.fullmatch(r"(.+)(?:[_ -]server\.(?:py|js)|\.txt)", name):
+            place = bisect_left(entries, f"{start[1]}_")
+            for other in entries[place : place + 2]:
+                if other != entry and other.startswith(f"{start[1]}_"):
+                    why = f"{entry} and {other} may be one student's"
+                    raise _doubt(why, "--layout plain, or a template such as '{student}_{file}'")
+
+
+# -- students --------------------------------------------------------------------------------------
+
+
+def _hand_ins(claims: list[Claim], submitters: dict[str, str]) -> list[HandIn]:
+    students = _by_student(sorted(claims, key=lambda claim: (claim.upload, claim.file.path)))
+    names = submitters | _blackboard_users([c for c in claims if c.layout == "blackboard"])
+    is_mixed = bool(submitters) or any(claim.layout != "plain" for claim in claims)
+    namesakes = Counter(names.values())
+    found = []
+    for key in sorted({*students, *submitters}):
+        name = names.get(key, key)
+        hand_in = HandIn(name if namesakes[name] <= 1 else f"{name}, {key}")
+        own = students.get(key, [])
+        entries = sorted({claim.entry for claim in own if claim.layout == "plain"})
+        if entries and is_mixed and key not in submitters:
+            hand_in.remarks.append("The platform did not name this, so it counts as a student.")
+        if len(entries) > 1:
+            hand_in.remarks.append(f"{' and '.join(entries)} count as one student's.")
+        latest = max((claim.attempt for claim in own), default="")
+        for attempt in sorted({claim.attempt for claim in own} - {latest}):
+            hand_in.remarks.append(f"The attempt of {attempt} was replaced by a later one.")
+        hand_in.files += [(claim.path, claim.file) for claim in own if claim.attempt == latest]
+        found.append(hand_in)
+    return found
+
+
+def _blackboard_users(claims: list[Claim]) -> dict[str, str]:
+    """Return the user in each ``assignment_user``. Both parts may have underscores."""
+    keys = sorted({claim.student for claim in claims})
+    parts = {key: key.split("_") for key in keys}
+    shared = shared_start([each[:-1] for each in parts.values()]) if len(keys) > 1 else []
+    users = {key: "_".join(each[len(shared) or 1 :]) or key for key, each in parts.items()}
+    for claim in claims:
+        if str(claim.path) == RECEIPT:
+            with suppress(*ZIP_ERRORS):  # Its first line is "Name: Ada Lovelace (ada_l)".
+                line = claim.file.read(1000).decode(errors="replace").partition("\n")[0]
+                user = line.strip().rpartition("(")[2].removesuffix(")")
+                if user and claim.student.endswith(f"_{user}"):
+                    users[claim.student] = user
+    return users
+
+
+def _submitters(index: File) -> dict[str, str]:
+    """Return who has handed in each folder, by Gradescope's *index*. Ruby begins keys with ":"."""
+    loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+    try:
+        return {
+            folder: " & ".join(map(_person, about[":submitters"])) or folder
+            for folder, about in yaml.load(index.read(INDEX_BYTES_MAX), loader).items()  # noqa: S506 - it only builds strings
+        }
+    except (yaml.YAMLError, AttributeError, KeyError, TypeError, *ZIP_ERRORS) as error:
+        why = f"{GRADESCOPE_INDEX} is damaged, or does not name each folder's submitters"
+        raise _doubt(why, "--layout plain to grade without names") from error
+
+
+def _person(submitter: dict[str, str]) -> str:
+    name, number = submitter.get(":name"), submitter.get(":sid") or submitter.get(":email")
+    return f"{name} ({number})" if name and number else name or number or ""

@@ -1,0 +1,214 @@
+"""Whose each file of an export is. Every file has one place, and a doubt is never guessed away."""
+
+import io
+import zipfile
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+
+from multipaxos.instruments.course import hand_ins
+from multipaxos.instruments.course.exports import read_export
+from multipaxos.instruments.course.hand_ins import ExportError, one_hand_in
+
+UUID = "3f2b8c1e-7a44-4d0b-9c55-1b2e6f7a8d90"
+WHEN = "attempt_2026-01-02-10-00-00"
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def zipped(files: Mapping[str, bytes]) -> bytes:
+    """Return a zip file of *files*."""
+    contents = io.BytesIO()
+    with zipfile.ZipFile(contents, "w", zipfile.ZIP_DEFLATED) as archive:
+        for name, data in files.items():
+            archive.writestr(name, data)
+    return contents.getvalue()
+
+
+def export(files: Mapping[str, bytes], *, is_zipped: bool = True) -> Path:
+    """Write *files* as a zip file or as a folder."""
+    path = Path("export.zip" if is_zipped else "export")
+    if is_zipped:
+        path.write_bytes(zipped(files))
+    else:
+        zipfile.ZipFile(io.BytesIO(zipped(files))).extractall(path)
+    return path
+
+
+def students_in(path: Path, layout: str | None = None) -> dict[str, str]:
+    """Return each student's files. What is not used stands under the empty name."""
+    found = read_export(path, layout)
+    unused = {"": " ".join(line.split(":")[0] for line in found.unused)} if found.unused else {}
+    files = {each.student: sorted(str(path) for path, _ in each.files) for each in found.hand_ins}
+    assert len(files) == len(found.hand_ins)
+    return {student: " ".join(paths) for student, paths in files.items()} | unused
+
+
+@pytest.mark.parametrize("is_zipped", [True, False])
+@pytest.mark.parametrize(
+    "names, students",
+    [
+        (
+            [f"Zoë Li_7_assignsubmission_{end}" for end in ("file_/a.py", "file/b/c.py", "x/d")],
+            {"Zoë Li_7": "a.py b/c.py d"},
+        ),
+        (
+            [f"{who}_assignsubmission_file__a.py" for who in ("Al_7", "Al_8", "Default group")],
+            {"Al_7": "_a.py", "Al_8": "_a.py", "Default group": "_a.py"},
+        ),
+        (
+            ["lial_LATE_7_100_server-2.py", "lial_LATE_7_101_1_log.py", "wubo_8_102_hw.zip"],
+            {"lial_7": "1_log.py server.py", "wubo_8": "hw.zip"},
+        ),
+        (
+            [f"LATE_anon_Xk3pQ_5_server-{UUID}.py", "LATE_anon_Xk3pQ_6_Makefile", "anon_12345_7_a"],
+            {"anon_Xk3pQ": "Makefile server.py", "anon_12345": "a"},
+        ),
+        (
+            ["al_7_text.html", "bo_8_link.html", "cy_9_1_server (1).py", "late.zip", "index.html"],
+            {"al_7": "text.html", "bo_8": "link.html", "cy_9": "server.py", "late": "late.zip"}
+            | {"": "index.html"},
+        ),
+        ([f"HW 1_al_attempt_2026-01-0{day}-10-00-00_{day}.py" for day in "21"], {"al": "2.py"}),
+        (
+            [f"HW_1_{user}_{WHEN}_my_{WHEN}_a.py" for user in ("ada_lee", "bob_lee")],
+            {"ada_lee": f"my_{WHEN}_a.py", "bob_lee": f"my_{WHEN}_a.py"},
+        ),
+        (
+            ["lab_3_20260001_ada.zip", "lab_3_20260002_bob.zip"],
+            {f"lab_3_2026000{end}": f"lab_3_2026000{end}.zip" for end in ("1_ada", "2_bob")},
+        ),
+        (["al_1_3_a.py", "bo_2_3_a.py"], {"al_1_3_a": "al_1_3_a.py", "bo_2_3_a": "bo_2_3_a.py"}),
+        (
+            ["term/class/al/server.py", "term/class/bo/server.js", "term/class/grades.csv"],
+            {"al": "server.py", "bo": "server.js", "": "grades.csv"},
+        ),
+        (
+            ["al.py", "al.zip", "bo/", "venv/a.py", "__MACOSX/._al.py", ".git/a", ".git/b"],
+            {"al": "al.py al.zip", "bo": "nothing", "venv": "a.py", "": ".git"},
+        ),
+        (["al/server.py", "al/notes.txt"], {"al": "notes.txt server.py"}),
+    ],
+)
+def test_files_are_grouped_by_student(
+    names: list[str], students: dict[str, str], is_zipped: bool
+) -> None:
+    """Moodle, Canvas and Blackboard each name them in their own way, and so do teachers."""
+    assert students_in(export(dict.fromkeys(names, b""), is_zipped=is_zipped)) == students
+
+
+@pytest.mark.parametrize(
+    "names, layout, students",
+    [
+        ("lab_3_1_al.py lab_3_2_bo.py", "lab_3_*_{student}.py", "al bo"),
+        ("lab_3_1_server.py lab_3_2_server.py", "lab_3_{student}_{file}", "1 2"),
+        ("al_1_5_a.zip al_1_6_b.zip bo_2_7_a.zip bo_2_8_b.zip", "canvas", "al_1 bo_2"),
+        ("al_1_3_server.py al_1_3_log.py", "{student}_*_*_{file}", "al"),
+        ("al_server.py al_log.py bo_server.py", "{student}_{file}", "al bo"),
+        ("a/al/server.py a/bo/server.py b/cy.zip b/di.zip", "plain", "a b"),
+        (
+            "a/al/server.py a/bo/server.py b/cy/server.py b/di/server.py",
+            "*/{student}",
+            "al bo cy di",
+        ),
+        ("P_al_poging_1.txt P_al_poging_1_a.zip", "P_{student}_poging_{attempt}_{file}", "al"),
+        ("server.py node.py", "plain", "node server"),
+        ("al/src/server.py al/tests/test_it.py", "plain", "src tests"),
+    ],
+)
+def test_a_doubtful_layout_is_refused_until_it_is_named(
+    names: str, layout: str, students: str
+) -> None:
+    """Either reading could merge or split students."""
+    path = export(dict.fromkeys(names.split(), b""))
+
+    with pytest.raises(ExportError, match=r"not clear.*--layout"):
+        read_export(path)
+
+    assert " ".join(students_in(path, layout)).strip() == students
+
+
+def test_blackboard_s_receipt_tells_the_user_from_the_assignment() -> None:
+    """All users may begin alike."""
+    files = {
+        f"HW_1_s_{n}_{WHEN}.txt": f"Name: Al (Bo) Li (s_{n})\r\nAssignment: HW_1".encode()
+        for n in "12"
+    }
+
+    assert [*students_in(export(files))] == ["s_1", "s_2"]
+
+
+def test_gradescope_s_index_names_the_students() -> None:
+    """A group is one hand-in, and neither a missing folder nor a missing name is overlooked."""
+    index = """---
+submission_1:
+  :submitters:
+  - {":name": "Zo\\xEB: Li", ":sid": '007'}
+  - :name: No
+    :email: no@example.edu
+  :created_at: !ruby/object:ActiveSupport::TimeWithZone
+    utc: &1 2026-01-02 10:00:00.000000000 Z
+submission_2:
+  :submitters:
+  - :name: Bo
+"""
+    files = {f"export/submission_{n}/server.py": b"" for n in "13"}
+
+    found = students_in(export(files | {"export/submission_metadata.yml": index.encode()}))
+
+    assert found == {
+        "Zoë: Li (007) & No (no@example.edu)": "server.py",
+        "Bo": "",
+        "submission_3": "server.py",
+        "": "submission_metadata.yml",
+    }
+
+
+@pytest.mark.parametrize("index", [b"", b"[", b"a: b", b"a: {':submitters': [1]}", b"\xff"])
+def test_a_damaged_index_is_refused(index: bytes) -> None:
+    """Otherwise the table would name nobody."""
+    with pytest.raises(ExportError, match="is damaged"):
+        read_export(export({"a/server.py": b"", "submission_metadata.yml": index}))
+
+
+def test_a_name_in_utf_8_is_read_without_its_flag() -> None:
+    """The zip format would have it read as code page 437."""
+    path = export({"zoXX.py": b"", "al.py": b""})
+    path.write_bytes(path.read_bytes().replace(b"XX", "ë".encode()))
+
+    assert [*students_in(path)] == ["al", "zoë"]
+
+
+def test_what_cannot_be_unpacked_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing is written outside the folder, and nothing large pushes out the student's code."""
+    monkeypatch.setattr(hand_ins, "HAND_IN_BYTES_MAX", hand_ins.MIB)
+    monkeypatch.setattr(hand_ins, "HAND_IN_FILES_MAX", 2)
+    inner = {"../out.py": b"", "a.mp4": bytes(2 * hand_ins.MIB), "z\\z\\z\\ok.py": b""}
+    inner |= {f"node_modules/{n}.js": b"" for n in range(3)}
+    hand_in = one_hand_in(export({"a.rar": b"", "b.zip": b"torn", "c.zip": zipped(inner)}))
+
+    hand_in.unpack(Path("here"))
+
+    assert [each.split()[0] for each in hand_in.remarks] == ["a.rar", "b.zip", "../out.py", "a.mp4"]
+    assert "and 2 more files were left out" in hand_in.remarks[-1]
+    assert [path.as_posix() for path in Path().rglob("*.py")] == ["here/z/z/z/ok.py"]
+
+
+def test_a_copy_gets_its_first_name_back() -> None:
+    """It keeps the other too, which the program may use. A choice between two is noted."""
+    files = {"server (1).py": b"1", "server (2).py": b"2", f"log-{UUID}.py": b"", "part-1.js": b""}
+    hand_in = one_hand_in(export(files | {"a.zip": zipped({"part-1.js": b""})}))
+
+    paths = hand_in.unpack(Path("here"))
+
+    assert [*map(str, paths)] == ["log.py", "part.js", "server.py"]
+    assert Path("here/server.py").read_bytes() == b"2"
+    assert Path("here/part-1.js").exists()
+    assert hand_in.remarks == [
+        "There are two of part-1.js; that of a.zip counts.",
+        "server (2).py was taken for server.py, and server (1).py was not.",
+    ]
