@@ -43,7 +43,7 @@ WRITTEN = call("c1", "write 0", {}, 1, 2)
         ),
         (
             [call("c2", "read", {"value": "0"}, 3, 4), WRITTEN],
-            'c2\'s read of key 0 returned "0", but no client had written "0".',
+            'c2\'s read of key 0 returned "0", but no client had written "0" to that key.',
         ),
         (
             [WRITTEN, call("c1", "cas 0 1", {}, 3, 5), call("c2", "cas 0 2", {}, 4, 6)],
@@ -82,6 +82,14 @@ def test_a_write_of_unknown_outcome_may_take_effect_later(reply: int | None, end
     reads = [call("c2", "read", 20, 3, 4), call("c2", "read", {"value": 1}, 5, 6)]
 
     assert anomaly_in([call("c1", "write 1", reply, 1, end), *reads]) is None
+
+
+@pytest.mark.parametrize("code", [{}, {"code": None}, {"code": "11"}, {"code": True}])
+def test_an_error_without_a_known_code_is_a_timeout(code: Body) -> None:
+    """Maelstrom's library for Go leaves out the code 0."""
+    write = call("c1", "write 1", None, 1, 2).with_reply({"type": "error", **code}, returned=2)
+
+    assert anomaly_in([write, call("c2", "read", {"value": 1}, 5, 6)]) is None
 
 
 def test_the_services_answer_as_maelstrom_specifies() -> None:

@@ -18,10 +18,15 @@ for number, line in enumerate(sys.stdin):
     reply = dict(type=body["type"] + "_ok", in_reply_to=body.get("msg_id"))
     if body["type"] == "init":
         assert body.keys() == {"type", "msg_id", "node_id", "node_ids"} and len(message) == 3
+        assert body["node_ids"][0] == "n0"
+        send("seq-kv", dict(type="write", key=name, value=0, msg_id=-1))
+        assert json.loads(sys.stdin.readline())["body"]["in_reply_to"] == -1
         send(src, reply)
     elif src == "lin-kv":
         client, msg_id = asked.pop(body["in_reply_to"])
         send(client, body | dict(in_reply_to=msg_id))
+        send(client, dict(type="afterthought", in_reply_to=msg_id))
+        send(client, dict(type="afterthought"))
     elif IS_PROXY:
         asked[number] = src, body["msg_id"]
         send("lin-kv", body | dict(msg_id=number))
@@ -79,7 +84,7 @@ def test_the_legend_stands_apart_and_long_values_wrap_between_their_items(tmp_pa
 
 
 def test_a_node_for_maelstrom_runs_in_real_time() -> None:
-    """Its init has nothing but Maelstrom's fields."""
+    """As there, it may use a service during init, and clients ignore what they do not await."""
     result = attack("--seconds 0.2", script(MAELSTROM_NODE.replace("IS_PROXY", "True")))
 
     assert result.exit_code == 0
@@ -96,6 +101,13 @@ def test_a_failure_in_real_time_is_explained_and_can_be_shown_again() -> None:
         assert result.exit_code == 1
         assert "Linearizability: c" in result.output
         assert "cas_ok" in result.output or "write_ok" in result.output
+
+
+def test_a_node_for_another_workload_is_told_which_one_it_got(tmp_path: Path) -> None:
+    """A student may have left out --milestone."""
+    result = attack("", server(tmp_path, HASTY))
+
+    assert "which is the workload lin-kv" in " ".join(result.output.split())
 
 
 def test_a_file_of_the_user_s_is_not_overwritten(tmp_path: Path) -> None:

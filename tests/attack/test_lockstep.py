@@ -1,5 +1,6 @@
 """Runs in lockstep: right solutions pass, classic mistakes are found, and failures repeat."""
 
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -22,6 +23,10 @@ needs_node = pytest.mark.skipif(not shutil.which("node"), reason="needs: apt-get
 PROPOSE = ScheduleStep(
     Action.REQUEST, "n1", "propose", "c1", body={"type": "propose", "value": "x"}
 )
+
+
+REFUSES_CAS = 'def on_cas(self, c, body): self.reply(c, body, {"type": "error", "code": 10})'
+LOSES_NUMBER = 'def on_cas(self, c, body): self.send(c, {"type": "cas_ok"})'
 
 
 def violation_of(command: tuple[str, ...], milestone: int = 1) -> Violation:
@@ -93,6 +98,60 @@ def test_a_failure_is_shrunk_to_the_steps_that_matter_and_replayed(tmp_path: Pat
     assert sorted(step.action for step in run.steps) == ["deliver"] * 2 + ["request"] * 2
     assert str(again.violation) == str(run.violation)
     assert again.events == run.events
+
+
+def test_a_file_of_release_0_3_replays(tmp_path: Path) -> None:
+    """Format 1 stays, and so do the names of the nodes in it."""
+    saved = msgspec.json.decode(
+        Path(__file__).with_name("attack-0.3.0.json").read_bytes(), type=Saved
+    )
+
+    with Program(server(tmp_path, HASTY), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = from_file(program, saved)
+
+    assert str(run.violation) == f"{saved.rule}: {saved.sentence}"
+
+
+@pytest.mark.parametrize(
+    "edits, said",
+    [
+        (
+            {" = on_cas = on_request": " = on_request\n    " + REFUSES_CAS},
+            r"for a cas of key \d from 0 to 1\. .* last answer to a client was .*:10,",
+        ),
+        (
+            {" = on_cas = on_request": " = on_request\n    " + LOSES_NUMBER},
+            r"Protocol: .*cas.* got no reply\. Clients have ignored .*cas_ok.*in_reply_to",
+        ),
+    ],
+)
+def test_a_store_must_serve_a_cas(tmp_path: Path, edits: dict[str, str], said: str) -> None:
+    """A refusal is linearizable, but it is no progress."""
+    command = solution(tmp_path, "store.py", Mistake(5, 1, edits))
+    setup = Setup(workload="lin-kv", patience_seconds=2.0)
+
+    with Program(command, timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(program, setup, [], settles=True)
+
+    assert re.search(said, str(run.violation))
+
+
+def test_a_reply_that_takes_most_of_a_second_is_progress(tmp_path: Path) -> None:
+    """The client has sent its request again by then."""
+    methods = """
+    def on_read(self, client, body): self.set_timer(f"{body['type']} {body['msg_id']}", 0.7)
+    on_write = on_cas = on_read
+    def on_timer(self, name):
+        kind, number = name.split()
+        reply = {"type": kind + "_ok"} if kind != "read" else {"type": "error", "code": 11}
+        self.reply("c1", {"msg_id": int(number)}, reply)
+    """
+    setup = Setup(workload="lin-kv", nodes=1, patience_seconds=2.0)
+
+    with Program(server(tmp_path, methods), timeout_seconds=TIMEOUT_SECONDS) as program:
+        run = replay(program, setup, [], settles=True)
+
+    assert "asked every node that is up for a read" in str(run.violation)
 
 
 def test_a_seed_repeats_its_run(tmp_path: Path) -> None:

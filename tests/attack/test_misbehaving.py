@@ -18,10 +18,15 @@ from multipaxos.instruments.attack.process import CannotStartError, Program
         ("raise SystemExit(3)", "n1 exited with code 3 before it could answer init."),
         ('print("Hello!")', "n1 printed something that is not a message: Hello!"),
         ('print("\\x1b[2J")', "not a message: \\x1b[2J"),
+        ('print(2 * \'{"src":"","dest":"c0","body":{}}\')', "only one thread print at a time"),
         ('print("[" * 100_000)', "not a message"),
         ("print('{\"src\": 1}')", "A message needs src, dest and body"),
         ("while True: print()", "n1 floods its output"),
         ('while True: print("x" * 9999, end="")', "n1 printed a line of over 4 MiB."),
+        (
+            'print(\'{"src":"","dest":"c0","body":{"type":"init_ok","lockstep":1}}\')',
+            "true or false",
+        ),
         ('print(\'{"src":"n1","dest":"c0","body":{"type":"hi"}}\')', "not with init_ok"),
         ('print(\'{"src":"n1","dest":"c0","body":{"type":"init_ok"}}\')', 'need "lockstep": true'),
     ],
@@ -58,6 +63,44 @@ def test_a_bad_message_is_explained(
     assert violation.rule != "Determinism"
 
 
+@pytest.mark.parametrize("is_reusable", [True, False])
+@pytest.mark.parametrize(
+    "slip, said",
+    [
+        ('"init": say("attack", type="done")', '"done"}} after init_ok, which needs no done.'),
+        ('"start": say("attack", type="done")', '"done"}} after the done of the event "start".'),
+        ('"propose": say(me, type="late")', '"late"}} after the done of the event "propose".'),
+        ('"propose": say("c1", type="decided"); say("attack", type="done")', '"decided"}} after'),
+    ],
+)
+def test_a_line_between_two_events_is_named(slip: str, said: str, is_reusable: bool) -> None:
+    """It would count for the next event, and the algorithm would get the blame."""
+    command = script(f"""
+        import json, sys
+        def say(dest, **body): print(json.dumps(dict(src=me, dest=dest, body=body)), flush=True)
+        for line in sys.stdin:
+            me, kind = json.loads(line)["dest"], json.loads(line)["body"]["type"]
+            if kind == "init": say("c0", type="init_ok", lockstep=True, reusable={is_reusable})
+            else: say("attack", type="done")
+            if kind == {slip}
+    """)
+
+    violation = attacked(command, 1).last.violation
+
+    assert violation is not None
+    assert violation.rule == "Protocol"
+    assert said in violation.sentence
+
+
+def test_a_report_to_the_client_is_named(tmp_path: Path) -> None:
+    """Its server believes that it has reported."""
+    methods = '    def on_propose(self, client, body): self.send(client, {"type": "decided"})'
+
+    violation = attacked(server(tmp_path, methods), 1, shrinks=False).last.violation
+
+    assert 'A report goes to "attack", unlike {"src":"n' in str(violation)
+
+
 def test_an_exception_comes_with_its_traceback_and_the_one_step_that_causes_it(
     tmp_path: Path,
 ) -> None:
@@ -84,7 +127,7 @@ def test_a_slow_program_is_ended_when_the_time_for_the_whole_attack_is_up() -> N
     with Program(command, timeout_seconds=999, seconds_max=0.1) as program:
         outcome = campaign(program, lambda _: ())
 
-    assert "is too slow" in str(outcome.last.violation)
+    assert "when the time was up" in str(outcome.last.violation)
 
 
 def test_a_flood_in_small_portions_is_ended(

@@ -2,6 +2,7 @@
 
 import contextlib
 import io
+import itertools
 import json
 import linecache
 import re
@@ -22,6 +23,8 @@ from tests.docs.wire import expanded, messages
 from multipaxos import trace
 from multipaxos.composition import compose, describe, strategy_names
 from multipaxos.configuration.config import load_config
+from multipaxos.instruments.attack.cluster import init_line
+from multipaxos.instruments.attack.protocol import Message, notice_in
 from multipaxos.runtime import codec
 from multipaxos.runtime.storage.backup_file import BackupReader
 
@@ -111,6 +114,18 @@ def check_here(block: Block, _directory: Path) -> None:
     check_command_lines(block)
 
 
+def check_exchange(block: Block, _directory: Path) -> None:
+    """Hold init against what the attack sends, and each reply against the request before it."""
+    lines = [json.loads(line[2:]) for line in block.text.splitlines()]
+    assert lines[0] == init_line("n1", lines[0]["body"]["node_ids"])
+    for before, line in itertools.pairwise(lines):
+        if line["dest"] == "attack":
+            notice_in(Message(**line))
+        elif line["dest"].startswith("c"):
+            assert line["dest"] == before["src"]
+            assert line["body"]["in_reply_to"] == before["body"]["msg_id"]
+
+
 def check_elsewhere(block: Block, _directory: Path) -> None:
     """Hold what is typed into a shell against what the checkout offers."""
     for line in block.text.replace("\\\n", " ").splitlines():
@@ -142,6 +157,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "json trace": check_trace,
     "text picture": check_shown,
     "text stack": check_shown,
+    "text exchange": check_exchange,
     "text layers": check_layers,
     "text runtime-layers": check_layers,
     "text scenario": check_scenario,

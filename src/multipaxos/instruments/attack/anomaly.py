@@ -37,11 +37,9 @@ class Call:
         """Return this call as *reply* would end it. Raises ValueError if that does not fit."""
         kind, expected = reply.get("type"), f"{self.request['type']}_ok"
         if kind not in (expected, "error"):
-            raise ValueError(f"the reply to {self.request['type']} is {expected} or error")
-        if kind == "error" and not isinstance(reply.get("code"), int):
-            raise ValueError("an error needs a code, which is an integer")
+            raise ValueError(f"in the workload lin-kv, the reply is {expected} or error")
         if kind == "read_ok" and "value" not in reply:
-            raise ValueError("read_ok needs a value")
+            raise ValueError("in the workload lin-kv, read_ok needs a value")
         return replace(self, reply=reply, returned=returned)
 
     @property
@@ -50,9 +48,15 @@ class Call:
         if self.reply is None:
             return Status.UNKNOWN
         results = {"read": [KEY_DOES_NOT_EXIST], "cas": [KEY_DOES_NOT_EXIST, PRECONDITION_FAILED]}
-        if self.succeeded or self.reply["code"] in results.get(self.request["type"], ()):
+        if self.succeeded or self.code in results.get(self.request["type"], ()):
             return Status.OK
-        return Status.REFUSED if self.reply["code"] in DEFINITE_ERRORS else Status.UNKNOWN
+        return Status.REFUSED if self.code in DEFINITE_ERRORS else Status.UNKNOWN
+
+    @property
+    def code(self) -> int:
+        """Its error's code. Maelstrom takes any that it does not know, or none, like a timeout."""
+        code = (self.reply or {}).get("code")
+        return code if type(code) is int else 0
 
     @property
     def succeeded(self) -> bool:
@@ -130,20 +134,19 @@ def _until(calls: Sequence[Call], last: Call) -> list[Call]:
 
 def _explain(culprit: Call, others: Sequence[Call]) -> str:
     claim = _told(culprit)
-    written = [None, *(call.writes for call in others if call.writes is not None)]
+    written = dict.fromkeys([None, *(call.writes for call in others)])
     possible = [value for value in written if _could_hold(value, culprit, others)]
     if not possible or culprit.status is Status.REFUSED:
         return f"{claim}, but clients had already seen its effect."
     seen = culprit.leaves if culprit.request["type"] == "read" else culprit.request.get("from")
     if culprit.succeeded and seen is not None:
-        source = next((call for call in others if canonical(call.writes) == canonical(seen)), None)
-        if source is None:
-            return f"{claim}, but no client had written {shown(seen)}."
-        if source.status is not Status.UNKNOWN and not source.succeeded:
-            return f"{claim}, but {_told(source)}, which promises that it has no effect."
-        if seen in possible:  # Two calls have replaced the same value.
-            rival = max((call for call in others if call.succeeded), key=_returned, default=source)
-            return f"{claim}, but that leaves no place for this: {_told(rival)}."
+        sources = [call for call in others if canonical(call.writes) == canonical(seen)]
+        if not sources:
+            return f"{claim}, but no client had written {shown(seen)} to that key."
+        if all(call.status is not Status.UNKNOWN and not call.succeeded for call in sources):
+            return f"{claim}, but {_told(sources[-1])}, which promises that it has no effect."
+        if seen in possible:  # Another call needs the value that this one replaces.
+            return f"{claim}, but that leaves no place for this: {_told(_rival(culprit, others))}."
     held = " or ".join(map(_value, possible[-ALTERNATIVES_MAX:]))
     if len(possible) > ALTERNATIVES_MAX:
         held = f"{held}, or one of {len(possible) - ALTERNATIVES_MAX} more"
@@ -153,6 +156,18 @@ def _explain(culprit: Call, others: Sequence[Call]) -> str:
         (call for call in earlier if call.leaves in possible), key=_returned, default=None
     )
     return f"{sentence}." if witness is None else f"{sentence}: before it began, {_told(witness)}."
+
+
+def _rival(culprit: Call, others: Sequence[Call]) -> Call:
+    """Return the first of *others* whose reply cannot stand beside that of *culprit*."""
+    replies = sorted((call for call in others if call.reply), key=_returned)
+    return next(call for call in replies if not _is_linearizable(_heard(others, call, culprit)))
+
+
+def _heard(others: Sequence[Call], last: Call, culprit: Call) -> list[Call]:
+    """Return *culprit*, and the *others* without the replies after that of *last*."""
+    unheard = [replace(call, reply=None) for call in others if call.returned > last.returned]
+    return [culprit, *unheard, *(call for call in others if call.returned <= last.returned)]
 
 
 def _could_hold(value: object, during: Call, others: Sequence[Call]) -> bool:
@@ -167,11 +182,10 @@ def _returned(call: Call) -> float:
 
 
 def _told(call: Call) -> str:
-    assert call.reply is not None
     if call.request["type"] == "read":
         outcome = f"returned {_value(call.leaves)}"
     else:
-        outcome = "succeeded" if call.succeeded else f"failed with error {call.reply['code']}"
+        outcome = "succeeded" if call.succeeded else f"failed with error {call.code}"
     return f"{call.client}'s {call.words} {outcome}"
 
 

@@ -10,9 +10,16 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from multipaxos.instruments.attack.lockstep import opts_in
+from multipaxos.instruments.attack.lockstep import opts_in, stray_line
 from multipaxos.instruments.attack.process import Program
-from multipaxos.instruments.attack.protocol import DETERMINISM, STUCK, Violation, shown
+from multipaxos.instruments.attack.protocol import (
+    DETERMINISM,
+    DIED,
+    STUCK,
+    TIME_LIMIT,
+    Violation,
+    shown,
+)
 from multipaxos.instruments.attack.run import Run, play, replay
 from multipaxos.instruments.attack.services import SERVICES
 from multipaxos.instruments.attack.shrink import needs_calm, script_of, shrink
@@ -85,15 +92,27 @@ def campaign(
         return outcome
     for setup in planned:
         on_progress(f"Run {outcome.runs + 1}{'' if is_lockstep else ', in real time'}")
-        run = play(program, setup, lockstep=is_lockstep)
+        # With --node-count, Maelstrom begins at n0, and programs for it rely on that.
+        run = play(program, replace(setup, first=1 if is_lockstep else 0), lockstep=is_lockstep)
         if is_lockstep and run.violation is None and outcome.runs < REPEATED_RUNS:
             run = _repeated(program, run)
         outcome.add(run)
         if run.violation is not None:
             on_progress(f"Run {outcome.runs} fails; looking for a shorter one")
-            outcome.last = _counterexample(program, run) if is_lockstep and shrinks else run
+            if slip := _slip_in(program, run):
+                outcome.last = slip
+            elif is_lockstep and shrinks:
+                outcome.last = _counterexample(program, run)
             break
     return outcome
+
+
+def _slip_in(program: Program, run: Run) -> Run | None:
+    """Return a failure of the plumbing that explains the failure of *run*, if there is one."""
+    if run.violation is None or run.violation.rule in (DIED, STUCK, TIME_LIMIT):
+        return None
+    slip = next(filter(None, (stray_line(program, lines) for lines in run.inputs)), None)
+    return None if slip is None else Run(setup=run.setup, is_lockstep=True, violation=slip)
 
 
 def _counterexample(program: Program, run: Run) -> Run:
@@ -192,4 +211,5 @@ def from_file(program: Program, saved: Saved) -> Run:
         return Run(
             setup=saved.setup, is_lockstep=False, events=[*saved.events], violation=violation
         )
-    return replay(program, saved.setup, saved.steps, settles=True, watched=True)
+    run = replay(program, saved.setup, saved.steps, settles=True, watched=True)
+    return _slip_in(program, run) or run

@@ -16,6 +16,7 @@ from multipaxos.instruments.attack.protocol import (
     Body,
     CancelTimer,
     Decided,
+    Done,
     Message,
     Save,
     SetTimer,
@@ -25,6 +26,7 @@ from multipaxos.instruments.attack.protocol import (
 from multipaxos.instruments.attack.services import SERVICES, Services
 from multipaxos.instruments.attack.steps import Action, Address, Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.clock import VirtualTime
+from multipaxos.trace.words.values import phrase
 
 CLIENT = re.compile(r"c\d+")
 INIT_SENDER = "c0"
@@ -78,6 +80,7 @@ class Cluster(ABC):
 
     State: the *nodes*; every *packet* sent; the *steps* taken and the *events* so far. A *watched*
     cluster also collects the nodes' logs. *on_send* and *on_timer* tell a scheduler what to plan.
+    In lockstep, *inputs* has the lines that each process got, from an ``init`` on.
     """
 
     is_lockstep: bool
@@ -92,6 +95,7 @@ class Cluster(ABC):
         self.packets: dict[Address, Packet] = {}
         self.steps: list[ScheduleStep] = []
         self.events: list[Event] = []
+        self.inputs: list[list[Body]] = []
         self.on_send: Callable[[Packet], None] = lambda _: None
         self.on_timer: Callable[[str, str, float], None] = lambda *_: None
         self.after_event: Callable[[str, Sequence[Message]], None] = lambda *_: None
@@ -105,16 +109,21 @@ class Cluster(ABC):
         """Start all nodes."""
 
     @abstractmethod
-    def close(self) -> None:
-        """Give up all processes."""
-
-    @abstractmethod
     def advance(self, limit: float) -> bool:
         """Let a little time pass, and run what is planned; return False at the time *limit*."""
 
     @abstractmethod
     def _feed(self, node: Node, message: Message) -> None:
         """Hand *message* to the process of *node*."""
+
+    @abstractmethod
+    def _stop(self, node: Node) -> None:
+        """Give up the process of *node*, if it has one."""
+
+    def close(self) -> None:
+        """Give up all processes."""
+        for node in self.nodes.values():
+            self._stop(node)
 
     def freeze(self, name: str, *, frozen: bool) -> None:  # noqa: B027 - optional
         """Stop or continue the node *name*. In lockstep it does nothing unless it is fed."""
@@ -131,9 +140,18 @@ class Cluster(ABC):
             return False
         if step.action is Action.LOSE:
             return self._lose(step)
-        if node.process is None or step.action not in FEEDING:
+        if node.process is None:
             return False
-        return self._deliver(node, step)
+        if step.action is Action.CRASH:
+            self._record(step)
+            self._crash(node)
+            return True
+        return step.action in FEEDING and self._deliver(node, step)
+
+    def _crash(self, node: Node) -> None:
+        self._stop(node)
+        node.timers.clear()
+        self.checker.crashed(node.name)
 
     def _deliver(self, node: Node, step: ScheduleStep) -> bool:
         if step.action is Action.REQUEST:
@@ -185,11 +203,6 @@ class Cluster(ABC):
 
     # -- what nodes print --------------------------------------------------------------------------
 
-    def _init(self, node: Node, process: Process) -> None:
-        node.process, process.name = process, node.name
-        node.starts += 1
-        send_init(process, self.setup.names)
-
     def _collect_log(self, node: Node) -> None:
         if self.watched and node.process is not None:
             lines = node.process.new_log()
@@ -215,13 +228,15 @@ class Cluster(ABC):
         elif message.dest in SERVICES and self.setup.services:
             self._post(message.dest, Message(message.dest, node.name, self._services.call(message)))
         else:
-            raise ValueError("there is no such node or client")
+            raise ValueError(
+                f"there is no such node or client; the nodes are {phrase([*self.nodes])}"
+            )
 
     def _notice(self, node: Node, message: Message) -> None:
         match notice_in(message):
             case Decided() as decided:
                 self.checker.decided(node.name, decided)
-            case Save() | SetTimer() | CancelTimer() if not self.is_lockstep:
+            case Save() | SetTimer() | CancelTimer() | Done() if not self.is_lockstep:
                 raise ValueError('this needs "lockstep": true in init_ok')
             case Save(key, value):
                 node.disk[key] = value
@@ -243,17 +258,31 @@ class Cluster(ABC):
         self.on_send(packet)
 
 
-def send_init(process: Process, names: Sequence[str]) -> None:
-    """Tell *process* its name, and the *names* of all nodes."""
-    body = {"type": "init", "msg_id": 1, "node_id": process.name, "node_ids": names}
-    process.write(Message(INIT_SENDER, process.name, body), awaited="answer init")
+def init_line(name: str, names: Sequence[str]) -> Body:
+    """Return the line that tells a node its *name*, and the *names* of all nodes."""
+    body = {"type": "init", "msg_id": 1, "node_id": name, "node_ids": names}
+    return {"src": INIT_SENDER, "dest": name, "body": body}
 
 
-def await_init(process: Process, early: list[Message]) -> Body:
-    """Return the answer to ``init``; what the node prints before goes to *early*."""
+def initialize(process: Process, line: Body, services: Services | None) -> list[Message]:
+    """
+    Send the ``init`` *line*, and return what the node prints up to its answer. Raises Violation.
+
+    It may call the *services* meanwhile, as in Maelstrom.
+    """
+    process.name = line["dest"]
+    process.write(line, awaited="answer init")
+    printed = []
     while (message := process.read()).dest != INIT_SENDER:
-        early.append(message)
+        if services is not None and message.dest in SERVICES:
+            reply = Message(message.dest, process.name, services.call(message))
+            process.write(reply, awaited="answer init", is_new=False)
+        else:
+            printed.append(message)
     if message.kind != "init_ok":
         raise process.fault(PROTOCOL, f"answered init with {shown(message.body)}, not with init_ok")
+    if not isinstance(message.body.get("lockstep", False), bool | None):
+        what = f"answered init with {shown(message.body)}, but lockstep must be true or false"
+        raise process.fault(PROTOCOL, what)
     process.awaited = None
-    return message.body
+    return [*printed, message]

@@ -20,7 +20,6 @@ from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.network_model import NONE
-from multipaxos.trace.words.values import phrase
 
 VALUES = ("x", "y", "z", "u", "v", "w")
 EMPTY_VALUE_CHANCE = 0.2
@@ -65,6 +64,11 @@ class Consensus(Workload):
         return True
 
     @override
+    def answered(self, reply: Message) -> None:
+        if reply.kind == "decided":
+            self.stray = self.stray or reply
+
+    @override
     def crashed(self, node: str) -> None:
         self.asked.pop(node, None)
 
@@ -106,13 +110,11 @@ class Consensus(Workload):
         ):
             return
         node = next(filter(self._owed, self.asked))
-        down = [name for name in self.setup.names if name not in scheduler.cluster.up]
-        without = f", with only {phrase(down)} down" if down else ""
-        waited = f"{self.setup.patience_seconds:g} s without faults{without}"
+        slip = f' A report goes to "attack", unlike {shown(self.stray)}.' if self.stray else ""
         raise Violation(
             PROGRESS,
             f"{node} was asked to propose {shown(self._owed(node)[0])}. After "
-            f"{waited}, {self._lack(node)}.",
+            f"{self._patience_in_words(scheduler)}, {self._lack(node)}.{slip}",
         )
 
     def _lack(self, node: str) -> str:
@@ -170,7 +172,8 @@ class Leader(Log):
             decided = [value for _, value in self.slots.values()]
             return all(value in decided for value in values)
 
-        scheduler.run(self.setup.patience_seconds, until=are_decided)
+        if not scheduler.run(self.setup.patience_seconds, until=are_decided):
+            self._wait(scheduler)
         delays = round((scheduler.time.now - began) / self.DELAY_SECONDS, 1)
         if delays >= self.DELAYS_MAX:
             what = "a proposal" if proposals == 1 else f"{proposals} proposals at once"

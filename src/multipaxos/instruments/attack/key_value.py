@@ -2,7 +2,6 @@
 
 import math
 from collections import Counter
-from functools import partial
 from itertools import count, cycle, islice
 
 from typing_extensions import override
@@ -11,6 +10,7 @@ from multipaxos.instruments.attack.anomaly import Call, anomaly_in
 from multipaxos.instruments.attack.protocol import (
     LINEARIZABILITY,
     PROGRESS,
+    PROTOCOL,
     Body,
     Message,
     Violation,
@@ -21,7 +21,10 @@ from multipaxos.instruments.attack.steps import Action, ScheduleStep, Setup
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.invariants.linearizability import Status, UndecidedError
 
-CLIENTS = ("c1", "c2", "c3", "c4", "c5")
+CLIENTS = tuple(f"c{number}" for number in range(1, 41))
+REGULARS = CLIENTS[:5]
+"""These ask at random; the others make and audit marks."""
+
 FIELDS = {"read": {"key"}, "write": {"key", "value"}, "cas": {"key", "from", "to"}}
 TIMEOUT_SECONDS = 1.0
 RETRY_SECONDS = 0.5
@@ -29,13 +32,23 @@ LOST_REPLY_CHANCE = 0.2
 CALLS_PER_KEY = 40
 """Clients move on to a new key after this many calls, which keeps each history easy to check."""
 
+FIRST_MARK = 1_000_000
+"""Each key from here on is written once, so a write that is lost stays lost."""
+
+AUDITED_MAX = 20
+STRAYS_MAX = 20
+"""If a node begins with this many replies that fit no request, waiting for better is pointless."""
+
+UNFIT = "in_reply_to must be the msg_id of one of that client's requests"
+
 
 class KeyValue(Workload):
     """
     Each client has one request at a time, and every value is written once.
 
     A client that *retries* sends the same request to any node until it has an answer. Otherwise it
-    gives up after a second. State: all *calls*, each client's latest, and the last value seen.
+    gives up after a second. State: all *calls*, each client's latest, the last value seen, the last
+    reply, and the keys that were marked.
     """
 
     durations = (0.3, 1.0, 3.0)
@@ -47,12 +60,14 @@ class KeyValue(Workload):
         self.calls: dict[tuple[str, int], Call] = {}
         self._latest: dict[str, Call] = {}
         self._sent_at: dict[str, float] = {}
-        self._seen = 0
+        self._seen = self._strays = 0
+        self._last_reply: Message | None = None
+        self._marks: list[int] = []
         self._order = count()
         self._clients = CLIENTS[: self.random.choice((2, 3, 5))]
         self._keys = self.random.choice((1, 1, 2))
         if setup.seconds is not None:
-            self._clients = CLIENTS
+            self._clients = REGULARS
 
     @override
     def next_request(self, node: str, now: float) -> ScheduleStep | None:
@@ -60,10 +75,21 @@ class KeyValue(Workload):
         call, latest = self._open_call(client), self._latest.get(client)
         if self.retries and latest and (call or self.random.random() < LOST_REPLY_CHANCE):
             return _request(client, node, latest.request)
-        if call is not None and now < self._sent_at.get(client, 0.0) + TIMEOUT_SECONDS:
+        if not self._is_free(client, now):
             return None
         self._sent_at[client] = now
         return _request(client, node, self._numbered(client, self._draw()))
+
+    @override
+    def mark(self, scheduler: Scheduler, node: str) -> None:
+        self._marks.append(key := FIRST_MARK + len(self._marks))
+        self._ask_aside(scheduler, node, {"type": "write", "key": key, "value": len(self.calls)})
+
+    @override
+    def audit(self, scheduler: Scheduler) -> None:
+        for key in self._marks[-AUDITED_MAX:]:
+            node = self.random.choice(scheduler.cluster.up)
+            self._ask_aside(scheduler, node, {"type": "read", "key": key})
 
     @override
     def admit(self, request: Message) -> bool:
@@ -82,14 +108,23 @@ class KeyValue(Workload):
 
     @override
     def answered(self, reply: Message) -> None:
-        """Note a *reply* to a client. Raises ValueError if it does not fit its request."""
+        """
+        Note a *reply* to a client. Raises ValueError if it does not fit its request.
+
+        As in Maelstrom, a client ignores what answers none of its open requests.
+        """
         msg_id = reply.body.get("in_reply_to")
         call = self.calls.get((reply.dest, msg_id)) if isinstance(msg_id, int) else None
         if call is None:
-            raise ValueError("in_reply_to must be the msg_id of one of that client's requests")
+            self.stray, self._strays = self.stray or reply, self._strays + 1
+            if self._strays >= STRAYS_MAX and self._last_reply is None:
+                raise ValueError(UNFIT)
+        if call is None or call.reply is not None:
+            return
+        self._last_reply = reply
         answered = call.with_reply(reply.body, returned=next(self._order))
         # An error says nothing about the other copies of a request that was sent twice.
-        if call.reply is None and (answered.status is Status.OK or not self.retries):
+        if answered.status is Status.OK or not self.retries:
             call.reply, call.returned = answered.reply, answered.returned
             if call.status is Status.OK and isinstance(call.leaves, int):
                 self._seen = call.leaves
@@ -111,8 +146,10 @@ class KeyValue(Workload):
         for client in CLIENTS:
             if self.retries and (call := self._open_call(client)) is not None:
                 self._insist(scheduler, client, call.request, up)
-        used = max((call.request["key"] for call in self.calls.values()), default=0)
+        used = max({call.request["key"] for call in self.calls.values()} - {*self._marks} or {0})
         self._insist(scheduler, "c1", {"type": "write", "key": used + 1, "value": 0}, up)
+        self._insist(scheduler, "c1", {"type": "cas", "key": used + 1, "from": 0, "to": 1}, up)
+        self.audit(scheduler)
         for place in range(len(up)):
             for key in (used + 1, used):
                 self._insist(scheduler, "c1", {"type": "read", "key": key}, up[place:] + up[:place])
@@ -130,6 +167,18 @@ class KeyValue(Workload):
         call = self._latest.get(client)
         return call if call is not None and call.reply is None else None
 
+    def _is_free(self, client: str, now: float) -> bool:
+        has_given_up = not self.retries and now >= self._sent_at.get(client, 0.0) + TIMEOUT_SECONDS
+        return self._open_call(client) is None or has_given_up
+
+    def _ask_aside(self, scheduler: Scheduler, node: str, body: Body) -> None:
+        """Let a client that is not a regular send *body* to *node*, if both are free."""
+        now = scheduler.time.now
+        client = next((c for c in CLIENTS if c not in REGULARS and self._is_free(c, now)), None)
+        if client is not None and not scheduler.gates[node].closed:
+            self._sent_at[client] = now
+            scheduler.cluster.take(_request(client, node, self._numbered(client, body)))
+
     def _draw(self) -> Body:
         key = len(self.calls) // CALLS_PER_KEY + self.random.randrange(self._keys)
         value = len(self.calls)
@@ -144,25 +193,30 @@ class KeyValue(Workload):
 
     def _insist(self, scheduler: Scheduler, client: str, body: Body, nodes: list[str]) -> None:
         """Send a request to one of *nodes* after the other, until it is served."""
-        patience = self.setup.patience_seconds
-        for node in islice(cycle(nodes), round(patience / RETRY_SECONDS)):
+        began, attempts = scheduler.time.now, list[Call]()
+
+        def is_served() -> bool:
+            return any(call.status is Status.OK for call in attempts)
+
+        earlier = self._last_reply
+        for node in islice(cycle(nodes), round(self.setup.patience_seconds / RETRY_SECONDS)):
             if "msg_id" not in body or not self.retries:
                 body = self._numbered(client, body)
             scheduler.cluster.take(_request(client, node, body))
-            call = self.calls[client, body["msg_id"]]
-            if scheduler.run(RETRY_SECONDS, until=partial(_is_served, call)):
+            attempts.append(self.calls[client, body["msg_id"]])
+            if scheduler.run(RETRY_SECONDS, until=is_served):
                 return
-        call = self._latest[client]
-        told = f" The last answer was {shown(call.reply)}." if call.reply else ""
+        last = None if self._last_reply is earlier else self._last_reply
+        if self.stray is not None and last is None:
+            sentence = f"{attempts[0].words} got no reply. Clients have ignored {shown(self.stray)}"
+            raise Violation(PROTOCOL, f"{client}'s {sentence}: {UNFIT}.", since=began)
+        told = f" The last answer to a client was {shown(last.body)}." if last else ""
         raise Violation(
             PROGRESS,
-            f"{client} asked every node that is up for a {call.words}. After "
-            f"{patience:g} s without faults, none has served it.{told}",
+            f"{client} asked every node that is up for a {attempts[0].words}. After "
+            f"{self._patience_in_words(scheduler)}, none has served it.{told}",
+            since=0.0 if scheduler.cluster.is_lockstep else began,
         )
-
-
-def _is_served(call: Call) -> bool:
-    return call.status is Status.OK
 
 
 def _is_request(body: Body) -> bool:

@@ -1,20 +1,26 @@
 """Nodes in lockstep: one event at a time, in virtual time, with a disk that survives crashes."""
 
+from bisect import bisect_left
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import cache
 
 from msgspec.structs import replace
 from typing_extensions import override
 
-from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, await_init, send_init
+from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, init_line, initialize
 from multipaxos.instruments.attack.process import MIB, Process, Program
 from multipaxos.instruments.attack.protocol import (
     ATTACK,
     PROTOCOL,
+    Body,
     Decided,
     Message,
+    Violation,
     notice_in,
     shown,
 )
+from multipaxos.instruments.attack.services import Services
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
 
@@ -25,12 +31,50 @@ REUSED_LOG_BYTES_MAX = 8 * MIB
 def opts_in(program: Program) -> bool:
     """Tell whether *program* asks for lockstep. Raises Violation or CannotStartError."""
     process = program.start()
-    process.name = "n1"
     try:
-        send_init(process, Setup(workload="consensus").names)
-        return await_init(process, []).get("lockstep") is True
+        line = init_line("n1", Setup(workload="lin-kv", first=0).names)
+        return initialize(process, line, Services())[-1].body.get("lockstep") is True
     finally:
         program.end(process)
+
+
+def stray_line(program: Program, inputs: Sequence[Body]) -> Violation | None:
+    """
+    Return the first line that *program* prints between two of its *inputs*, as a violation.
+
+    Such a line seems to belong to the next event, so it shows only when the input ends there.
+    """
+
+    @cache
+    def after(count: int) -> Violation | None:
+        process = program.start()
+        try:
+            initialize(process, inputs[0], None)
+            for line in inputs[1:count]:
+                _event(process, line)
+            stray, kind = process.read_last(), shown(inputs[count - 1]["body"].get("type"))
+        except Violation:
+            return None
+        finally:
+            program.end(process)
+        end = "init_ok, which needs no done" if count == 1 else f"the done of the event {kind}"
+        rule = "A node prints nothing between events"
+        return Violation(PROTOCOL, f"{process.name} printed {shown(stray)} after {end}. {rule}.")
+
+    if not inputs or after(len(inputs)) is None:
+        return None
+    return after(bisect_left(range(len(inputs)), 1, lo=1, key=lambda n: bool(after(n))))
+
+
+def _event(process: Process, line: Body) -> list[Message]:
+    """Send *line*, and return what the node prints until it is done."""
+    kind = shown(line["body"].get("type", "message"))
+    process.write(line, awaited=f"finish the event {kind}")
+    outputs = []
+    while (output := process.read()).dest != ATTACK or output.kind != "done":
+        outputs.append(output)
+    process.awaited = None
+    return outputs
 
 
 class LockstepCluster(Cluster):
@@ -57,11 +101,6 @@ class LockstepCluster(Cluster):
             self._boot(node)
 
     @override
-    def close(self) -> None:
-        for node in self.nodes.values():
-            self._stop(node)
-
-    @override
     def advance(self, limit: float) -> bool:
         if self.time.step(limit):
             return True
@@ -73,10 +112,7 @@ class LockstepCluster(Cluster):
         node = self.nodes.get(step.node)
         if node is None:
             return False
-        if step.action is Action.CRASH and node.process is not None:
-            self._record(step)
-            self._crash(node)
-        elif step.action is Action.RESTART and node.process is None:
+        if step.action is Action.RESTART and node.process is None:
             self._record(step)
             self._boot(node)
         elif step.action is Action.TIMER and step.name in node.timers:
@@ -89,17 +125,20 @@ class LockstepCluster(Cluster):
     def _boot(self, node: Node) -> None:
         process = self.program.idle.pop() if self.program.idle else self.program.start()
         process.reuse()
-        self._init(node, process)
-        early: list[Message] = []
-        answer = await_init(process, early)
-        if answer.get("lockstep") is not True:
-            raise process.fault(PROTOCOL, 'did not answer init with "lockstep": true')
+        node.process, node.starts = process, node.starts + 1
+        line = init_line(node.name, self.setup.names)
+        *early, answer = initialize(process, line, None)
         if early:
-            raise process.fault(PROTOCOL, f"printed {shown(early[0])} outside an event")
-        if answer.get("reusable") is True:
+            self.inputs.append(process.inputs)  # They may be left from its last life.
+            raise process.fault(PROTOCOL, f"printed {shown(early[0])} before init_ok")
+        process.inputs = [line]
+        self.inputs.append(process.inputs)
+        if answer.body.get("lockstep") is not True:
+            raise process.fault(PROTOCOL, 'did not answer init with "lockstep": true')
+        if answer.body.get("reusable") is True:
             self._reusable.add(process)
         seed = self._source.choice(f"{node.name}/{node.starts}", range(2**31))
-        start = {"type": "start", "seed": seed, "disk": node.disk}
+        start = {"type": "start", "seed": seed, "disk": {**node.disk}}
         self._feed(node, Message(ATTACK, node.name, start))
 
     @override
@@ -118,16 +157,12 @@ class LockstepCluster(Cluster):
         self.after_event(node.name, outputs[:cut] if self.steps else ())
 
     def _exchange(self, node: Node, message: Message) -> list[Message]:
-        """Hand over *message*, and return what the node prints until it is done."""
         process = node.process
         assert process is not None
         now = self.time.now + self._offsets[node.name]
         line = {"src": message.src, "dest": message.dest, "body": message.body, "now": now}
-        process.write(line, awaited=f"finish the event {shown(message.kind)}")
-        outputs = []
-        while (output := process.read()).dest != ATTACK or output.kind != "done":
-            outputs.append(output)
-        process.awaited = None
+        process.inputs.append(line)
+        outputs = _event(process, line)
         self._collect_log(node)
         return outputs
 
@@ -139,11 +174,7 @@ class LockstepCluster(Cluster):
                     self.checker.decided(node.name, notice, too_late=True)
         self._crash(node)
 
-    def _crash(self, node: Node) -> None:
-        self._stop(node)
-        node.timers.clear()
-        self.checker.crashed(node.name)
-
+    @override
     def _stop(self, node: Node) -> None:
         process, node.process = node.process, None
         if process is None:

@@ -8,7 +8,8 @@ from multipaxos.instruments.attack.cluster import Cluster, Packet
 from multipaxos.instruments.attack.protocol import ATTACK, Message
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep
-from multipaxos.instruments.attack.tactics import draw_tactic, real_time_tactic
+from multipaxos.instruments.attack.tactics import Tactic
+from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between, draw_fault
 from multipaxos.instruments.simulation.network_model import often_short
@@ -27,20 +28,23 @@ GONE_CHANCE = 0.25
 
 class Nemesis:
     """
-    Disturbs *cluster* for about *seconds*, by a tactic. *on_restart* may ask a restarted node.
+    Disturbs *cluster* for about *seconds*, by a *tactic*. It lets the *workload* ask, too.
 
     State: the *scheduler*; the wires that each partition cuts; which nodes may crash, and how
-    often; what was sent in the event in progress; and all messages so far, by receiver.
+    often; what was sent in the event in progress; and all messages so far, by receiver. While it
+    *is_quiet*, the clients make no requests of their own.
     """
 
-    def __init__(self, cluster: Cluster, seconds: float, on_restart: Callable[[str], None]) -> None:
+    def __init__(
+        self, cluster: Cluster, workload: Workload, seconds: float, tactic: Tactic
+    ) -> None:
         source = RandomSource(cluster.setup.seed).of("faults")
-        tactic = draw_tactic(source, seconds) if cluster.is_lockstep else real_time_tactic(seconds)
+        self.is_quiet = False
         self._tactic = tactic = tactic.within(cluster.setup.faults)
         self._cluster = cluster
         self._names = self._victims = cluster.setup.names
         self._seconds = seconds
-        self._on_restart = on_restart
+        self._workload = workload
         self._random = source.stream("moments")
         self._cuts: dict[object, tuple[Pair, ...]] = {}
         self._crashes_left = CRASHES_MAX
@@ -56,6 +60,11 @@ class Nemesis:
             middle, *others = self._random.sample(self._names, len(self._names))
             self._victims = (middle,)
             self._set_cut("bridge", between(others[::2], others[1::2]))
+
+    def ask(self) -> None:
+        """Let a client ask any node."""
+        if not self.is_quiet:
+            self._workload.ask(self.scheduler)
 
     def stop(self) -> None:
         """End all faults. In some runs, a minority of the nodes is down from now on."""
@@ -155,8 +164,10 @@ class Nemesis:
     def _set_cut(self, cause: object, pairs: tuple[Pair, ...]) -> None:
         self._cuts[cause] = pairs
         blocked = {pair: None for pairs in self._cuts.values() for pair in pairs}
-        self.scheduler.network.wires.blocked = blocked
-        self._note("wires", text=wires_in_words(list(blocked), self._names))
+        wires = self.scheduler.network.wires
+        if blocked != wires.blocked:
+            self._note("wires", text=wires_in_words(list(blocked), self._names))
+        wires.blocked = blocked
 
     def _pause(self, fault: Fault) -> None:
         name = fault.server(self._names)
@@ -200,4 +211,4 @@ class Nemesis:
     def _restart(self, name: str) -> None:
         self._cluster.take(ScheduleStep(Action.RESTART, name))
         if self._happens(0.3):
-            self._on_restart(name)
+            self._workload.ask(self.scheduler, name)

@@ -9,6 +9,7 @@ from multipaxos.instruments.attack.protocol import ATTACK, Body, Message, canoni
 from multipaxos.instruments.attack.run import Run
 from multipaxos.instruments.attack.shrink import needs_calm
 from multipaxos.instruments.attack.steps import Action, Address, Event
+from multipaxos.instruments.diagram.layout import SHARED
 from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,
@@ -23,6 +24,7 @@ from multipaxos.trace import printable
 from multipaxos.trace.words.values import clipped
 
 WORDS_LENGTH_MAX = 160
+CLIENT_COLUMNS_MAX = 6
 DEPTH_MAX = 6
 UNSHOWN = ("type", "msg_id", "in_reply_to")
 
@@ -41,14 +43,26 @@ def scene_of(run: Run) -> Scene:
     if run.violation is not None:
         rows.append(painter.banner(run.violation.rule, BannerKind.BROKEN))
     ends = {end for row in rows if isinstance(row, Arrow) for end in (row.start, row.end)}
+    clients = ends - {*run.setup.names}
+    if len(clients) > CLIENT_COLUMNS_MAX:
+        rows, clients = [_in_shared_column(row, clients) for row in rows], {SHARED}
     return Scene(
         servers=run.setup.names,
-        clients=tuple(sorted(ends - {*run.setup.names})),
+        clients=tuple(sorted(clients)),
         steps=tuple(rows),
         origin=0.0,
         untimed=False,
         stepwise=stepwise,
     )
+
+
+def _in_shared_column(row: DiagramStep, clients: set[str]) -> DiagramStep:
+    if not (isinstance(row, Arrow) and row.by_client):
+        return row
+    client = row.start if row.start in clients else row.end
+    start, end = (SHARED if name in clients else name for name in (row.start, row.end))
+    words, short = f"{client}: {row.words}", f"{client}: {row.short}"
+    return replace(row, start=start, end=end, words=words, short=short)
 
 
 def excerpt(scene: Scene, *, since: float, rows_max: int, keeps_end: bool) -> Scene:
@@ -69,15 +83,29 @@ def excerpt(scene: Scene, *, since: float, rows_max: int, keeps_end: bool) -> Sc
     return replace(scene, steps=(*rows, last))
 
 
-def clients_view(scene: Scene) -> Scene:
-    """Return *scene* with only what the clients saw, and the faults."""
-    return replace(scene, steps=tuple(filter(_is_seen_outside, scene.steps)))
+def clients_view(run: Run) -> Run:
+    """Return *run* with only the faults, and the calls on the key that its last reply is about."""
+    requests = {_call(e.message): e.message for e in run.events if e.message and _is_request(e)}
+
+    def key_of(event: Event) -> object:
+        is_reply = event.kind == "output" and event.step is None
+        request = requests.get(_call(event.message)) if event.message else None
+        return request.body.get("key") if request and (is_reply or _is_request(event)) else None
+
+    key = key_of(run.events[-1])
+    kept = (e for e in run.events if (key_of(e) == key if e.message else e.kind != "log"))
+    return replace(run, events=[*kept])
 
 
-def _is_seen_outside(row: DiagramStep) -> bool:
-    if isinstance(row, Arrow):
-        return row.by_client
-    return isinstance(row, Banner) or row.kind in ("paused", "resumed")
+def _is_request(event: Event) -> bool:
+    return event.step is not None and event.step.action is Action.REQUEST
+
+
+def _call(message: Message) -> tuple[str, str]:
+    """Return the client and the number of the call that *message* begins or ends."""
+    if "in_reply_to" in message.body:
+        return message.dest, canonical(message.body["in_reply_to"])
+    return message.src, canonical(message.body.get("msg_id"))
 
 
 def label(message: Message, *, names: bool = True) -> str:
@@ -175,7 +203,7 @@ class _Painter:
 
     def _request(self, request: Message) -> None:
         """Draw *request*. If it is a retry, the client did not get the replies so far."""
-        call = (request.src, canonical(request.body.get("msg_id")))
+        call = _call(request)
         self._arrow(request.src, request, Tip.ARRIVES, again=call in self._replies)
         for place in self._replies.setdefault(call, []):
             if isinstance(row := self.rows[place], Arrow):
@@ -189,8 +217,7 @@ class _Painter:
             if event.step.address in self._lost:
                 self._arrow(node, message, Tip.LOST)
         elif message.dest != ATTACK:
-            call = (message.dest, canonical(message.body.get("in_reply_to")))
-            self._replies.get(call, []).append(len(self.rows))
+            self._replies.get(_call(message), []).append(len(self.rows))
             self._arrow(node, message, Tip.ARRIVES)
         else:
             self._notice(node, message.body)

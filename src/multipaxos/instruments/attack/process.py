@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -22,14 +23,18 @@ from multipaxos.instruments.attack.protocol import (
     PROTOCOL,
     SHOWN_LENGTH_MAX,
     STUCK,
+    TIME_LIMIT,
+    Body,
     Message,
     Violation,
     decode,
+    shown,
 )
 from multipaxos.trace import printable
 
 TIMEOUT_SECONDS = 10.0
 TICK_SECONDS = 0.1
+LAST_WORD_SECONDS = 1.0
 MIB = 2**20
 LINE_BYTES_MAX = 4 * MIB
 OUTPUT_LINES_MAX, OUTPUT_BYTES_MAX = 20_000, 32 * MIB
@@ -40,6 +45,8 @@ LINE_BYTES_EXTRA = 200
 LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
 LAST_LINES = 12
+ADVICE = "It must read its input line by line, and flush its output"
+LOCKSTEP_ADVICE = 'It must end each event with a "done" to "attack", and flush its output'
 
 
 class CannotStartError(MultipaxosError):
@@ -51,17 +58,20 @@ class Process:
     One running copy of the program, as the node *name*.
 
     Its standard error goes to a file, so that writing there never blocks it. While the attack
-    waits for it, *awaited* says for what, and :meth:`watch` counts the time.
+    waits for it, *awaited* says for what, and :meth:`watch` counts the time. In lockstep,
+    *inputs* are the lines that it got since its last ``init``.
     """
 
     def __init__(self, command: Sequence[str], *, folder: Path | None, log_path: Path) -> None:
         """Start *command* in *folder*. Raises OSError."""
         self.name = ""
         self.awaited: str | None = None
+        self.inputs: list[Body] = []
+        self._last: Message | None = None
         self._waited_seconds = 0.0
         self._lines = self._bytes = self._run_bytes = 0
         self._is_killed = False
-        self._complaint = ""
+        self._complaint: tuple[str, str] | None = None
         self._log_path = log_path
         self._log_read = 0
         with log_path.open("ab") as log:
@@ -85,10 +95,11 @@ class Process:
         """How much it has written to standard error."""
         return self._log_path.stat().st_size
 
-    def write(self, message: object, *, awaited: str) -> None:
-        """Send *message*, and begin to wait for the reply that *awaited* names."""
-        self._waited_seconds, self.awaited = 0.0, awaited
-        self._lines = self._bytes = 0
+    def write(self, message: object, *, awaited: str, is_new: bool = True) -> None:
+        """Send *message*. If it *is_new*, begin to wait for the reply that *awaited* names."""
+        if is_new:
+            self._waited_seconds, self.awaited, self._last = 0.0, awaited, None
+            self._lines = self._bytes = 0
         # If it has died, reading finds out why.
         with suppress(OSError):
             self._input.write(msgspec.json.encode(message) + b"\n")
@@ -109,8 +120,20 @@ class Process:
             if self._run_bytes > RUN_BYTES_MAX:
                 raise self.fault(STUCK, "floods its output: it prints too much in one run")
             if not line.isspace():
-                return self._parse(line)
+                self._last = self._parse(line)
+                return self._last
         raise self._ended()
+
+    def read_last(self) -> Message:
+        """End its input, and return a message that it still prints. Raises Violation if none."""
+        with suppress(OSError):
+            self._input.close()
+        impatience = threading.Timer(LAST_WORD_SECONDS, reaper.kill_tree, [self.pid])
+        impatience.start()
+        try:
+            return self.read()
+        finally:
+            impatience.cancel()
 
     def new_log(self) -> list[str]:
         """Return the lines of standard error since the last call; of very many, the last."""
@@ -134,14 +157,13 @@ class Process:
         if self._complaint or self._is_killed:
             return
         if self.log_bytes > LOG_BYTES_MAX:
-            self._complaint = f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
+            self._complaint = STUCK, f"floods its standard error: over {LOG_BYTES_MAX // MIB} MiB"
         elif awaited is not None and is_overdue:
-            self._complaint = "is too slow: the time for the whole attack is up"
+            self._complaint = TIME_LIMIT, "had not finished its runs when the time was up"
         elif awaited is not None and self._waited_seconds > timeout_seconds:
-            self._complaint = (
-                f"did not {awaited} within {timeout_seconds:g} s. It must read its input line by "
-                "line, and flush its output"
-            )
+            late = f"did not {awaited} within {timeout_seconds:g} s."
+            last = f" Its last line was {shown(self._last)}." if self._last else ""
+            self._complaint = STUCK, f"{late}{last} {LOCKSTEP_ADVICE if self.inputs else ADVICE}"
         if self._complaint:
             reaper.kill_tree(self.pid)
 
@@ -171,6 +193,8 @@ class Process:
             why = f"A message needs src, dest and body: {error}"
         except (ValueError, RecursionError):
             why = "Standard output is for JSON, one object per line; log to standard error"
+            if line.startswith(b"{") and b"}{" in line:
+                why = "End each message with a newline, and let only one thread print at a time"
         text = printable(line.decode(errors="replace").strip(), length_max=SHOWN_LENGTH_MAX)
         raise self.fault(PROTOCOL, f"printed something that is not a message: {text}\n{why}")
 
@@ -182,7 +206,7 @@ class Process:
         else:
             how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
         if self._complaint:
-            return self.fault(STUCK, self._complaint)
+            return self.fault(*self._complaint)
         return self.fault(DIED, f"{how} before it could {self.awaited}" if self.awaited else how)
 
     def _log_between(self, start: int, end: int) -> list[str]:
@@ -216,7 +240,7 @@ class Program:
         self.starts = 0
         self._folder = folder
         self._timeout_seconds = timeout_seconds
-        self._seconds_left = seconds_max
+        self._deadline = time.monotonic() + seconds_max
         self._running: list[Process] = []
         self._closing = threading.Event()
         self._watchdog = threading.Thread(target=self._watch, daemon=True)
@@ -277,7 +301,7 @@ class Program:
 
     def _watch(self) -> None:
         while not self._closing.wait(TICK_SECONDS):
-            self._seconds_left -= TICK_SECONDS
+            is_overdue = time.monotonic() > self._deadline
             for process in self._running.copy():
                 with suppress(FileNotFoundError):  # It has just been ended.
-                    process.watch(self._timeout_seconds, is_overdue=self._seconds_left < 0)
+                    process.watch(self._timeout_seconds, is_overdue=is_overdue)

@@ -22,7 +22,7 @@ DEFINITE_ERRORS = frozenset({1, 10, 11, 12, 14, 20, 21, 22, 30})
 
 AGREEMENT, VALIDITY, PROGRESS, SPEED = "Agreement", "Validity", "Progress", "Speed"
 LINEARIZABILITY, DETERMINISM, PROTOCOL = "Linearizability", "Determinism", "Protocol"
-DIED, STUCK = "The program died", "The program is stuck"
+DIED, STUCK, TIME_LIMIT = "The program died", "The program is stuck", "Time limit"
 
 SHOWN_LENGTH_MAX = 200
 
@@ -100,7 +100,11 @@ class Show(Struct, tag="show"):
     state: Body
 
 
-Notice: TypeAlias = Save | SetTimer | CancelTimer | Decided | Show
+class Done(Struct, tag="done"):
+    """The node has finished its event."""
+
+
+Notice: TypeAlias = Save | SetTimer | CancelTimer | Decided | Show | Done
 
 decode = msgspec.json.Decoder(Message).decode
 

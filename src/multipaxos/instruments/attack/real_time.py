@@ -6,7 +6,7 @@ from queue import Empty, SimpleQueue
 
 from typing_extensions import override
 
-from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, await_init
+from multipaxos.instruments.attack.cluster import Checker, Cluster, Node, init_line, initialize
 from multipaxos.instruments.attack.process import Process, Program
 from multipaxos.instruments.attack.protocol import STUCK, Message, Violation
 from multipaxos.instruments.attack.steps import Setup
@@ -24,31 +24,30 @@ class RealTimeCluster(Cluster):
     def __init__(self, program: Program, setup: Setup, checker: Checker) -> None:
         super().__init__(program, setup, checker, watched=True)
         self._printed: SimpleQueue[tuple[Node, Message | Violation]] = SimpleQueue()
-        self._readers: list[threading.Thread] = []
+        self._readers: dict[Node, threading.Thread] = {}
         self._origin = 0.0
 
     @override
     def start(self) -> None:
-        processes = {node: self.program.start() for node in self.nodes.values()}
-        for node, process in processes.items():
-            self._init(node, process)
-            early: list[Message] = []
-            await_init(process, early)
-            for message in early:
+        for node in self.nodes.values():
+            node.process = self.program.start()
+        for node in self.nodes.values():
+            assert node.process is not None
+            line = init_line(node.name, self.setup.names)
+            for message in initialize(node.process, line, self._services)[:-1]:
                 self._printed.put((node, message))
-            reader = threading.Thread(target=self._read, args=(node, process), daemon=True)
-            self._readers.append(reader)
+            reader = threading.Thread(target=self._read, args=(node, node.process), daemon=True)
+            self._readers[node] = reader
             reader.start()
         self._origin = time.monotonic()
 
     @override
-    def close(self) -> None:
-        processes = [node.process for node in self.nodes.values() if node.process is not None]
-        for process in processes:
+    def _stop(self, node: Node) -> None:
+        process, node.process = node.process, None
+        if process is not None:
             process.kill()
-        for reader in self._readers:
-            reader.join()
-        for process in processes:
+            if node in self._readers:
+                self._readers[node].join()
             self.program.end(process)
 
     @override
@@ -58,7 +57,7 @@ class RealTimeCluster(Cluster):
         except Empty:
             printed = None
         self.time.run_until(min(limit, time.monotonic() - self._origin))
-        if printed is not None:
+        if printed is not None and printed[0].process is not None:
             node, output = printed
             if isinstance(output, Violation):
                 raise output

@@ -4,10 +4,10 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
 
 import msgspec
 
+from multipaxos.instruments.attack.aiming import AimingNemesis
 from multipaxos.instruments.attack.cluster import Cluster
 from multipaxos.instruments.attack.consensus import Consensus, Leader, Log
 from multipaxos.instruments.attack.key_value import KeyValue
@@ -18,7 +18,7 @@ from multipaxos.instruments.attack.protocol import PROGRESS, Body, Violation
 from multipaxos.instruments.attack.real_time import RealTimeCluster
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import Action, Event, ScheduleStep, Setup
-from multipaxos.instruments.attack.tactics import USUAL
+from multipaxos.instruments.attack.tactics import USUAL, draw_tactic
 from multipaxos.instruments.attack.workload import Workload
 from multipaxos.instruments.simulation.random_source import RandomSource
 
@@ -45,7 +45,7 @@ class Run:
     What happened in a run, and the rule that it broke, if any.
 
     *calm_from* is the number of steps before the calm; None if it did not get that far. *undecided*
-    is set if its history was too hard to check.
+    is set if its history was too hard to check. *inputs* has the lines that each process was sent.
     """
 
     setup: Setup
@@ -56,6 +56,7 @@ class Run:
     calm_from: int | None = None
     undecided: bool = False
     summary: dict[str, int] = field(default_factory=dict)
+    inputs: list[list[Body]] = field(default_factory=list)
 
 
 def play(program: Program, setup: Setup, *, lockstep: bool = True) -> Run:
@@ -103,6 +104,7 @@ def _playing(
         else RealTimeCluster(program, setup, workload)
     )
     run = Run(setup=setup, is_lockstep=lockstep, steps=cluster.steps, events=cluster.events)
+    run.inputs = cluster.inputs
     try:
         try:
             yield run, cluster, workload
@@ -132,13 +134,15 @@ def _inject_faults(cluster: Cluster, workload: Workload) -> None:
     if cluster.is_lockstep:
         seconds = setup.seconds or RandomSource(setup.seed).choice("seconds", workload.durations)
         times = workload.request_times(seconds)
+        tactic = draw_tactic(RandomSource(setup.seed).of("faults"), seconds)
+        nemesis = Nemesis(cluster, workload, seconds, tactic)
     else:
         seconds, rate = setup.seconds or REAL_TIME_SECONDS, REAL_TIME_REQUESTS_PER_SECOND
         times = [number / rate for number in range(round(seconds * rate))]
-    nemesis = Nemesis(cluster, seconds, lambda node: workload.ask(nemesis.scheduler, node))
+        nemesis = AimingNemesis(cluster, workload, seconds)
     scheduler = nemesis.scheduler
     for at in times:
-        scheduler.time.call_at(at, partial(workload.ask, scheduler))
+        scheduler.time.call_at(at, nemesis.ask)
 
     def is_long_enough() -> bool:
         return cluster.is_lockstep and len(cluster.steps) >= FAULTY_STEPS_MAX

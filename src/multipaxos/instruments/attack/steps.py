@@ -24,7 +24,7 @@ class Setup(Struct, frozen=True, kw_only=True):
 
     *services* says whether nodes may use Maelstrom's key-value services. *seconds* is how long the
     faults last; by default that is drawn too. Once they stop, a request may take
-    *patience_seconds*.
+    *patience_seconds*. The nodes are numbered from *first*.
     """
 
     workload: WorkloadName
@@ -34,11 +34,12 @@ class Setup(Struct, frozen=True, kw_only=True):
     services: bool = True
     seconds: float | None = None
     patience_seconds: Annotated[float, Meta(ge=1, le=3600)] = 30.0
+    first: Literal[0, 1] = 1
 
     @property
     def names(self) -> tuple[str, ...]:
         """The names of the nodes."""
-        return tuple(f"n{number}" for number in range(1, self.nodes + 1))
+        return tuple(f"n{number}" for number in range(self.first, self.first + self.nodes))
 
     @property
     def loses_messages(self) -> bool:

@@ -57,12 +57,6 @@ class Tactic:
         return replace(tactic, network=network)
 
 
-def real_time_tactic(seconds: float) -> Tactic:
-    """Return the tactic for one long run, which must let the nodes get work done in between."""
-    network = replace(USUAL, loss=0.03, duplication=0.03, detour=0.05, detour_seconds_max=0.3)
-    return Tactic(network=network, partitions=round(seconds / 4), pauses=round(seconds / 8))
-
-
 def draw_tactic(source: RandomSource, seconds: float) -> Tactic:
     """Draw the tactic for a run whose clients ask for *seconds*."""
     draw = source.choice("tactic", (_storm, _bare_quorums, _bare_quorums, _bridge))

@@ -14,6 +14,7 @@ from multipaxos.instruments.attack.protocol import (
 from multipaxos.instruments.attack.scheduler import Scheduler
 from multipaxos.instruments.attack.steps import ScheduleStep, Setup
 from multipaxos.instruments.simulation.random_source import RandomSource
+from multipaxos.trace.words.values import phrase
 
 
 class Workload(ABC):
@@ -21,7 +22,7 @@ class Workload(ABC):
     The clients of one run, and the checker of what they see.
 
     State: who first reported each slot, and with what value. A check that was too hard to finish
-    sets *undecided*.
+    sets *undecided*. A *stray* is the first message to a client that meant nothing to it.
     """
 
     durations: tuple[float, ...]
@@ -36,6 +37,7 @@ class Workload(ABC):
     def __init__(self, setup: Setup) -> None:
         self.setup = setup
         self.undecided = False
+        self.stray: Message | None = None
         self.random = RandomSource(setup.seed).stream("clients")
         self.slots: dict[int, tuple[str, object]] = {}
 
@@ -55,8 +57,16 @@ class Workload(ABC):
     def summary(self) -> dict[str, int]:
         """Return how much the clients got done, by what it is."""
 
-    def answered(self, reply: Message) -> None:  # noqa: B027 - optional
-        """Note a *reply* to a client. Does nothing by default."""
+    @abstractmethod
+    def answered(self, reply: Message) -> None:
+        """Note a *reply* to a client."""
+
+    def mark(self, scheduler: Scheduler, node: str) -> None:
+        """Let a client ask *node* for a change that no later one hides."""
+        self.ask(scheduler, node)
+
+    def audit(self, scheduler: Scheduler) -> None:  # noqa: B027 - optional
+        """Let clients look for the latest marks. Does nothing by default."""
 
     def crashed(self, node: str) -> None:  # noqa: B027 - optional
         """Note that *node* has lost its memory. Does nothing by default."""
@@ -89,6 +99,11 @@ class Workload(ABC):
         """Let a client ask *node*, or any node, as soon as that is not paused."""
         node = node or self.random.choice(self.setup.names)
         scheduler.gates[node].run(partial(self._ask_now, scheduler, node))
+
+    def _patience_in_words(self, scheduler: Scheduler) -> str:
+        down = [name for name in self.setup.names if name not in scheduler.cluster.up]
+        without = f", with only {phrase(down)} down" if down else ""
+        return f"{self.setup.patience_seconds:g} s without faults{without}"
 
     def _ask_now(self, scheduler: Scheduler, node: str) -> None:
         step = self.next_request(node, scheduler.time.now)

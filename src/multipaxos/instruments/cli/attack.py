@@ -44,7 +44,7 @@ DRAWING = ("workload", "nodes", "faults", "seconds")
     "--faults",
     metavar="LIST",
     help="none, or some of delay,loss,duplicates,partitions,pauses,crashes,retries. Default: all "
-    "but retries. Crashes need lockstep.",
+    "but retries. Restarts need lockstep.",
 )
 @click.option("--seed", metavar="TEXT", default="1", help="Draw other runs. Default: 1.")
 @number_option(

@@ -26,9 +26,16 @@ from multipaxos.instruments.attack.campaign import (
     setups,
     to_file,
 )
+from multipaxos.instruments.attack.key_value import FIELDS
 from multipaxos.instruments.attack.picture import clients_view, excerpt, scene_of
 from multipaxos.instruments.attack.process import CannotStartError, Program
-from multipaxos.instruments.attack.protocol import DETERMINISM, LINEARIZABILITY, PROGRESS, STUCK
+from multipaxos.instruments.attack.protocol import (
+    DETERMINISM,
+    LINEARIZABILITY,
+    PROGRESS,
+    PROTOCOL,
+    STUCK,
+)
 from multipaxos.instruments.attack.run import REAL_TIME_SECONDS, Run
 from multipaxos.instruments.attack.shrink import script_of
 from multipaxos.instruments.attack.steps import FAULTS, USUAL_FAULTS, Action, Setup
@@ -48,6 +55,11 @@ RUNS = 300
 FAILURE_FILE = Path("attack.json")
 
 FILE_LENGTH_MAX = 200_000_000
+
+OTHER_WORKLOAD = (
+    "No write was served. The clients sent read, write and cas, which is the workload lin-kv; if "
+    "the program is for another one, see --workload and --milestone."
+)
 
 
 def run_attack(command: Sequence[str], options: dict[str, Any]) -> int:
@@ -101,12 +113,21 @@ def _attack(program: Program, options: dict[str, Any]) -> tuple[Run, int]:
         )
     run = outcome.last
     if run.violation is None:
-        tell_success(console, outcome, milestone=options["milestone"])
+        tell_success(console, outcome, options["milestone"], options["runs"])
         return run, EXIT_UNDECIDED if outcome.undecided else 0
     tell_failure(console, run)
+    if outcome.runs == 1 and options["milestone"] is None and _may_be_for_another_workload(run):
+        console.print(textwrap.fill(OTHER_WORKLOAD, WIDTH))
     if run.steps:
         _save(program, outcome)
     return run, EXIT_FAILED
+
+
+def _may_be_for_another_workload(run: Run) -> bool:
+    kinds = {event.message.kind for event in run.events if event.message is not None}
+    is_plumbing = run.violation is not None and run.violation.rule == PROTOCOL
+    was_asked = run.setup.workload == "lin-kv" and not kinds.isdisjoint(FIELDS)
+    return was_asked and "write_ok" not in kinds and not is_plumbing
 
 
 def _setups(options: dict[str, Any], *, is_lockstep: bool) -> Iterable[Setup]:
@@ -155,18 +176,22 @@ def _typed(command: Sequence[str]) -> str:
     return printable(join(command))
 
 
-def tell_success(console: Console, outcome: Outcome, *, milestone: int | None) -> None:
+def tell_success(
+    console: Console, outcome: Outcome, milestone: int | None, runs: int | None
+) -> None:
     """Print that no run broke a rule, and how much happened in them."""
-    mode = "lockstep" if outcome.last.is_lockstep else "real time, without crashes"
+    mode = "lockstep" if outcome.last.is_lockstep else "real time"
     done = ", ".join(f"{count:,} {what}" for what, count in outcome.summary.items() if count)
     console.print(f"{counted(outcome.runs, 'run')} in {mode}: {outcome.steps:,} steps, {done}.")
     if outcome.undecided:
         hard = counted(outcome.undecided, "run")
         console.print(f"Undecided: the history of {hard} was too hard to check.", style="bold")
         return
-    runs_due = 0 if milestone is None else sum(MILESTONES[milestone - 1].runs.values())
-    if outcome.runs < runs_due:
-        console.print(f"No rule was broken, but passing the milestone takes {runs_due:,} runs.")
+    due = [0] if milestone is None else [*MILESTONES[milestone - 1].runs.values()]
+    if runs is not None and runs < max(due):
+        which = " of a workload" if len(due) > 1 else ""
+        takes = f"passing the milestone takes {max(due):,} runs{which}"
+        console.print(f"No rule was broken, but {takes}.")
         return
     verdict = "No rule was broken." if milestone is None else f"Milestone {milestone} is passed."
     console.print(verdict, style=f"bold {GREEN}", end=" ")
@@ -191,11 +216,10 @@ def tell_failure(console: Console, run: Run) -> None:
     has_steps = any(event.kind == "step" for event in run.events)
     if has_steps and violation.rule not in (STUCK, DETERMINISM):
         keeps_end = violation.rule != PROGRESS and not (run.is_lockstep and violation.since)
-        scene = scene_of(run)
-        if violation.rule == LINEARIZABILITY and not run.is_lockstep:
-            scene = clients_view(scene)
+        is_about_a_key = violation.rule == LINEARIZABILITY and not run.is_lockstep
+        scene = scene_of(clients_view(run) if is_about_a_key else run)
         scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
-        console.print(draw_text(scene, width=width))
+        console.print(draw_text(scene, width=width, wraps=True))
         if marks := legend(scene).plain.replace("saved first", "saved"):
             console.print(Text(f"Legend: {marks}", style="dim"))
         console.print()
@@ -205,5 +229,5 @@ def tell_failure(console: Console, run: Run) -> None:
     for line in map(printable, str(violation).splitlines()):
         is_quotation = line.startswith(" ")
         console.print(line if is_quotation else textwrap.fill(line, width), style=f"bold {RED}")
-    if not run.is_lockstep and any(step.action is Action.REPEAT for step in run.steps):
+    if not run.is_lockstep and any(e.step and e.step.action is Action.REPEAT for e in run.events):
         console.print("Some messages arrived twice, which Maelstrom never does; see --faults.")

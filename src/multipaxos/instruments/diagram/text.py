@@ -25,6 +25,7 @@ from multipaxos.trace.words.values import brief_name
 
 WIDTH = 80
 CLIENT_WIDTH_MAX = 14
+WRAPPED_ROWS_MAX = 4
 
 LIFELINES = {Life.UP: "|", Life.DOWN: " ", Life.PAUSED: ":", Life.TRUSTING: "M", Life.OUTSIDE: "."}
 TIPS = {Tip.LOST: "x", Tip.LEAVES: "~", Tip.UNDER_WAY: "~", Tip.UNSEEN: "?"}
@@ -104,9 +105,13 @@ def legend(scene: Scene) -> Text:
     return Text("; ".join(told), style="dim")
 
 
-def draw_text(scene: Scene, *, width: int = WIDTH) -> Text:
-    """Return *scene* as rows of text, the columns' names first."""
-    pen = _Pen(scene, lay_out(scene, width=width))
+def draw_text(scene: Scene, *, width: int = WIDTH, wraps: bool = False) -> Text:
+    """
+    Return *scene* as rows of text, the columns' names first.
+
+    Long words cover other lifelines, unless it *wraps* them into the space between two.
+    """
+    pen = _Pen(scene, lay_out(scene, width=width), wraps=wraps)
     return Text("\n").join(pen.lines())
 
 
@@ -123,8 +128,9 @@ class _Pen:
     State: the rows so far, and the time last shown in the gutter.
     """
 
-    def __init__(self, scene: Scene, layout: Layout) -> None:
+    def __init__(self, scene: Scene, layout: Layout, *, wraps: bool) -> None:
         self.scene = scene
+        self._wraps = wraps
         self.layout = layout
         self._rows: list[Row] = []
         self._time = ""
@@ -193,11 +199,11 @@ class _Pen:
         rooms = {True: right - column - 3, False: column - left - 3}
         words = note.words
         goes_right = rooms[True] >= len(cells_of(words)) or rooms[True] >= rooms[False]
-        if len(cells_of(words)) > rooms[goes_right]:
+        if len(cells_of(words)) > rooms[goes_right] and not self._wraps:
             # It covers other lifelines, on the side with more room.
             rooms = {True: self.layout.width - column - 2, False: column - self.layout.gutter - 1}
             goes_right = rooms[True] >= rooms[False]
-        for number, part in enumerate(_Wrapper(max(20, rooms[goes_right])).wrap(words)):
+        for number, part in enumerate(self._wrapped(words, rooms[goes_right])):
             row = self._row(note)
             if number == 0 and note.saved:
                 row.write(column, "#", f"bold {style}")
@@ -205,6 +211,12 @@ class _Pen:
                 row.write(column, "X", style)
             width = len(cells_of(part))
             row.write(column + 1 if goes_right else column - 2 - width, f" {part} ", style)
+
+    def _wrapped(self, words: str, room: int) -> list[str]:
+        if not self._wraps:
+            return _Wrapper(max(20, room)).wrap(words)
+        parts = _Wrapper(room, max_lines=WRAPPED_ROWS_MAX, placeholder="...").wrap(words)
+        return [shortened(part, room) for part in parts]
 
     # -- arrows ------------------------------------------------------------------------------------
 
@@ -216,9 +228,16 @@ class _Pen:
         style = _arrow_style(arrow, self.scene)
         room = right - left - 1
         label = next((label for label in self._labels(arrow) if _fits(label, arrow, room)), "")
+        below: list[str] = []
+        if not label and self._wraps:
+            gap = self.layout.neighbours(left)[1] - left
+            first, *below = self._wrapped(self._words(arrow, arrow.words), max(4, gap - 6))
+            label = f"-{first}-".ljust(room - 3, "-")
         row.write(left + 1, _shaft(arrow, room, label, to_right=end > start), style)
         if arrow.tip is Tip.ARRIVES and (arrow.saved or arrow.refused):
             row.write(end, "!" if arrow.refused else "#", f"bold {RED if arrow.refused else style}")
+        for part in below:
+            self._row(arrow).write(left + 3, part, style)
         if not label:
             self._beside(row, self._words(arrow, arrow.words), left=left, right=right, style=style)
 

@@ -1,0 +1,235 @@
+"""
+The faults of a run in real time, aimed at the leader.
+
+Such a run has time for few faults, and the mistakes of a leader show only when the lead changes at
+a bad moment. Nothing here knows what the messages mean: the leader is the node that broadcasts a
+kind of message more than the others do.
+"""
+
+from collections import Counter
+from collections.abc import Generator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import cycle, permutations
+from typing import TypeAlias
+
+from typing_extensions import override
+
+from multipaxos.instruments.attack.cluster import Cluster, Packet
+from multipaxos.instruments.attack.nemesis import WIRE_FAULTS, Nemesis
+from multipaxos.instruments.attack.steps import Action, ScheduleStep
+from multipaxos.instruments.attack.tactics import USUAL, Tactic
+from multipaxos.instruments.attack.workload import Workload
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.schedule import between, draw_fault
+
+NETWORK = replace(USUAL, loss=0.03, duplication=0.03, detour=0.05, detour_seconds_max=0.3)
+ELECTION_SECONDS_MAX = 6.0
+OUTAGE_SECONDS_MAX = 3.0
+BEAT_SECONDS = 0.35
+"""Long enough for a few heartbeats, and shorter than the usual election timeouts."""
+
+BROADCASTS_MIN = 3
+LOOKS_MAX = 7
+
+Plot: TypeAlias = Generator[float, str | None, None]
+"""Yields how long to wait. If it waits for a new leader, it gets that node's name."""
+
+Search: TypeAlias = Generator[float, str | None, str]
+"""A part of a plot that returns the leader."""
+
+
+class _NoLeaderError(Exception):
+    """No node has taken the lead, so the plot cannot go on."""
+
+
+class AimingNemesis(Nemesis):
+    """
+    Plays one plot after the other, and heals the network in between.
+
+    State: the *broadcasts* since then, by sender, kind and receiver; the leader's kind of message,
+    and each node's latest; the nodes that the plot watches; and the messages that it holds back.
+    """
+
+    def __init__(self, cluster: Cluster, workload: Workload, seconds: float) -> None:
+        super().__init__(cluster, workload, seconds, Tactic(network=NETWORK))
+        self._broadcasts: Counter[tuple[str, str, str]] = Counter()
+        self._leader = self._kind = self._deaf = ""
+        self._latest_kinds: dict[str, str] = {}
+        self._candidates: Sequence[str] = ()
+        self._held: list[Packet] = []
+        self._is_unrivalled = self._elects = False
+        self._plots = self._all_plots()
+        self._wake = self.scheduler.time.call_at(0.0, self._go_on)
+        cluster.on_send = self._send
+
+    @override
+    def stop(self) -> None:
+        """End all faults. Nodes that have shown that they elect a leader lose it for good."""
+        super().stop()
+        if self._elects and "crashes" in self._cluster.setup.faults:
+            self._cluster.take(ScheduleStep(Action.CRASH, self._leader))
+
+    def _all_plots(self) -> Plot:
+        faults = self._cluster.setup.faults
+        for plot in cycle((self._depose, self._overwrite, self._reinstate, self._strike_blindly)):
+            with suppress(_NoLeaderError):
+                leader = yield from self._find_leader()
+                if "partitions" in faults or plot == self._strike_blindly:
+                    yield from plot(leader)
+            self.is_quiet, self._deaf = False, ""
+            self._isolate()
+            self._release(len(self._held))
+
+    # -- plots -------------------------------------------------------------------------------------
+
+    def _depose(self, first: str) -> Plot:
+        """Cut off the leader while answers are on their way to it. Clients go on asking it."""
+        self._write(*self._names)
+        yield from self._hold_answers(first)
+        yield from self._tempt(first, answers=len(self._held))
+        yield from self._successor(besides=first)
+        yield 2 * BEAT_SECONDS
+
+    def _reinstate(self, first: str) -> Plot:
+        """Let a second leader replace the first one's open requests, and then hand back."""
+        self._isolate(first)
+        self._write(first, first)
+        second = yield from self._successor(besides=first)
+        self._write(second, second)
+        yield from self._hand_over((second, first))
+        yield BEAT_SECONDS
+
+    def _overwrite(self, first: str) -> Plot:
+        """
+        Let two leaders take turns, each with entries that the other lacks.
+
+        This is figure 8 of the Raft paper. Later the first gets answers from an earlier turn, and
+        at last it leads again, so that clients see what it has applied.
+        """
+        self.is_quiet = True
+        yield BEAT_SECONDS
+        self._isolate(first)
+        self._write(first, first, first)
+        second = yield from self._successor(besides=first)
+        self._isolate(second)
+        self._write(second)
+        first = yield from self._successor(besides=second)
+        yield 2 * BEAT_SECONDS
+        yield from self._hold_answers(first)
+        yield from self._tempt(first, answers=len(self._held) // 2)
+        second = yield from self._successor(besides=first)
+        # No client has asked it for anything, so this was an election, and without the first.
+        self._elects |= self._is_unrivalled
+        first = yield from self._hand_over((second, first), (first, second))
+        yield from self._tempt(first, answers=len(self._held))
+        second = yield from self._successor(besides=first)
+        self._write(second)
+        yield from self._hand_over((second, first), (first, second))
+
+    def _strike_blindly(self, _leader: str) -> Plot:
+        """Partition the network anywhere, and pause any node."""
+        seconds = [0.0]
+        for name, kind, strike in (
+            ("partitions", self._random.choice(WIRE_FAULTS), self._partition),
+            ("pauses", FaultKind.PAUSE, self._pause),
+        ):
+            fault = draw_fault(self._random, at=0, kind=kind, outage_seconds_max=OUTAGE_SECONDS_MAX)
+            if name in self._cluster.setup.faults:
+                strike(fault)
+                seconds.append(fault.seconds)
+        yield max(seconds)
+
+    # -- who leads ---------------------------------------------------------------------------------
+
+    def _find_leader(self) -> Search:
+        """Watch the healed network, and let clients read what they wrote in earlier plots."""
+        for _ in range(LOOKS_MAX):
+            yield BEAT_SECONDS
+            self._broadcasts.clear()
+            self._workload.audit(self.scheduler)
+            yield 1.5 * BEAT_SECONDS
+            leads = {key[:2]: self._lead(*key[:2]) for key in self._broadcasts}
+            busy = {
+                key: own - rival for key, (own, rival) in leads.items() if own >= BROADCASTS_MIN
+            }
+            if busy:
+                self._leader, self._kind = max(busy, key=busy.__getitem__)
+                self._is_unrivalled = not leads[self._leader, self._kind][1]
+                return self._leader
+        yield from self._strike_blindly("")
+        raise _NoLeaderError
+
+    def _lead(self, name: str, kind: str) -> tuple[int, int]:
+        """Return how many broadcasts of *kind* came from *name*, and at most from another node."""
+
+        def count(sender: str) -> int:
+            return min(self._broadcasts[sender, kind, peer] for peer in self._others(sender))
+
+        return count(name), max(map(count, self._others(name)))
+
+    def _successor(self, *, besides: str) -> Search:
+        """Wait until another node begins to send what the leader sent. That has not arrived yet."""
+        self._candidates = self._others(besides)
+        name = yield ELECTION_SECONDS_MAX
+        if name is None:
+            raise _NoLeaderError
+        self._leader = name
+        return name
+
+    def _send(self, packet: Packet) -> None:
+        sender, kind = packet.sender, packet.step.name
+        is_between_nodes = packet.message.src in self._names and sender != packet.receiver
+        if is_between_nodes:
+            self._broadcasts[sender, kind, packet.receiver] += 1
+            before, self._latest_kinds[sender] = self._latest_kinds.get(sender), kind
+            if sender in self._candidates and kind == self._kind and kind != before:
+                self._go_on(sender)
+        is_open = self.scheduler.network.wires.carry(sender, packet.receiver)
+        if is_between_nodes and is_open and packet.receiver == self._deaf:
+            self._held.append(packet)
+        else:
+            self.scheduler.send(packet)
+
+    def _go_on(self, new_leader: str | None = None) -> None:
+        time = self.scheduler.time
+        self._wake.cancelled, self._candidates = True, ()
+        self._wake = time.call_at(time.now + self._plots.send(new_leader), self._go_on)
+
+    # -- moves -------------------------------------------------------------------------------------
+
+    def _others(self, *names: str) -> list[str]:
+        return [name for name in self._names if name not in names]
+
+    def _write(self, *names: str) -> None:
+        for name in names:
+            self._workload.mark(self.scheduler, name)
+
+    def _isolate(self, *names: str) -> None:
+        self._set_cut("plot", between(names, self._others(*names)))
+
+    def _hand_over(self, *wires: tuple[str, str]) -> Search:
+        """Let the leader reach one node by *wires*, and cut it off: that node is ahead now."""
+        self._set_cut("plot", tuple(w for w in permutations(self._names, 2) if w not in wires))
+        yield BEAT_SECONDS
+        self._isolate(self._leader)
+        return (yield from self._successor(besides=self._leader))
+
+    def _hold_answers(self, name: str) -> Plot:
+        """Hold back what is sent to *name* for a while."""
+        if "delay" in self._cluster.setup.faults:
+            self._deaf = name
+            yield BEAT_SECONDS
+        self._deaf = ""
+
+    def _tempt(self, name: str, *, answers: int) -> Plot:
+        """Cut off *name*, ask it to write, and give it *answers* that are about something else."""
+        self._isolate(name)
+        self._write(name)
+        yield BEAT_SECONDS / 10
+        self._release(answers)
+
+    def _release(self, count: int) -> None:
+        for packet in self._held[:count]:
+            self._cluster.take(packet.step)
+        del self._held[:count]

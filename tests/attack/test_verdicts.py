@@ -1,0 +1,214 @@
+"""Each sentence of a verdict is held against the history, by code that shares none with it."""
+
+import math
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import pytest
+from tests.attack.mistakes import MISTAKES
+from tests.attack.support import attacked, server, solution
+
+from multipaxos.instruments.attack.anomaly import Call, anomaly_in
+from multipaxos.instruments.attack.picture import scene_of
+from multipaxos.instruments.attack.protocol import Body, canonical
+from multipaxos.instruments.attack.run import Run
+from multipaxos.instruments.attack.steps import Action
+from multipaxos.instruments.diagram.text import draw_text
+
+CALL = r"(c\d+)'s (?:read|write|cas) of .*?(?:returned \S+?|succeeded|failed with error \d+)"
+
+
+def random_history(random: Random) -> list[Call]:
+    """Return a write and some overlapping calls on its key, by a client each, with any replies."""
+    count = random.randint(2, 6)
+    times = random.sample(range(2 * count), 2 * count)
+    times.sort(key=lambda time: time + random.uniform(0, 5))
+    first = {"type": "write", "key": 0, "value": 0, "msg_id": 1}
+    calls = [Call("c9", first, -2, {"type": "write_ok"}, -1)]
+    for number in range(count):
+        old, new = random.choice((0, 0, 0, 1, 2)), random.randrange(3)
+        request: Body = random.choice(
+            [
+                {"type": "read"},
+                {"type": "write", "value": new},
+                {"type": "cas", "from": old, "to": new},
+            ]
+        )
+        served = {"type": f"{request['type']}_ok", "value": old}
+        errors = [{"type": "error", "code": code} for code in (0, 11, 22)]
+        reply = random.choice([served] * 6 + errors + [None])
+        start, end = sorted(times[2 * number : 2 * number + 2])
+        request |= {"key": 0, "msg_id": 1}
+        calls.append(Call(f"c{number}", request, start, reply, end if reply else math.inf))
+    return calls
+
+
+def code_of(call: Call) -> int | None:
+    """Return None if *call* succeeded, and 0 if its outcome is unknown."""
+    return 0 if call.reply is None else call.reply.get("code")
+
+
+def is_possible(calls: Sequence[Call], held: object = None) -> bool:
+    """Try every order of *calls* on a single copy that has *held*."""
+    due = [c for c in calls if code_of(c) is None or (code_of(c), c.request["type"]) == (22, "cas")]
+    for call in [*due, *(call for call in calls if code_of(call) == 0)] if due else ():
+        request, code, after = call.request, code_of(call), held
+        if request["type"] == "read":
+            fits = code == 0 or (call.reply or {})["value"] == held
+        else:
+            works = request.get("from", held) == held
+            fits = code == 0 or works == (code is None)
+            after = request.get("to", request.get("value")) if works else held
+        is_next = all(other.returned > call.called for other in due)
+        if fits and is_next and is_possible([c for c in calls if c is not call], after):
+            return True
+    return not due
+
+
+def unanswered(calls: Sequence[Call], since: float, but: Call | None = None) -> list[Call]:
+    """Return *calls* without the replies from the time *since* on."""
+    return [c if c.returned < since or c is but else replace(c, reply=None) for c in calls]
+
+
+def named(words: str, calls: Sequence[Call]) -> Call:
+    """Return the call that *words* tell of; its request and its reply must be as told."""
+    (call,) = (call for call in calls if words.startswith(f"{call.client}'s "))
+    request, reply = call.request, call.reply or {}
+    told = {
+        "read": f"read of key 0 returned {reply.get('value')}",
+        "write": f"write of {request.get('value')} to key 0 succeeded",
+        "cas": f"cas of key 0 from {request.get('from')} to {request.get('to')} succeeded",
+    }[request["type"]]
+    failure = f"failed with error {reply.get('code')}"
+    assert (
+        words == f"{call.client}'s {told.replace('succeeded', failure) if code_of(call) else told}"
+    )
+    return call
+
+
+def check_reason(reason: str, culprit: Call, calls: list[Call]) -> None:
+    """Assert that the *reason* is true of *calls*, as they stood when *culprit* returned."""
+    others = [call for call in calls if call is not culprit]
+    needed = culprit.request.get("from", (culprit.reply or {}).get("value"))
+    writers = [c for c in others if c.request.get("to", c.request.get("value")) == needed]
+    if reason == "clients had already seen its effect":
+        assert code_of(culprit)
+        assert not is_possible(others)
+    elif reason == f"no client had written {needed} to that key":
+        assert not writers
+    elif match := re.fullmatch(f"({CALL}), which promises that it has no effect", reason):
+        assert named(match[1], others) in writers
+        assert all(map(code_of, writers))
+    elif match := re.fullmatch(f"that leaves no place for this: ({CALL})", reason):
+        rival = named(match[1], others)
+        assert is_possible(unanswered(calls, rival.returned, but=culprit))
+        assert not is_possible(unanswered(calls, rival.returned + 1, but=culprit))
+    else:
+        pattern = "during that call a single copy could only have held (.*?)"
+        match = re.fullmatch(f"{pattern}(?:: before it began, ({CALL}))?", reason)
+        assert match, reason
+        read = replace(culprit, request={"type": "read"})
+        readable = {
+            str(value).replace("None", "nothing")
+            for value in (None, 0, 1, 2)
+            if is_possible([*others, replace(read, reply={"value": value})])
+        }
+        assert sorted(match[1].split(" or ")) == sorted(readable)
+        assert match[2] is None or named(match[2], others).returned < culprit.called
+
+
+def test_every_claim_about_an_anomaly_is_true() -> None:
+    """The reply that is named is the first impossible one, and each kind of reason occurs."""
+    random, reasons = Random(1), Counter[str]()
+    for _ in range(1000):
+        calls = random_history(random)
+        anomaly = anomaly_in(calls)
+        assert (anomaly is None) == is_possible(calls)
+        if anomaly is not None:
+            claim, _, reason = anomaly[1].removesuffix(".").partition(", but ")
+            culprit = named(claim, calls)
+            begun = [call for call in calls if call.called < culprit.returned]
+            assert is_possible(unanswered(begun, culprit.returned))
+            then = unanswered(begun, culprit.returned + 1)
+            assert not is_possible(then)
+            check_reason(reason, culprit, then)
+            reasons[re.sub(r"c\d+'s.*", "call", reason)[:4]] += 1
+
+    assert {*reasons} == {"clie", "no c", "call", "that", "duri"}
+
+
+def said(run: Run, kind: str) -> list[tuple[str, object, str]]:
+    """Return the node, slot and value of each message of *kind* in *run*."""
+    return [
+        (event.node, event.message.body.get("slot"), canonical(event.message.body["value"]))
+        for event in run.events
+        if event.message is not None and event.message.kind == kind
+    ]
+
+
+@pytest.mark.parametrize(
+    "name", ["promise not recorded", "restart forgets the accepted value", "no retransmission"]
+)
+def test_a_verdict_on_consensus_is_true_of_the_shrunk_run(tmp_path: Path, name: str) -> None:
+    """It is the run that the student sees."""
+    mistake = MISTAKES[name]
+    command = solution(tmp_path, mistake.solution, mistake)
+
+    run = attacked(command, mistake.milestone, only=mistake.run).last
+
+    reports, verdict = said(run, "decided"), str(run.violation)
+    agreement = r"Agreement: (n\d) decided (\S+) in slot 1, but (\w+) had decided (\S+) there\."
+    if match := re.fullmatch(agreement, verdict):
+        node, value, first, other = match.groups()
+        assert reports[-1] == (node, 1, value)
+        assert reports[0] == (node if first == "it" else first, 1, other)
+        assert value != other
+    else:
+        match = re.fullmatch(
+            r"Progress: (n\d) was asked to propose (\S+)\. After 5 s without faults, it has "
+            r"reported no decision\.",
+            verdict,
+        )
+        assert match, verdict
+        assert (match[1], None, match[2]) in said(run, "propose")
+        assert match[1] not in {node for node, *_ in reports}
+        assert not any(step.action is Action.CRASH for step in run.steps)
+
+
+def test_a_proposal_that_is_never_decided_is_not_said_to_be_slow(tmp_path: Path) -> None:
+    """The leader stops while it is timed."""
+    edits = {"        entry = {": "        if self.now > self.began + 5: return\n        entry = {"}
+    edits["super().on_start(disk)"] = "super().on_start(disk); self.began = self.now + 0.03"
+    mistake = MISTAKES["leader leaves gaps"]._replace(edits=edits)
+
+    verdict = str(
+        attacked(solution(tmp_path, "leader.py", mistake), 6, only=1, shrinks=False).last.violation
+    )
+
+    assert verdict.startswith("Progress: ")
+
+
+@pytest.mark.parametrize("width", [60, 100, 160])
+def test_long_entries_leave_the_lifelines_alone(tmp_path: Path, width: int) -> None:
+    """Only an arrow crosses one."""
+    methods = """
+    def on_propose(self, client, body):
+        self.broadcast({"type": "take", "value": body["value"], "log": [{"slot": "x" * 50}] * 9})
+    def on_take(self, sender, body):
+        self.show(log=body["log"])
+        self.decided(1, body["value"])
+    """
+    run = attacked(server(tmp_path, methods), 4).last
+
+    head, *rows, _ = draw_text(scene_of(run), width=width, wraps=True).plain.splitlines()
+
+    columns = [name.start() for name in re.finditer(r"\S+", head)]
+    for row in rows:
+        is_arrow = "--" in row
+        crossed = [column for column in columns if row[column] != "|"]
+        ends = [place for place, mark in enumerate(row) if mark == "|"]
+        assert all(is_arrow and ends[0] < column < ends[-1] for column in crossed), row
