@@ -175,6 +175,8 @@ def test_a_tap_before_python_has_loaded_is_kept(page: Page, site: str) -> None:
     page.run("letPythonLoad()")
 
     wait_for_python(page, "return document.querySelector('body:not(.is-busy)')")
+    page.click("[data-hand=skip]")
+    page.one("[data-hand=slow]")
     words = page.run("return document.querySelector('.words').textContent")
     assert words == touched("3.5", ["crash B, run"])["words"]
 

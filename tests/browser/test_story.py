@@ -4,8 +4,9 @@ from pathlib import Path
 
 from tests.browser.page import Page
 
+from multipaxos.instruments.lab.story import reading
 from multipaxos.instruments.lab.story.site import write_site
-from multipaxos.instruments.lab.story.telling import titles, told
+from multipaxos.instruments.lab.story.telling import told
 
 PHONE = (390, 844)
 PROJECTOR = (1366, 768)
@@ -69,6 +70,7 @@ def test_a_tap_changes_the_run_and_one_more_returns_to_the_story(page: Page) -> 
     words = page.text(".words")
 
     make(page, "[data-server=B] .name", "crash")
+    page.click("[data-hand=skip]")
     make(page, "[data-server=A] .name", "restart")
     assert page.text(".said") == "You restarted A."
     page.click("#back")
@@ -91,10 +93,55 @@ def test_a_dare_can_be_won_with_the_keyboard(page: Page) -> None:
         page.press_in_place(page.keys.ENTER, page.keys.ENTER)
         page.one("body:not(.is-busy)")
 
-    assert page.text(".said") == "You did it!"
+    page.wait(lambda: page.text(".said") == "You did it!", "the verdict")
     assert len(page.all(".is-wrong .star")) == 2
     page.press_in_place(page.keys.ESCAPE)
     assert page.text(".said") == "Your turn"
+
+
+def test_a_solution_is_told_step_by_step_and_the_verdict_comes_last(page: Page) -> None:
+    """It goes on by itself, and waits where the missing rule bites."""
+    open_story(page, "#1.10")
+    page.prefer("prefers-reduced-motion", "no-preference")
+
+    page.click("[data-hand=solve]")
+    page.wait(lambda: "B kept the ticket for x" in page.text("#words"), "the first step")
+    assert "Server B keeps the ticket for x" in page.run("return picture.ariaLabel")
+    page.wait(lambda: "Here the rule is missing" in page.text("#words"), "the second step")
+    assert "twice" not in page.text("#words")
+    page.click("[data-hand=on]")
+
+    page.wait(lambda: "The ticket is sold twice" in page.text("#words"), "the verdict")
+
+
+def test_a_side_trip_returns_to_the_main_road_and_an_old_link_opens(page: Page) -> None:
+    """Next passes the side trip by."""
+    open_story(page, "#3.9")
+    page.click("#more a")
+    is_at(page, "3.10")
+    for name in ("3.11", "3.9", "3.13"):
+        page.click("#next")
+        is_at(page, name)
+
+    page.run("location.hash = '9.8'")
+    is_at(page, "9.9")
+
+
+SMALLEST_TEXT = """
+return Math.min(...[...document.querySelectorAll("#picture text")].map((text) =>
+  parseFloat(getComputedStyle(text).fontSize) * text.getScreenCTM().a));
+"""
+
+
+def test_text_stays_readable_with_five_servers_on_a_short_phone(page: Page) -> None:
+    """A crowded picture scrolls instead."""
+    page.resize(390, 664)
+    open_story(page, "#4.6")
+    assert page.run(SMALLEST_TEXT) >= 10
+
+    go_to(page, "9.9")
+    make(page, "[aria-label^='A to B']", "copy")
+    assert page.run(SMALLEST_TEXT) >= 10
 
 
 def test_majorities_and_sliders_can_be_dragged(page: Page) -> None:
@@ -170,7 +217,7 @@ const show = (name) => new Promise((resolve) => {
 
 def test_every_frame_fits_a_phone_and_a_projector(page: Page) -> None:
     """Nothing to scroll, targets of 44 pixels, and no majority's line on a customer or a card."""
-    chapters = map(told, range(1, len(titles()) + 1))
+    chapters = map(told, range(1, len(reading.chapters()) + 1))
     names = [frame["name"] for chapter in chapters for frame in chapter["frames"]]
     open_story(page)
 

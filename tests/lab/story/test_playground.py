@@ -1,50 +1,77 @@
 """The reader's moves in a picture: the real protocol goes on, and a sentence says what happened."""
 
+import re
 from collections.abc import Mapping
 from random import Random
 from typing import Any
 
 import pytest
+from tests.lab.story.truth import untruths
 
 from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.story import reading
 from multipaxos.instruments.lab.story.chapter import StoryError
-from multipaxos.instruments.lab.story.telling import titles, told, touched
+from multipaxos.instruments.lab.story.telling import told, touched
 
 
 def frame_saying(words: str) -> Mapping[str, Any]:
     """Return the first frame with these *words*."""
-    frames = (one for number in range(1, len(titles()) + 1) for one in told(number)["frames"])
+    frames = (
+        one for number in range(1, len(reading.chapters()) + 1) for one in told(number)["frames"]
+    )
     found: Mapping[str, Any] = next(frame for frame in frames if words in frame["words"])
     return found
 
 
 @pytest.mark.parametrize(
-    "words, moves, sentence",
+    "words, moves, step, verdict",
     [
         (
             "Then A, the proposer, dies",
             ["run"],
-            "B hears no result, and takes over the vote; the ticket goes to x.",
+            "B heard no result, and asked for promises under 3.B.",
+            "The ticket goes to x, because A and B accepted it.",
         ),
         (
             "C has never heard of x",
             ["crash B, run"],
-            "C cannot get a majority of answers, so z must wait.",
+            "B forgot all that was not on its disk.",
+            "z has no answer, because C cannot reach a majority that may vote.",
         ),
         (
             "C has never heard of x",
             ["crash B, run", "restart A, run"],
-            "C gets too few answers, and asks again; the ticket goes to x.",
+            "C saw that the highest vote was for x, under 2.A, so it proposed x under 3.C.",
+            "The ticket goes to x, because A and B accepted it.",
         ),
-        ("Each server counts", ["read A, run"], "A answers z, which is up to date."),
-        ("At half speed", ["read A, run"], "A answers z, which is out of date."),
-        ("It fills the gap", ["order B, run"], "Slot 4 goes to w."),
-        ("It fills the gap", ["crash B"], "B forgets everything that is not on its disk."),
+        (
+            "At half speed",
+            ["read A, run"],
+            "A answered z.",
+            "A answers z, which is out of date: a later slot is filled.",
+        ),
+        (
+            "B fills the gap",
+            ["order B, run"],
+            "A and C promised 2.B, and reported no vote.",
+            "Slot 4 holds w, because A and B accepted it.",
+        ),
+        (
+            "B fills the gap",
+            ["crash B", "wipe B"],
+            "B lost its disk.",
+            "B came back, knowing nothing.",
+        ),
     ],
 )
-def test_the_protocol_goes_on_from_a_move(words: str, moves: list[str], sentence: str) -> None:
-    """Timers run too: servers ask again, and take over from a dead proposer."""
-    assert touched(frame_saying(words)["name"], moves)["words"] == sentence
+def test_the_protocol_goes_on_from_a_move(
+    words: str, moves: list[str], step: str, verdict: str
+) -> None:
+    """Each step and the verdict say why. Timers run too: a server takes over from a dead one."""
+    answer = touched(frame_saying(words)["name"], moves)
+
+    assert step in [beat.get("words") for beat in answer["beats"]]
+    assert answer["words"] == verdict
 
 
 def test_a_held_message_waits_while_the_rest_goes_on() -> None:
@@ -81,7 +108,7 @@ def test_a_move_starts_from_where_the_slider_stands() -> None:
     assert trusts == [False, True]
 
 
-@pytest.mark.parametrize("chapter", range(1, len(titles()) + 1))
+@pytest.mark.parametrize("chapter", range(1, len(reading.chapters()) + 1))
 def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
     """The lab plays the same run, and servers that keep the rules never disagree in it."""
     rng = Random(chapter)
@@ -91,9 +118,12 @@ def test_any_move_that_is_offered_can_be_made(chapter: int) -> None:
             _, move = rng.choice(rng.choice(list(answer["offers"].values())))
             moves.append(move + rng.choice(["", ", run"]))
             answer = touched(frame["name"], moves)
+            assert list(untruths(answer)) == [], (frame["name"], moves)
 
         stage = play(answer["script"]).stage
-        assert stage.setup.bug or "twice" not in answer["words"], (frame["name"], moves)
+        assert stage.setup.bug or not re.search(
+            "(sold|filled) twice|two tickets", answer["words"]
+        ), moves
 
 
 @pytest.mark.parametrize(

@@ -59,7 +59,8 @@ def test_a_chapter_is_a_page_of_paragraphs_and_commands() -> None:
 
 def test_a_wrong_answer_is_played_out_and_taken_back() -> None:
     """In a run of its own; answers without frames share those of the next one."""
-    frames = tell(read_chapter("12-a-title", CHAPTER))["frames"]
+    chapter = read_chapter("12-a-title", CHAPTER)
+    frames = tell(chapter, [chapter])["frames"]
     by_name = {frame["name"]: frame for frame in frames}
 
     assert [frame["name"] for frame in frames] == [
@@ -100,7 +101,7 @@ def test_a_command_that_fails_is_named_with_its_line() -> None:
     with pytest.raises(
         StoryError, match="12-x, line 6, expect chosen 1 x: this does not hold: chosen"
     ):
-        tell(chapter)
+        tell(chapter, [chapter])
 
 
 def test_a_file_of_another_name_is_no_chapter() -> None:

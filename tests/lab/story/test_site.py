@@ -9,8 +9,9 @@ from tests.lab.pages import Parsed
 
 from multipaxos.cli import main
 from multipaxos.instruments.lab.in_browser.pyodide import VERSION, PyodideError, fetch_pyodide
+from multipaxos.instruments.lab.story import reading
 from multipaxos.instruments.lab.story.site import write_site
-from multipaxos.instruments.lab.story.telling import titles, told
+from multipaxos.instruments.lab.story.telling import told
 
 
 def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> None:
@@ -19,7 +20,7 @@ def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> No
 
     page = Parsed((tmp_path / "site/index.html").read_text(encoding="utf-8"))
     held = next(text for attributes, text in page.scripts if attributes.get("id") == "story")
-    chapters = [told(number) for number in range(1, len(titles()) + 1)]
+    chapters = [told(number) for number in range(1, len(reading.chapters()) + 1)]
     assert json.loads(held) == chapters
     assert page.fetched == []
     assert "default-src 'none'" in page.policy

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
+from tests.lab.story.truth import untruths
 
 from multipaxos.instruments.example import example_folder
 from multipaxos.instruments.lab.play import play
@@ -14,6 +15,7 @@ from multipaxos.instruments.lab.story.reading import chapters
 from multipaxos.instruments.lab.story.telling import told, touched
 
 WORDS_MAX = 25
+MAIN_ROAD_MAX = 72
 NAMES = [chapter.name for chapter in chapters()]
 NUMBER = re.compile(r"\b\d\.[A-E]\b")
 VALUE = re.compile(r"\b[w-z]\b")
@@ -73,15 +75,52 @@ def test_a_question_has_a_right_answer_and_a_wrong_one(frames: list[Mapping[str,
                 at = by_name[at]["next"]
 
 
-def test_each_frame_can_be_reached_and_left_again(frames: list[Mapping[str, Any]]) -> None:
-    """Back from the next one is this one."""
-    by_name = {frame["name"]: frame for frame in frames}
-    story = [frame for frame in frames if frame["name"].partition(".")[2].isdigit()]
+def all_frames() -> dict[str, Mapping[str, Any]]:
+    """Return the frames of all chapters, by name."""
+    return {frame["name"]: frame for one in chapters() for frame in told(one.number)["frames"]}
 
-    assert "back" not in story[0]
-    assert "next" not in story[-1]
-    for frame in story[:-1]:
-        assert by_name[frame["next"]]["back"] == frame["name"]
+
+def road_from(name: str) -> list[Mapping[str, Any]]:
+    """Return the frames that "Next" leads through, to the end of this road or side trip."""
+    by_name = all_frames()
+    road = [by_name[name]]
+    while len(road) < road[0]["place"][1]:
+        road.append(by_name[road[-1]["next"]])
+        assert road[-1]["back"] == road[-2]["name"]
+    return road
+
+
+def test_the_main_road_is_short_and_ends_at_the_example() -> None:
+    """It says what must be on disk, and when a server that lost its disk may vote again."""
+    road = road_from("1.1")
+
+    assert len(road) <= MAIN_ROAD_MAX
+    assert ("next" in road[-1], "multipaxos example" in road[-1]["words"]) == (False, True)
+    assert {"8.16", "8.17", "8.7", "8.8", "8.12"} <= {frame["name"] for frame in road}
+
+
+def test_every_other_frame_is_on_a_side_trip_that_returns() -> None:
+    """To the frame that offers it."""
+    reached = road_from("1.1")
+    for frame in road_from("1.1"):
+        for trip in (road_from(trip["to"]) for trip in frame["trips"]):
+            assert trip[0]["back"] == trip[-1]["next"] == frame["name"]
+            reached += trip
+
+    names = sorted(frame["name"] for frame in reached)
+    assert names == sorted(name for name in all_frames() if name.partition(".")[2].isdigit())
+
+
+def test_each_link_of_release_0_3_names_one_frame() -> None:
+    """A frame that was merged into another is among that one's former names."""
+    lengths = (10, 15, 13, 14, 13, 13, 23, 14, 9, 5)
+    old = [f"{c}.{n + 1}" for c, length in enumerate(lengths, start=1) for n in range(length)]
+    old += ["2.5a1", "2.10a1", "2.10b1", "3.5b1", "4.6a1", "4.6a2", "5.3a1", "6.8b1"]
+    old += ["7.12a1", "7.19a1", "8.5a1"]
+
+    names = [name for one in all_frames().values() for name in (one["name"], *one["formerly"])]
+
+    assert [name for name in old if names.count(name) != 1] == []
 
 
 def test_the_lab_plays_the_same_run(frames: list[Mapping[str, Any]]) -> None:
@@ -146,11 +185,10 @@ TERMS = (
 @pytest.mark.parametrize("term", TERMS.split())
 def test_a_term_is_introduced_where_it_is_first_used(term: str) -> None:
     """The frame that defines a term emphasizes it, and no earlier frame relies on it."""
-    frames = (frame for number in range(1, len(NAMES) + 1) for frame in told(number)["frames"])
+    for frames in (all_frames().values(), road_from("1.1")):
+        uses = [frame["words"] for frame in frames if re.search(rf"\b{term}", frame["words"])]
 
-    first = next(frame["words"] for frame in frames if re.search(rf"\b{term}", frame["words"]))
-
-    assert f"*{term}" in first
+        assert all(f"*{term}" in first for first in uses[:1])
 
 
 def test_the_first_insight_comes_within_a_hundred_words() -> None:
@@ -160,17 +198,17 @@ def test_the_first_insight_comes_within_a_hundred_words() -> None:
     assert len(words[: words.index("share a server")].split()) < 100
 
 
-def test_a_chapter_ends_with_a_dare_that_its_solution_wins(frames: list[Mapping[str, Any]]) -> None:
-    """The last chapter ends by sending the reader to the example."""
-    dares = [frame for frame in frames if "dare" in frame]
-    last = frames[-1]
+def test_a_dare_is_won_by_its_solution_and_not_by_waiting(frames: list[Mapping[str, Any]]) -> None:
+    """The solution has words for each step, and one step says how the missing rule bites."""
+    for dare in (frame for frame in frames if "dare" in frame):
+        solved = touched(dare["name"], ["solve"])
+        steps = [beat for beat in solved["beats"] if beat.keys() & {"moved", "words"}]
 
-    assert "multipaxos example" in last["words"] or last is dares[-1]
-    assert "is_solved" in dares[-1]
-    for dare in dares:
-        if "is_solved" in dare:
-            assert touched(dare["name"], ["solve"])["is_won"], dare["name"]
-        assert not touched(dare["name"], ["pause C"])["is_won"], dare["name"]
+        assert solved["is_won"], dare["name"]
+        assert all("words" in step for step in steps), dare["name"]
+        assert sum("bite" in step for step in steps) == (dare["dare"] != "duel"), dare["name"]
+        assert list(untruths(solved)) == []
+        assert not touched(dare["name"], ["run", "run"])["is_won"], dare["name"]
 
 
 def test_the_lab_draws_no_loss_and_no_pause_that_the_story_left_out() -> None:

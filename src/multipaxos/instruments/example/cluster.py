@@ -79,7 +79,7 @@ class Cluster:
             assert disk.instance == instance, "SavedBeforeSent: the instance is not saved"
             assert disk.acceptor.promised_id >= message.proposal_id, "SavedBeforeSent: no promise"
         if isinstance(message, Prepare | Accept):
-            self._note_number(envelope, disk.last_link.master)
+            self._note_number(envelope.sender, instance, message.proposal_id, disk.last_link.master)
         if isinstance(message, Accept):
             first = self.proposals.setdefault((instance, message.proposal_id), message.value)
             assert first == message.value, f"OneValuePerNumber: {first} and {message.value}"
@@ -90,9 +90,8 @@ class Cluster:
                 first = self.chosen.setdefault(instance, message.value)
                 assert first == message.value, f"Agreement: {first} and {message.value} are chosen"
 
-    def _note_number(self, envelope: Envelope, master: PeerID | None) -> None:
+    def _note_number(self, uid: PeerID, link: int, number: ProposalID, master: Any) -> None:
         """Check the rules about numbers, whose breach does damage in very few runs."""
-        uid, link, number = envelope.sender, envelope.instance, envelope.message.proposal_id
         if number.uid == uid:
             user = self.users.setdefault((link, number), self.hosts[uid].server)
             assert user is self.hosts[uid].server, (

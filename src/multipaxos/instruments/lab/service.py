@@ -14,7 +14,7 @@ from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scena
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.recording import scenario_of, source_of_test
 from multipaxos.instruments.lab.run import Run, run_of
-from multipaxos.instruments.lab.story.telling import titles, told, touched
+from multipaxos.instruments.lab.story.telling import told, touched
 
 Body: TypeAlias = Mapping[str, Any]
 
@@ -74,7 +74,6 @@ class Service:
             "scenario": lambda body: self._scenario(_text(body, "name")),
             "catalogue": lambda _: catalogue() | has,
             "opened": lambda _: self.first(),
-            "chapters": lambda _: titles(),
             "chapter": lambda body: told(_count(body, "number")),
             "touch": self._touch,
             # The page inserts the run itself, which saves sending it and works for traces too.

@@ -14,6 +14,7 @@ from multipaxos.instruments.lab.explain.bug_rules import rule_of_bug
 from multipaxos.instruments.lab.explain.why import RULES
 from multipaxos.instruments.lab.json_api import answer_to
 from multipaxos.instruments.lab.service import Service
+from multipaxos.instruments.lab.story.reading import chapters
 from multipaxos.instruments.practice.catalogue import exercises
 from multipaxos.instruments.practice.solution import Solution, watchdog
 
@@ -36,8 +37,9 @@ def remember() -> None:
     """Cache what comes from files: the rules' code, the scenarios, the exercises, the page."""
     for rule in (*RULES.values(), *map(rule_of_bug, BUGS.values())):
         rule.plain()
-    for name in ("opened", "catalogue", "chapters", "exercises", "export"):
+    for name in ("opened", "catalogue", "exercises", "export"):
         SERVICE.call(name, {})
+    chapters()
     for name, exercise in exercises().items():
         # Loading a skeleton imports the modules that its solutions need.
         Solution(f"{name}.py", exercise.skeleton, exercise.functions)

@@ -28,7 +28,6 @@ function apiOf(ask) {
     scenario: (name) => ask("scenario", { name }),
     catalogue: () => ask("catalogue", {}),
     opened: () => ask("opened", {}),
-    chapters: () => ask("chapters", {}),
     chapter: (number) => ask("chapter", { number }),
     touch: (request) => ask("touch", request),
     exported: async (run) => apiPage(await ask("export", {}), run),

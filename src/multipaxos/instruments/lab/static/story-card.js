@@ -26,8 +26,8 @@ function storyRows(server, { view, hasClocks, hasSlots }, size) {
 }
 
 /** The time that is left of the master's lease, on this server's own clock. */
-function storyLeaseRow([, share, seconds], size) {
-  const words = seconds > 0 ? `lease: ${seconds.toFixed(1)} s left` : "lease is over";
+function storyLeaseRow([master, share, seconds], size) {
+  const words = seconds > 0 ? `${master}’s lease: ${seconds.toFixed(1)} s` : `${master}’s lease is over`;
   const draw = (x, y) => [storyClock(x + 15, y, share), storyText(words, x + 39, y, { size, class: seconds > 0 ? "" : "is-over" })];
   return { key: "lease", draw };
 }

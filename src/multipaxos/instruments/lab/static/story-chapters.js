@@ -14,10 +14,10 @@ export function createStoryChapters(button, dialog, story) {
   dialog.addEventListener("click", (event) => event.target === dialog && dialog.close());
   button.addEventListener("click", () => {
     if (!story.frame) return;
-    const chapters = story.titles.map((title, index) => {
-      const isHere = index + 1 === story.chapter.number;
-      const link = domNode("a", { href: `#${index + 1}.1`, "aria-current": isHere ? "true" : null, onclick: () => dialog.close() }, title);
-      return domNode("li", {}, link);
+    const chapters = story.chapter.contents.map(({ title, to, is_trip: isTrip }) => {
+      const isHere = to === story.chapter.frames[0].name;
+      const link = domNode("a", { href: `#${to}`, "aria-current": isHere ? "true" : null, onclick: () => dialog.close() }, title);
+      return domNode("li", { class: isTrip && "is-trip" }, link, isTrip ? " · side trip" : null);
     });
     list.replaceChildren(...chapters);
     dialog.showModal();

@@ -55,6 +55,7 @@ class StoryMajorities {
     const margin = (Math.max(this.count, 4) - this.count) * this.pitch / 2 + 10;
     svg.setAttribute("viewBox", [...this.turned(-margin, -180), ...this.turned(this.count * this.pitch + 2 * margin, 360)].join(" "));
     svg.classList.remove("is-pointing");
+    svg.style.minHeight = "";
     svg.ariaLabel = `Two majorities of ${this.count} servers`;
     svg.replaceChildren(...this.bands, ...this.servers);
     this.update();

@@ -3,7 +3,7 @@
 import { pagesAddresses } from "./pages.js";
 
 /**
- * Return `titles()`, `chapter(number)`, and `lab(chapter, frame, script)`: where the lab shows that instant, or the end
+ * Return `chapter(number)`, and `lab(chapter, frame, script)`: where the lab shows that instant, or the end
  * of the script if there is one. Each chapter is asked for once.
  */
 export function createStoryFrames(api) {
@@ -12,14 +12,12 @@ export function createStoryFrames(api) {
   if (written !== null) {
     const chapters = JSON.parse(written.textContent);
     return {
-      titles: async () => chapters.map(({ title }) => title),
-      chapter: async (number) => chapters[number - 1],
+      chapter: async (number) => chapters[number - 1] ?? chapters[0],
       lab: ({ number }, { run, at }, script) => (script && !api.offline ? ofScript(script) : `runs/${number}-${run}.html#at=${at}`),
     };
   }
   const known = new Map();
   return {
-    titles: api.chapters,
     lab: ({ runs }, { run, at }, script) => (script ? ofScript(script) : `${ofScript(runs[run])}&at=${at}`),
     chapter(number) {
       if (!known.has(number)) {
@@ -30,10 +28,4 @@ export function createStoryFrames(api) {
       return known.get(number);
     },
   };
-}
-
-/** Read the name of a frame: `3.4`, or `3.4a1` where a wrong answer is played out. Null if it is none. */
-export function storyNameRead(text) {
-  const found = /^(\d{1,3})(?:\.(\d{1,3}(?:[a-h]\d{1,2})?))?$/.exec(text);
-  return found ? { chapter: Number(found[1]), name: `${Number(found[1])}.${found[2] ?? 1}` } : null;
 }

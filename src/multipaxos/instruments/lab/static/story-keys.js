@@ -30,10 +30,11 @@ export function createStoryKeys(ways) {
   const main = document.querySelector("main");
   main.addEventListener("touchstart", ({ touches, target }) => {
     // On a magnified page, a finger pans.
-    from = touches.length === 1 && visualViewport.scale <= 1 && !target.closest(STORY_DRAGGED) ? touches[0].clientX : null;
+    from = touches.length === 1 && visualViewport.scale <= 1 && !target.closest(STORY_DRAGGED) ? touches[0] : null;
   }, { passive: true });
   main.addEventListener("touchend", ({ changedTouches }) => {
-    const way = from === null ? 0 : changedTouches[0].clientX - from;
-    if (Math.abs(way) >= STORY_WIPE) ways[way < 0 ? "forward" : "back"]();
+    if (from === null) return;
+    const [way, scrolled] = ["clientX", "clientY"].map((axis) => changedTouches[0][axis] - from[axis]);
+    if (Math.abs(way) >= Math.max(STORY_WIPE, Math.abs(scrolled))) ways[way < 0 ? "forward" : "back"]();
   });
 }

@@ -8,7 +8,7 @@ const STORY_ALL_MS_MAX = 6500;
 const STORY_LOST_AT = 0.62;
 
 /** Return whether the reader wants pictures to stand still. */
-function storyIsStill() {
+export function storyIsStill() {
   return matchMedia("(prefers-reduced-motion: reduce)").matches;
 }
 
@@ -60,12 +60,13 @@ function storyTravel(player, svg, beat, before, look) {
 
 /**
  * Show *beats*, which begin at the scene *since*, in *svg*: in motion if *moves*, and else what they lead
- * to. Gives a function that stops it.
+ * to. Calls *arrive* once that is drawn. Gives a function that stops it.
  */
-export function storyPlay(svg, beats, since, look, moves) {
+export function storyPlay(svg, beats, since, look, moves, arrive) {
   const last = beats.at(-1).scene;
   if (!moves || !since || storyIsStill()) {
     storyDraw(svg, last, { ...look, since, before: moves ? since : last });
+    arrive();
     return () => {};
   }
   const steps = beats.reduce((sum, beat) => sum + (beat.moved || beat.lost ? STORY_TRAVEL_MS : 0) + STORY_PAUSE_MS, 0);
@@ -78,6 +79,7 @@ export function storyPlay(svg, beats, since, look, moves) {
       if ((beat.moved || beat.lost) && !(await storyTravel(player, svg, beat, before, meanwhile))) return;
       storyDraw(svg, beat.scene, { ...(beat.scene === last ? look : meanwhile), since, before });
       before = beat.scene;
+      if (before === last) arrive();
       if (!(await storyRun(player, player.pace * STORY_PAUSE_MS, () => {}))) return;
     }
   };

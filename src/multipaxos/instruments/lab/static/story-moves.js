@@ -1,14 +1,18 @@
 // The reader's moves in a picture. Python plays them from the frame on; the page only keeps their names.
 
 import { domNode } from "./dom.js";
-import { storyControls, storyPart, storySay } from "./story-text.js";
+import { storyIsStill } from "./story-motion.js";
+import { storyControls, storySay } from "./story-text.js";
 
 const STORY_WAIT_MS = 400; // an answer that takes longer is announced
+const STORY_LETTER_MS = 35; // the time to read a step, for each letter of at least 40
 const STORY_GOALS = {
   twice: "sell one ticket twice",
   double: "two tickets for one order",
   duel: "number 5, and nothing chosen",
 };
+
+const storyHand = (name, text, onclick) => domNode("button", { type: "button", "data-hand": name, text, onclick });
 
 /** State: the `moves` so far, the `stop` of the frame's slider, and whether the protocol waits after each move. */
 export class StoryMoves {
@@ -55,16 +59,43 @@ export class StoryMoves {
     else this.show(answer, inMotion);
   }
 
-  show(answer, inMotion) {
-    const { frame, screen } = this.story;
-    const isWon = answer.is_won && !this.moves.includes("solve");
-    storySay({ said: isWon ? "You did it!" : answer.caption, verdict: isWon ? "is-right" : "", words: answer.words });
-    const hadFocus = storyPart("answers").contains(document.activeElement);
-    storyControls(this.controls());
-    if (hadFocus) storyPart("answers").focus();
-    screen.show({ ...answer, look: { ...frame.look, around: [], labels: [], lit: [], hasClocks: true, isTouched: true } }, inMotion);
-    this.story.lead();
+  /** Show the *answer* to a move. If it *isNew*, it is told step by step; the verdict comes last. */
+  async show(answer, isNew) {
+    const { asking, story: { frame, screen } } = this;
+    const look = { ...frame.look, around: [], labels: [], lit: [], hasClocks: true, hasStars: true, isTouched: true };
+    const isTold = isNew && answer.is_told;
     this.story.linkLab(answer.script);
+    storySay({ said: answer.caption, words: "" });
+    if (isTold) await this.tell(answer, look);
+    if (this.asking === asking) await screen.show({ ...answer, look }, isNew && !isTold);
+    if (this.asking !== asking) return;
+    const isWon = answer.is_won && !this.moves.includes("solve");
+    const said = isWon ? "You did it!" : frame.dare && answer.is_told && !answer.is_won ? "Not won. Try another way." : answer.caption;
+    const bite = answer.is_told ? "" : answer.beats.find((beat) => beat.bite)?.bite;
+    storySay({ said, verdict: isWon ? "is-right" : "", words: answer.words, bite });
+    storyControls(this.controls());
+  }
+
+  /** Say each step when its picture is there. Wait for the reader where the missing rule bites, or if nothing may move. */
+  async tell({ beats, since, caption }, look) {
+    const { asking, story: { screen } } = this;
+    let [goOn, isSkipped] = [null, false];
+    const skip = () => {
+      isSkipped = true;
+      goOn();
+    };
+    storyControls([storyHand("on", "Go on", () => goOn()), storyHand("skip", "Skip to the end", skip)]);
+    for (const [place, step] of beats.slice(0, -1).entries()) {
+      if (this.asking !== asking || isSkipped) return;
+      goOn = () => screen.settle();
+      await screen.show({ beats: [step], all: beats, since: beats[place - 1]?.scene ?? since, look, offers: {} }, true);
+      if (this.asking !== asking || isSkipped || !step.words) continue;
+      storySay({ said: caption, ...step });
+      await new Promise((resolve) => {
+        goOn = resolve;
+        if (!step.bite && !storyIsStill()) setTimeout(resolve, STORY_LETTER_MS * Math.max(40, step.words.length));
+      });
+    }
   }
 
   /** Remind the reader of a dare's goal, or say that the picture can be touched, until it has been. */
@@ -76,21 +107,19 @@ export class StoryMoves {
 
   /** Return the buttons that go with the reader's moves. */
   controls() {
-    const { dare, is_solved: isSolved } = this.story.frame;
-    const button = (name, text, onclick) => domNode("button", { type: "button", "data-hand": name, text, onclick });
-    const run = button("run", "Let it run", () => {
+    const { dare } = this.story.frame;
+    const run = storyHand("run", "Let it run", () => {
       this.isSlow = Boolean(dare);
       this.make("run");
     });
-    const slow = button("slow", "Go step by step", () => {
+    const slow = storyHand("slow", "Go step by step", () => {
       this.isSlow = true;
       storyControls(this.controls());
-      storyPart("answers").firstChild.focus();
     });
     return [
       this.isSlow ? run : slow,
-      dare && this.isPlaying ? button("again", "Start over", () => this.story.show()) : null,
-      isSolved ? button("solve", "Show me", () => this.play(["solve"], true)) : null,
+      dare && this.isPlaying ? storyHand("again", "Start over", () => this.story.show()) : null,
+      dare ? storyHand("solve", "Show me", () => this.play(["solve"], true)) : null,
     ].filter(Boolean);
   }
 }

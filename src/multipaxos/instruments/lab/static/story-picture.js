@@ -8,6 +8,7 @@ import { storyPlaces, storyPoint, storyWay } from "./story-places.js";
 import { storyClock, storyCrown, storyCustomer, storyMessage, storyText, storyWidth } from "./story-shapes.js";
 import { storyHasChoices, storySaid } from "./story-words.js";
 
+const STORY_TEXT_MIN = 10.2; // pixels
 const STORY_STAR = "M0 -15 L4.4 -5.2 L15 -4.3 L6.9 2.7 L9.4 13 L0 7.4 L-9.4 13 L-6.9 2.7 L-15 -4.3 L-4.4 -5.2 Z";
 
 /** Return the attributes that make a shape the button for *target*, if there is anything to do to it. */
@@ -25,7 +26,7 @@ function storyServer(name, scene, places, look) {
     "g", { class: classes.filter(Boolean).join(" "), "data-server": name, ...storyButton(name, `Server ${name}`, look) },
     domSvg("circle", { class: "face", cx: x, cy: y, r: radius }),
     storyText(name, x, y, { size: radius * 0.68, anchor: "middle", class: "name" }),
-    server.status === "asleep" ? storyText("asleep", x, y + radius * 0.52, { size: radius * 0.34, anchor: "middle", class: "faint" }) : null,
+    server.status === "asleep" ? storyText("asleep", x, y + radius * 0.48, { size: 14, anchor: "middle", class: "faint" }) : null,
     server.lease?.[0] === name ? storyCrown(x, y - radius - 4, 1.8) : null,
     server.backs_off ? storyClock(x + radius * 0.8, y + radius * 0.75, 0.62) : null,
     storyCard(server, { place, places, look: { ...look, hasSlots: scene.has_slots }, since: since?.servers[name], before: before?.servers[name] }),
@@ -47,7 +48,7 @@ function storyOrders(scene, places, { isTouched }) {
     // Where the room beside a server is needed for messages, its customers are only their values.
     const bare = () => storyCustomer(order, place.x + place.radius * 0.85 - 22 - 27 * turn, place.y - place.radius * 0.75, { isBare: true });
     if (places.isTall) {
-      return places.isSmall || isTouched ? bare() : storyCustomer(order, place.x - 16 + 60 * turn, place.y + place.radius + 14, { scale: 0.8 });
+      return places.isSmall || isTouched ? bare() : storyCustomer(order, place.x - 16 + 60 * turn, place.y + place.radius + 14, { scale: 0.9 });
     }
     const [aside, scale] = places.isSmall ? [36, 0.82] : [56, 1];
     const first = scene.orders.filter(({ at }) => at === order.at).length > 1 ? -18 : 0;
@@ -106,12 +107,20 @@ function storyTrack(message, { places, parking }) {
 
 /** Write on the line around a group what its members have in common. */
 function storyLabel(text, { x, y }) {
-  const width = storyWidth(text, 16, 600) + 20;
+  const width = storyWidth(text, 16, 700) + 20;
   return domSvg(
     "g", { class: "label" },
     domSvg("rect", { x: x - width / 2, y: y - 13, width, height: 26, rx: 13 }),
     storyText(text, x, y, { size: 16, anchor: "middle" }),
   );
+}
+
+/** Let a picture that is too high for its room scroll to what is new, rather than shrink its text any further. */
+function storyKeepReadable(svg) {
+  const { width, height } = svg.viewBox.baseVal;
+  const sizes = [...svg.querySelectorAll("text")].map((text) => text.getAttribute("font-size") * text.getCTM().a / svg.getScreenCTM().a);
+  svg.style.minHeight = `${height * Math.min(STORY_TEXT_MIN / Math.min(...sizes), svg.clientWidth / width)}px`;
+  svg.querySelector(".lands")?.closest(".server").scrollIntoView({ block: "nearest" });
 }
 
 /**
@@ -148,6 +157,7 @@ export function storyDraw(svg, scene, look) {
     ...around.flatMap((members, index) => (labels[index] ? storyLabel(labels[index], storyLabelPlace(places, members, storyOverlaps(around, index))) : [])),
     ...waiting.map((message) => storyEnvelope(message, layout)),
   );
+  storyKeepReadable(svg);
   if (focused) (svg.querySelector(`[data-target="${focused}"]`) ?? svg).focus({ preventScroll: true });
   return layout;
 }

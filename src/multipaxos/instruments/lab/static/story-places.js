@@ -10,7 +10,7 @@ function storySizes(count, isTall) {
   if (isTall) {
     return count > 3
       ? { pitch: count > 4 ? 100 : 122, radius: 30, x: 44, card: { x: 94, width: 254 }, width: 366 }
-      : { pitch: 160, radius: 34, x: 56, card: { x: 114, width: 238 }, width: 370 };
+      : { pitch: 150, radius: 34, x: 56, card: { x: 114, width: 238 }, width: 370 };
   }
   const width = count === 1 ? 400 : 1000;
   return count > 3

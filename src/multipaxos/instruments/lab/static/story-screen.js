@@ -8,6 +8,7 @@ import { storyPart } from "./story-text.js";
 import { storyDescription } from "./story-words.js";
 
 const STORY_TALL = 1.5; // below this ratio of width to height, the servers are stacked
+const STORY_ROW_MIN = 680; // and below this width, in pixels
 
 const storyScenes = (views) => views.flatMap(({ beats }) => beats.map(({ scene }) => scene));
 
@@ -23,7 +24,7 @@ export class StoryScreen {
 
   get isTall() {
     const { clientWidth, clientHeight } = this.svg.parentElement;
-    return clientWidth < clientHeight * STORY_TALL;
+    return clientWidth < Math.max(clientHeight * STORY_TALL, STORY_ROW_MIN);
   }
 
   /** End any motion, and draw where it leads. */
@@ -46,15 +47,20 @@ export class StoryScreen {
     paint(moves);
   }
 
-  /** Show the *beats* that follow the scene *since*, with room for the cards of the views that are its *kin*. */
-  show({ beats, since = null, look, offers, kin = [] }, moves = false) {
-    const scenes = storyScenes([{ beats }]);
+  /**
+   * Show the *beats* that follow the scene *since*, with room for the cards of the views that are its *kin*, and for
+   * the messages of *all* beats. Resolves when the last one is drawn.
+   */
+  show({ beats, all = beats, since = null, look, offers, kin = [] }, moves = false) {
+    const [scenes, last] = [storyScenes([{ beats: all }]), beats.at(-1).scene];
+    const { promise, resolve } = Promise.withResolvers();
     const paint = (inMotion) => {
       const rows = storyRowsMax(scenes, look);
       const sized = { ...look, offers, isTall: this.isTall, rows, most: Math.max(rows, storyRowsMax(storyScenes(kin), look)) };
-      this.stop = storyPlay(this.svg, beats, since, { ...sized, lanes: storyLanes(scenes, sized) }, inMotion);
-      this.svg.ariaLabel = storyDescription(scenes.at(-1), look);
+      this.stop = storyPlay(this.svg, beats, since, { ...sized, lanes: storyLanes(scenes, sized) }, inMotion, resolve);
+      this.svg.ariaLabel = storyDescription(last, look);
     };
-    this.use(paint, { offers, moves, numbers: look.view === "numbers" ? scenes.at(-1).asked : [] });
+    this.use(paint, { offers, moves, numbers: look.view === "numbers" ? last.asked : [] });
+    return promise;
   }
 }

@@ -34,8 +34,8 @@ export function storyChip(word, x, y, radius = 15) {
     value.endsWith(" is master") ? storyCrown(x, y - radius + 1, radius / 15) : null,
     domSvg("circle", { cx: x, cy: y, r: radius }),
     storyText(sign, x, y, { size: radius * (sign.length > 1 ? 1 : 1.2), anchor: "middle" }),
-    id ? domSvg("rect", { class: "tag", x: x - 17, y: y - radius - 11, width: 34, height: 16, rx: 5 }) : null,
-    id ? storyText(`#${id}`, x, y - radius - 3, { size: 13, anchor: "middle", class: "tag" }) : null,
+    id ? domSvg("rect", { class: "tag", x: x - 19, y: y - radius - 11, width: 38, height: 16, rx: 5 }) : null,
+    id ? storyText(`#${id}`, x, y - radius - 3, { size: 14, anchor: "middle", class: "tag" }) : null,
   );
 }
 

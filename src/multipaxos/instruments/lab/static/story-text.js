@@ -23,21 +23,23 @@ export function storyMarked(text) {
   return [...nodes, text.slice(at)].filter((node) => node !== "");
 }
 
-/** Return what *frame* has for a reader who wants more: its note, and its code. */
-function storyMore({ note, code, next }) {
+/** Return what *frame* has for a reader who wants more: side trips, its code, and its note. */
+function storyMore({ trips, note, code, next }) {
   return [
+    ...trips.map(({ title, to }) => domNode("a", { href: `#${to}`, text: `Side trip: ${title}` })),
     code && domNode("button", { type: "button", id: "show-code", text: "Show the code", onclick: () => storyShowCode(storyPart("code"), code) }),
     code && !next ? storyGuideLink() : null,
     note && domNode("details", {}, domNode("summary", { text: "More" }), domNode("p", {}, ...storyMarked(note))),
   ].filter(Boolean);
 }
 
-/** Say *words*, below what the reader has just *said* or done, and above any *question*. */
-export function storySay({ said, verdict = "", words, question, more = [] }) {
+/** Say *words*, below what the reader has just *said* or done, and above any *bite* or *question*. */
+export function storySay({ said, verdict = "", words, bite, question, more = [] }) {
   storyPart("words").replaceChildren(
     ...[
       said && domNode("p", { class: `said ${verdict}`.trim() }, ...storyMarked(said)),
       domNode("p", { class: "words" }, ...storyMarked(words)),
+      bite && domNode("p", { class: "said is-wrong" }, ...storyMarked(`Here the rule is missing. ${bite}`)),
       question && domNode("p", { class: "question", id: "question" }, ...storyMarked(question.words)),
     ].filter(Boolean),
   );
@@ -58,10 +60,12 @@ export function storyAnswers({ question }, answer) {
     domNode("button", { type: "button", "data-answer": one.words, onclick: () => answer(one) }, ...storyMarked(one.words)));
 }
 
-/** Put *controls* below the words. */
+/** Put *controls* below the words, and keep the focus there. */
 export function storyControls(controls) {
   const element = storyPart("answers");
+  const hadFocus = element.contains(document.activeElement);
   element.hidden = controls.length === 0;
   element.ariaLabelledByElements = [storyPart("question") ?? storyPart("words")];
   element.replaceChildren(...controls);
+  if (hadFocus) element.focus();
 }

@@ -42,8 +42,8 @@ export function storySaid(message, look) {
 }
 
 /** Tell whether the picture has stars. Views without votes have none, unless the reader has made two values. */
-export function storyHasChoices({ chosen }, { view, isTouched }) {
-  return !["tickets", "list", "members"].includes(view) || (isTouched && new Set(chosen.map(({ value }) => value)).size > 1);
+export function storyHasChoices({ chosen }, { view, isTouched, hasStars }) {
+  return (hasStars && !["tickets", "list", "members"].includes(view)) || (isTouched && new Set(chosen.map(({ value }) => value)).size > 1);
 }
 
 function storyCardSaid({ blank, promised, accepted, list, members }, view) {

@@ -1,12 +1,12 @@
 // The story: one sentence, one picture, one button.
 
 import { createApi } from "./api.js";
-import { domNode, domSay } from "./dom.js";
+import { domSay } from "./dom.js";
 import { pagesAddresses, pagesLinks } from "./pages.js";
 import { shareLinkRead } from "./share-link.js";
 import { createStoryChapters } from "./story-chapters.js";
 import { storyMajorities, storySlider } from "./story-drag.js";
-import { createStoryFrames, storyNameRead } from "./story-frames.js";
+import { createStoryFrames } from "./story-frames.js";
 import { StoryMoves } from "./story-moves.js";
 import { createStoryKeys } from "./story-keys.js";
 import { createStoryMenu } from "./story-menu.js";
@@ -36,13 +36,12 @@ class Story {
 
   /** Go to what the address names; else to the beginning. */
   async open() {
-    const asked = storyNameRead(location.hash.slice(1)) ?? { chapter: 1, name: "1.1" };
+    const asked = location.hash.slice(1);
     try {
-      this.titles = await this.frames.titles();
-      const number = Math.min(Math.max(1, asked.chapter), this.titles.length);
-      const chapter = await this.frames.chapter(number);
-      this.show(chapter, chapter.frames.find(({ name }) => name === asked.name) ?? chapter.frames[0]);
-      if (number < this.titles.length) this.frames.chapter(number + 1).catch(() => {});
+      const chapter = await this.frames.chapter(parseInt(asked, 10) || 1).catch(() => this.frames.chapter(1));
+      const frame = chapter.frames.find(({ name, formerly }) => [name, ...formerly].includes(asked)) ?? chapter.frames[0];
+      this.show(chapter, frame);
+      if (frame.next) this.frames.chapter(parseInt(frame.next, 10)).catch(() => {});
     } catch (error) {
       storySay({ words: error.message });
     }
@@ -55,7 +54,7 @@ class Story {
     Object.assign(this, { chapter, frame, answered: null });
     this.moves.reset();
     document.title = `${chapter.title} · The secret life of Paxos`;
-    domSay(storyPart("title"), `${chapter.number} · ${chapter.title}`);
+    domSay(storyPart("title"), `${chapter.number} · ${chapter.title}${frame.is_trip ? " · side trip" : ""}`);
     storySayFrame(frame, answered);
     this.showParts(isOn);
     this.lead();
@@ -92,58 +91,36 @@ class Story {
 
   /** Set the buttons, and how far the story is. */
   lead() {
-    const { chapter, frame, titles, moves } = this;
+    const { frame, moves } = this;
     const isAway = moves.isPlaying && !frame.dare;
     const isWrong = !STORY_MAIN.test(frame.name) && STORY_MAIN.test(frame.next);
+    const isTripOver = frame.is_trip && frame.place[0] === frame.place[1];
     const [back, next] = [storyPart("back"), storyPart("next")];
-    back.disabled = !moves.isPlaying && this.before() === null;
+    back.disabled = !moves.isPlaying && !frame.back;
     domSay(back, moves.isPlaying ? "Undo" : "←");
     back.ariaLabel = moves.isPlaying ? null : "Back";
-    next.hidden = !isAway && (frame.question !== undefined || this.after() === null);
-    domSay(next, isAway ? "Back to the story" : isWrong ? "Take it back" : "Next");
+    next.hidden = !isAway && (frame.question !== undefined || !frame.next);
+    domSay(next, isAway ? "Back to the story" : isWrong ? "Take it back" : isTripOver ? "To the main road" : "Next");
     document.body.classList.toggle("is-away", isAway);
     domSay(storyPart("hint"), moves.hint());
     if (!frame.slider && !moves.isPlaying) this.linkLab();
-    const story = chapter.frames.filter(({ name }) => STORY_MAIN.test(name));
-    const here = story.findIndex(({ name }) => name === frame.name.replace(/[a-h].*/, ""));
-    const bars = titles.map((_, index) => {
-      const bar = domNode("span", {});
-      const done = index + 1 < chapter.number ? 1 : index + 1 === chapter.number ? (here + 1) / story.length : 0;
-      bar.style.setProperty("--done", `${100 * done}%`);
-      return bar;
-    });
-    storyPart("progress").replaceChildren(...bars);
-    storyPart("progress").ariaLabel = `Chapter ${chapter.number} of ${titles.length}, picture ${here + 1} of ${story.length}`;
-  }
-
-  before() {
-    const { chapter, frame } = this;
-    return frame.back ?? (chapter.number > 1 ? `${chapter.number - 1}.last` : null);
-  }
-
-  after() {
-    const { chapter, frame, titles } = this;
-    return frame.next ?? (chapter.number < titles.length ? `${chapter.number + 1}.1` : null);
+    const [here, all] = frame.place;
+    storyPart("progress").style.setProperty("--done", `${100 * here / all}%`);
+    storyPart("progress").ariaLabel = `${frame.is_trip ? "Side trip" : "Main road"}, picture ${here} of ${all}`;
   }
 
   forward() {
     if (this.moves.isPlaying && !this.frame.dare) this.show();
-    else this.go(this.after());
+    else this.go(this.frame.next);
   }
 
   back() {
     if (this.moves.isPlaying) this.moves.undo();
-    else this.go(this.before());
+    else this.go(this.frame.back);
   }
 
-  async go(name) {
-    if (name === null) return;
-    if (name.endsWith(".last")) {
-      const { frames } = await this.frames.chapter(parseInt(name, 10));
-      location.hash = frames.findLast((frame) => frame.next === undefined).name;
-    } else {
-      location.hash = name;
-    }
+  go(name) {
+    if (name) location.hash = name;
   }
 }
 

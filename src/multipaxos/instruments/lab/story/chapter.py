@@ -21,7 +21,7 @@ class Answer:
     """
 
     words: str
-    frames: "tuple[Frame, ...]" = ()
+    frames: "list[Frame]" = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +29,7 @@ class Question:
     """What the reader is asked before the story goes on, and the *answers* as written."""
 
     words: str
-    answers: tuple[Answer, ...]
+    answers: list[Answer] = field(default_factory=list)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -52,13 +52,18 @@ class Frame:
         """What the cards show. The frame's own point comes after the chapter's, and wins."""
         return ["votes", *self.pointed("show")][-1]
 
+    @property
+    def trip(self) -> str:
+        """The title of the side trip that begins here, if one does."""
+        return "".join(self.pointed("side")).removeprefix("trip ")
+
     def pointed(self, word: str) -> list[str]:
         """Return what follows *word* in each point that begins with it."""
         parts = (point.partition(" ") for point in self.points)
         return [rest for first, _, rest in parts if first == word]
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Chapter:
     """
     A chapter: its *number*, its *title*, and its *runs*, each a sequence of frames.

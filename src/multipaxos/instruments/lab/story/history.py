@@ -5,6 +5,11 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.words.events import Fields
 
 
+def round_of(event: Fields) -> tuple[int, str]:
+    """Return the slot and the number of the message in *event*."""
+    return event["instance"], event["message"]["proposal_id"]
+
+
 class History:
     """
     Folds the events of a trace.
@@ -14,7 +19,8 @@ class History:
     server knows of: its master, start and end. *wiped* are the servers that lost their disks, and
     *voteless* those that may not vote yet. *answered* holds the requests answered since the set was
     last cleared. *waits* maps each request to its server, unless that has crashed, and
-    *chosen_before* to the newest slot chosen before it was made.
+    *chosen_before* to the newest slot chosen before it was made. *grounds* holds the promises
+    that each proposal was based on, by slot and number.
     """
 
     def __init__(self) -> None:
@@ -28,12 +34,14 @@ class History:
         self.waits: dict[str, str] = {}
         self.answered: set[str] = set()
         self.chosen_before: dict[str, int] = {}
+        self.grounds: dict[tuple[int, str], list[Fields]] = {}
+        self._promises: list[Fields] = []
         self._rates: dict[str, float] = {}
 
     def see(self, event: TraceEvent) -> None:
         """Apply *event* if it is relevant."""
-        self._see_decisions(event.kind, event.server, event.fields)
         uid, fields = event.server, event.fields
+        self._see_decisions(event.kind, uid, fields)
         match event.kind:
             case "wiped":
                 self.lists.pop(uid, None)
@@ -62,10 +70,19 @@ class History:
                     self._learn(uid, decided["number"], decided["link"])
             case "resolved" | "learned":
                 self._learn(uid, fields["instance"], fields["link"])
+            case "caught up":
+                skipped = (one for one in self.choices if one["slot"] < fields["instance"])
+                self.lists.setdefault(uid, {}).update((c["slot"], c["value"]) for c in skipped)
             case "chosen":
                 choice = {"slot": fields["instance"], "value": word_of(fields["value"])}
                 by = {"number": fields["proposal_id"], "by": list(fields["acceptors"])}
                 self.choices.append(choice | by)
+            case "delivered" if fields["message"]["type"] == "Promise":
+                self._promises.append(fields)
+            case "sent" if fields["message"]["type"] == "Accept":
+                key = round_of(fields)
+                grounds = [one["message"] for one in self._promises if round_of(one) == key]
+                self.grounds.setdefault(key, grounds)
             case "sent" if fields["message"]["type"] == "Prepare":
                 numbers = self.asked.setdefault(fields["instance"], [])
                 if fields["message"]["proposal_id"] not in numbers:

@@ -1,10 +1,12 @@
-"""Say in one sentence what the reader's move has led to, and whether it wins a dare."""
+"""Tell what the reader's move has led to: each step, the verdict, and whether a dare is won."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
+from composable_paxos import LOWEST
+from multipaxos.instruments.lab.story.history import History, round_of
 from multipaxos.instruments.lab.story.scene import Scene
 from multipaxos.instruments.lab.story.words import VALUES, word_of
 from multipaxos.trace import TraceEvent
@@ -12,39 +14,63 @@ from multipaxos.trace.words.values import capitalized
 
 DUEL_NUMBER = 5
 """A duel is won when a server tries this number, and nothing is chosen."""
-SHOP_STEPS = {
-    "Accept": "{uid} asks the others to keep the ticket for {value}",
-    "Prepare": "{uid} asks the others first",
-    "Nack": "{uid} says no, because it has said yes to a later question",
-    "Accepted": "{uid} keeps the ticket for {value}",
-    "Promise": "{uid} answers, and will ignore earlier questions from now on",
+SHOP_SENT = {
+    "Accept": "asked the others to keep the ticket for {value}",
+    "Prepare": "asked the others first",
+    "Nack": "said no, having said yes to a later question",
+    "Accepted": "kept the ticket for {value}",
+    "Promise": "answered, and will ignore earlier questions from now on",
 }
-"""What a server does when it sends each kind of message, in the words of the first chapter."""
-QUIET_STEPS = {
-    "round lost": "{uid} has lost this round, and waits before it tries again",
-    "crashed": "{uid} forgets everything that is not on its disk",
-    "started": "{uid} reads its disk, and asks the others what it has missed",
-    "paused": "{uid} sleeps, but its clock goes on",
-    "forwarded": "{uid} passes the request on",
-    "delivered": "{uid} takes note, and has nothing to do yet",
-    "dropped": "{receiver} never gets it, and {sender} cannot tell",
+"""What a server did when it sent each kind of message, in the words of the first chapter."""
+SENT = {
+    "Prepare": "asked for promises under {proposal_id}",
+    "Accepted": "accepted {value} under {proposal_id}",
+    "Promise": "promised {proposal_id}, and reported {report}",
 }
-"""What to say of each kind of event, if nothing more important has happened."""
+"""The same in later chapters. An Accept and a refusal come with their reasons."""
+TIMERS = {
+    "takeover": "heard no result, and ",
+    "retransmit": "had too few answers, and ",
+    "election": "wanted to be master, and ",
+}
 REFUSALS = {
-    "lease": "it respects the lease of the master",
-    "behind": "it knows what was chosen there",
-    "ahead": "it has not reached that slot yet",
+    "promised": "refused {message[proposal_id]}, having promised {promised_id}",
+    "lease": "refused, because a lease still runs",
+    "behind": "took no part: that slot is filled",
+    "ahead": "took no part, not having reached that slot",
+    "no memory": "kept quiet, having lost the disk",
+    "no member": "kept quiet, having no right to vote yet",
+}
+REPLIES = {
+    "IAmAt": "told {sender} which slot it has reached",
+    "Sync": "asked what it had missed",
+    "Decided": "sent {sender} what it had missed",
+    "CatchUp": "sent {sender} what it had missed",
+}
+NEWS = {
+    "round lost": "lost this round to a higher number",
+    "crashed": "forgot all that was not on its disk",
+    "wiped": "lost its disk",
+    "paused": "fell asleep, but its clock goes on",
+    "forwarded": "passed the request on",
+    "rejoined": "may vote from now on",
+    "caught up": "caught up with the others",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The scenes *before* and *after* a move, the *events* between them, and all *choices*."""
+    """
+    The scenes *before* and *after* a move, the *events* between them, and the *past*.
+
+    While the story *is_shop* talk, it has no numbers, promises or votes yet.
+    """
 
     before: Scene
     after: Scene
     events: Sequence[TraceEvent]
-    choices: Sequence[Mapping[str, Any]]
+    past: History
+    is_shop: bool
 
     def of(self, kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Yield the server and the fields of each event of this *kind* that the picture shows."""
@@ -53,20 +79,15 @@ class Change:
             if event.kind == kind and (has_slots or event.fields.get("instance", 1) <= 1):
                 yield event.server, event.fields
 
-    def sent(self, kind: str) -> Iterator[tuple[str, Mapping[str, Any]]]:
-        """Yield the sender and the content of each message of this *kind*."""
-        messages = ((uid, fields["message"]) for uid, fields in self.of("sent"))
-        return ((uid, message) for uid, message in messages if message["type"] == kind)
-
 
 # -- goals -----------------------------------------------------------------------------------------
 
 
 def _twice(change: Change) -> str | None:
-    values = list(dict.fromkeys(_name(choice["value"]) for choice in change.after["chosen"]))
-    if len(values) <= 1:
+    voters = {choice["value"]: choice["by"] for choice in reversed(change.after["chosen"])}
+    if len(voters) <= 1:
         return None
-    both = f"one majority chose {values[0]}, and another {values[1]}"
+    both = "; ".join(f"{_listed(by)} chose {_name(word)}" for word, by in reversed(voters.items()))
     if "has_slots" in change.after:
         return f"slot {change.after['chosen'][0]['slot']} is filled twice: {both}"
     return f"the ticket is sold twice: {both}"
@@ -74,7 +95,7 @@ def _twice(change: Change) -> str | None:
 
 def _double(change: Change) -> str | None:
     slots: dict[str, int] = {}
-    for choice in change.choices:
+    for choice in change.past.choices:
         first = slots.setdefault(choice["value"], choice["slot"])
         if "#" in choice["value"] and first != choice["slot"]:
             return f"one order buys two tickets, in slots {first} and {choice['slot']}"
@@ -83,7 +104,7 @@ def _double(change: Change) -> str | None:
 
 def _duel(change: Change) -> str | None:
     counts = (int(number.partition(".")[0]) for number in change.after.get("asked", ()))
-    if max(counts, default=0) < DUEL_NUMBER or change.choices:
+    if max(counts, default=0) < DUEL_NUMBER or change.past.choices:
         return None
     return f"the servers have reached {change.after['asked'][-1]}, and nothing is chosen"
 
@@ -96,136 +117,146 @@ GOALS: Mapping[str, Callable[[Change], str | None]] = {
 """For each dare, a function that says how it was won, or returns None."""
 
 
-# -- sentences -------------------------------------------------------------------------------------
+# -- one step --------------------------------------------------------------------------------------
 
 
-def outcome(change: Change, *, dare: str, has_run: bool, is_shop: bool) -> str:
-    """
-    Describe *change*: one step, or all that followed if the protocol *has_run* on.
+def step(change: Change) -> str:
+    """Say what the servers did in *change*, and why; nothing, if they only took note."""
+    deeds: dict[str, str] = {}
+    for uid, deed in chain(_learning(change), _voting(change), _news(change)):
+        deeds.setdefault(uid, deed)
+    said = [
+        f"{_listed(uid for uid in deeds if deeds[uid] == deed)} {deed}."
+        for deed in dict.fromkeys(deeds.values())
+    ][:2]
+    for _, fields in change.of("chosen"):
+        slot = f" for slot {fields['instance']}" if "has_slots" in change.after else ""
+        said[2:] = [f"That makes enough votes: {_value(fields['value'])} is chosen{slot}."]
+    return " ".join(said)
 
-    While the story *is_shop* talk, it has no numbers, promises or votes yet.
-    """
+
+def small_talk(change: Change) -> str:
+    """Say what happened in a step that was not remarkable."""
+    for _, one in change.of("dropped"):
+        return f"{one['receiver']} never got it, and {one['sender']} cannot tell."
+    for uid, one in change.of("delivered"):
+        kinds = (fields["message"]["type"] for at, fields in change.of("sent") if at == uid)
+        deed = REPLIES.get(next(kinds, ""), "took note, and did nothing yet")
+        return f"{uid} {deed.format_map(one)}."
+    for _, one in change.of("duplicated"):
+        return f"The message from {one['sender']} will arrive twice."
+    return "The request waits its turn." if any(change.of("called")) else "Nothing else changes."
+
+
+def _learning(change: Change) -> Iterator[tuple[str, str]]:
+    for kind, how in (("resolved", "counted the votes, and learned"), ("learned", "heard")):
+        for uid, fields in change.of(kind):
+            yield uid, f"{how} that {_value(fields['link'])} is chosen"
+
+
+def _voting(change: Change) -> Iterator[tuple[str, str]]:
+    causes = {uid: TIMERS.get(one["timer"], "") for uid, one in change.of("timer fired")}
+    for uid, fields in change.of("sent"):
+        message = fields["message"]
+        kind, had = message["type"], message.get("accepted_value")
+        words = (SHOP_SENT if change.is_shop else SENT).get(kind, "")
+        if kind == "Accept" and not change.is_shop:
+            words = "proposed {value} under {proposal_id}"
+            words = words if uid in causes else _reasoned(words, change, fields)
+        report = "no vote" if had is None else f"a vote for {_value(had)}"
+        if words:
+            parts = {**message, "value": _value(message.get("value")), "report": report}
+            yield uid, causes.get(uid, "") + words.format_map(parts)
+    for uid, fields in change.of("refused"):
+        if fields["message"]["type"] in ("Prepare", "Accept") and fields["reason"] in REFUSALS:
+            yield uid, REFUSALS[fields["reason"]].format_map(fields)
+
+
+def _reasoned(proposed: str, change: Change, sent: Mapping[str, Any]) -> str:
+    """Add why the value of the Accept in *sent* was *proposed*."""
+    promises = change.past.grounds[round_of(sent)]
+    if not promises:
+        return f"{proposed}, without asking for promises"
+    votes = [[one["accepted_id"], word_of(one["accepted_value"])] for one in promises]
+    votes.append(change.before["servers"][sent["sender"]].get("accepted", votes[0]))
+    number, word = max(votes, key=lambda vote: (len(vote[0]), vote[0]))
+    if number == str(LOWEST):
+        return f"had enough promises, none with a vote, and so {proposed}"
+    so = "so it" if word == word_of(sent["message"]["value"]) else "but"
+    return f"saw that the highest vote was for {_name(word)}, under {number}, {so} {proposed}"
+
+
+def _news(change: Change) -> Iterator[tuple[str, str]]:
+    for order in _reads(change):
+        yield order["at"], f"answered {order['told']}"
+    for uid, fields in change.of("started"):
+        yield uid, "went on from its disk" if fields["memory"] else "came back, knowing nothing"
+    yield from ((uid, words) for kind, words in NEWS.items() for uid, _ in change.of(kind))
+
+
+# -- the verdict -----------------------------------------------------------------------------------
+
+
+def verdict(change: Change, dare: str, *, has_run: bool) -> str:
+    """Say how things stand and why, if the protocol *has_run* on, or else what one step did."""
     for goal in ("twice", "double", dare):
         if goal and (won := GOALS[goal](change)):
             return _sentence(won)
-    if not has_run:
-        steps = chain(_shop_steps(change) if is_shop else _steps(change), _news(change))
-        return _sentence(next(steps, "nothing else changes"))
-    result, cause = next(_results(change)), None if is_shop else next(_causes(change), None)
-    return _sentence(result if cause is None else f"{cause}; {result}")
-
-
-def _steps(change: Change) -> Iterator[str]:
-    """Yield what a server did in one step, the most important first."""
-    for uid, fields in change.of("chosen"):
-        yield f"{uid} accepts {_value(fields['value'])}, which makes a majority: it is chosen"
-    yield from _adoptions(change)
-    for uid, message in change.sent("Accept"):
-        yield f"{uid} proposes {_value(message['value'])} under {message['proposal_id']}"
-    for uid, message in change.sent("Prepare"):
-        yield f"{uid} asks for promises under {message['proposal_id']}"
-    for uid, message in change.sent("Nack"):
-        yield f"{uid} refuses, because it has promised {message['promised_id']}"
-    for uid, message in change.sent("Accepted"):
-        yield f"{uid} accepts {_value(message['value'])} under {message['proposal_id']}"
-    for uid, message in change.sent("Promise"):
-        had = message["accepted_value"]
-        report = "no vote" if had is None else f"its vote for {_value(had)}"
-        yield f"{uid} promises {message['proposal_id']}, and reports {report}"
-
-
-def _shop_steps(change: Change) -> Iterator[str]:
-    for kind, words in SHOP_STEPS.items():
-        for uid, message in change.sent(kind):
-            yield words.format(uid=uid, value=_value(message.get("value")))
-
-
-def _news(change: Change) -> Iterator[str]:
-    """Yield what a server learned in one step, or why it did nothing."""
-    yield from _reads(change)
-    for uid, fields in (*change.of("resolved"), *change.of("learned")):
-        yield f"{uid} now knows that {_value(fields['link'])} is chosen"
-    for uid, fields in change.of("refused"):
-        yield f"{uid} takes no part: {REFUSALS.get(fields['reason'], 'it may not vote yet')}"
-    for kind, words in QUIET_STEPS.items():
-        for uid, fields in change.of(kind):
-            yield words.format_map({**fields, "uid": uid})
-
-
-def _adoptions(change: Change) -> Iterator[str]:
-    for uid, message in change.sent("Accept"):
-        value = word_of(message["value"])
-        wanted = [order["value"] for order in change.after["orders"] if order["at"] == uid]
-        reports = change.sent("Promise")
-        is_reported = any(one["accepted_value"] == message["value"] for _, one in reports) or any(
-            one["to"] == uid and one.get("had", [None])[-1] == value
-            for one in change.before["under_way"]
-        )
-        if is_reported and wanted and value not in wanted and " " not in value:
-            yield f"{uid} hears of a vote for {_name(value)}, and must propose that"
-
-
-def _causes(change: Change) -> Iterator[str]:
-    """Yield what was remarkable on the way, the most important first."""
-    if change.before["servers"] == change.after["servers"]:
-        return
-    for uid, _ in change.of("takeover"):
-        yield f"{uid} hears no result, and takes over the vote"
-    successful = {uid for uid, _ in change.of("resolved")}
-    for uid, fields in change.of("timer fired"):
-        if fields["timer"] == "retransmit" and uid in successful:
-            yield f"{uid} gets too few answers, and asks again"
-    yield from _adoptions(change)
-    for uid, _ in change.of("round lost"):
-        yield f"{uid} is outbid"
-    for uid, _ in change.of("forwarded"):
-        yield f"{uid} passes the request on"
+    return _sentence(next(_results(change))) if has_run else step(change) or small_talk(change)
 
 
 def _results(change: Change) -> Iterator[str]:
     """Yield how things stand now, the most important first; there is always something."""
     servers = change.after["servers"]
-    yield from _reads(change)
-    known = _known(change.before)
-    news = [(slot, word) for slot, word in _known(change.after).items() if slot not in known]
-    if said := [_decision(slot, word, change.after) for slot, word in news if word != "nothing"]:
-        yield ", and ".join(said[-2:])
-    for order in change.after["orders"]:
-        if not order.keys() & {"told", "orphaned"} and servers[order["at"]]["status"] == "up":
+    for order in _reads(change):
+        how = "out of date: a later slot is filled" if order.get("stale") else "up to date"
+        yield f"{order['at']} answers {order['told']}, which is {how}"
+    news = _known(change.after) - _known(change.before)
+    for one in reversed(change.past.choices):
+        what = f"slot {one['slot']} holds" if "has_slots" in change.after else "the ticket goes to"
+        if one["slot"] in news and one["value"] != "nothing":
+            yield f"{what} {_name(one['value'])}, because {_listed(one['by'])} accepted it"
+    for order in sorted(change.after["orders"], key=lambda order: "orphaned" in order):
+        if "told" not in order:
             waiter = "the question" if order["value"] == "read" else _name(order["value"])
-            yield f"{order['at']} cannot get a majority of answers, so {waiter} must wait"
+            yield f"{waiter} has no answer{_why_unanswered(order, change.after)}"
     for uid, server in servers.items():
         if server.get("voteless"):
             yield f"{uid} may have voted before it lost its disk, so it must not vote yet"
         if server["at"] > change.before["servers"][uid]["at"]:
-            yield f"{uid} learns what was chosen"
-    awake = sum(server["status"] == "up" for server in servers.values())
-    if 2 * awake <= len(servers):
-        yield "without a majority, nothing new can be decided"
-    for order in change.after["orders"]:
-        if "told" not in order and order["value"] != "read":
-            yield f"{_name(order['value'])} gets no answer from {order['at']}"
-    yield "a majority is awake, and has nothing left to decide"
+            yield f"{uid} has learned what was chosen"
+    yield "no customer is waiting, so there is nothing to decide"
 
 
-def _reads(change: Change) -> Iterator[str]:
+def _why_unanswered(order: Mapping[str, Any], scene: Scene) -> str:
+    uid, servers = order["at"], scene["servers"]
+    if "orphaned" in order or servers[uid]["status"] != "up":
+        return f", because {uid} {'crashed' if 'orphaned' in order else 'is asleep'}"
+    side = {one: sum(at <= n for at in scene.get("walls", ())) for n, one in enumerate(servers)}
+    members = servers[uid].get("members", servers)
+    near = [servers[one] for one in members if side[one] == side[uid]]
+    voters = [one for one in near if one["status"] == "up" and not {"voteless", "blank"} & {*one}]
+    if 2 * len(voters) <= len(members):
+        return f", because {uid} cannot reach a majority that may vote"
+    is_held = any("held" in message for message in scene["under_way"])
+    return " while you hold a message back" if is_held else " yet"
+
+
+def _reads(change: Change) -> Iterator[Mapping[str, Any]]:
     for order in change.after["orders"]:
         is_answered = order.get("told", "nothing") != "nothing"
         if order["value"] == "read" and is_answered and order not in change.before["orders"]:
-            verdict = "out of date" if order.get("stale") else "up to date"
-            yield f"{order['at']} answers {order['told']}, which is {verdict}"
+            yield order
 
 
-def _known(scene: Scene) -> dict[int, str]:
+def _known(scene: Scene) -> set[int]:
     """Return the slots that any server has learned."""
-    lists = (server.get("list", ()) for server in scene["servers"].values())
-    return dict(sorted(tuple(entry) for entries in lists for entry in entries))
+    return {slot for server in scene["servers"].values() for slot, _ in server.get("list", ())}
 
 
-def _decision(slot: int, word: str, scene: Scene) -> str:
-    if "has_slots" not in scene:
-        return f"the ticket goes to {word}"
-    return f"slot {slot} {'says' if ' ' in word else 'goes to'} {_name(word)}"
+def _listed(uids: Iterable[str]) -> str:
+    *others, last = sorted(uids)
+    return f"{', '.join(others)} and {last}" if others else last
 
 
 def _value(link: object) -> str:
@@ -234,7 +265,8 @@ def _value(link: object) -> str:
 
 def _name(word: str) -> str:
     """Write a value for a sentence: without its order id, and in quotes if it is several words."""
-    return f"“{word}”" if " " in word else word.partition("#")[0]
+    names = {"nothing": "an empty entry", "read": "a read"}
+    return f"“{word}”" if " " in word else names.get(word, word.partition("#")[0])
 
 
 def _sentence(words: str) -> str:

@@ -5,9 +5,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from multipaxos.instruments.lab.play import Line
 from multipaxos.instruments.lab.story.chapter import Frame, StoryError
 from multipaxos.instruments.lab.story.moves import can_arrive, moves, offers
-from multipaxos.instruments.lab.story.outcome import GOALS, Change, outcome
+from multipaxos.instruments.lab.story.outcome import GOALS, Change, small_talk, step, verdict
 from multipaxos.instruments.lab.story.playing import Beat, Playing, arrivals
 from multipaxos.instruments.lab.story.scene import Scene
 
@@ -17,7 +18,7 @@ AND_RUN = ", run"
 """Follows a move after which the protocol goes on by itself."""
 PATIENCE_SECONDS = 12.0
 """How long the protocol may run on: enough for a lease to end, and for a server to catch up."""
-BEATS_MAX = 30
+BEATS_MAX = 50
 """A run stops after so many changes to the picture, even if it has not come to rest."""
 
 
@@ -42,7 +43,7 @@ class Playground:
         self._held: set[int] = set()
         self._beats: list[Beat] = []
         for uid, value in arrivals(frame):
-            run.perform(f"propose {uid} {value}")
+            run.perform(Line(command=f"propose {uid} {value}"))
 
     def touch(self, names: Sequence[str]) -> dict[str, Any]:
         """Make the moves of these *names*; return the last as plain data. Raises StoryError."""
@@ -52,22 +53,24 @@ class Playground:
             self._make(name)
         before, events = self._look(), self._run.events
         caption = self._make(names[-1])
-        after = self._look()
-        change = Change(
-            before, after, self._run.stage.events[events:], self._run.onlooker.past.choices
-        )
-        dare = "".join(self._frame.pointed("dare"))
-        has_run, is_shop = names[-1].endswith(RUN), self._frame.view == "tickets"
+        change, dare = self._change(before, events), "".join(self._frame.pointed("dare"))
+        is_told = names[-1].endswith((RUN, SOLVE))
         is_won = bool(dare and GOALS[dare](change))
-        # Messages in flight would cover the stars of a won dare.
-        last = Beat(moved=(), lost=(), scene=after | {"under_way": []} if is_won else after)
+        beats = [Beat(scene=before), *self._beats, Beat(scene=change.after)]
+        if is_won:
+            # Messages that play no part in the win would only cover the stars.
+            used = {message["id"] for beat in beats for message in beat.moved}
+            for scene in (beat.scene for beat in (beats if names[-1] == SOLVE else beats[-1:])):
+                scene["under_way"] = [one for one in scene["under_way"] if one["id"] in used]
+        since, *drawn = map(self._drawn, beats)
         return {
             "caption": caption,
-            "words": outcome(change, dare=dare, has_run=has_run, is_shop=is_shop),
+            "words": verdict(change, dare, has_run=is_told),
+            "is_told": is_told,
             "is_won": is_won,
-            "since": self._drawn(Beat(moved=(), lost=(), scene=before)).scene,
-            "beats": [self._drawn(beat).plain() for beat in (*self._beats, last)],
-            "offers": offers(self._run, after),
+            "since": since.scene,
+            "beats": [beat.plain() for beat in drawn],
+            "offers": offers(self._run, change.after),
         }
 
     def _make(self, name: str) -> str:
@@ -79,43 +82,47 @@ class Playground:
             self._held.add(int(name.removesuffix(AND_RUN).partition("#")[2]))
         if name.startswith(("read ", "order ")) and not self._run.onlooker.one_ticket:
             self._run.onlooker.forget_answers()
-        for command in commands:
-            self._do(command)
-        if name.endswith(RUN):
-            self._run_on()
+        for command in (*commands, RUN) if name.endswith(RUN) else commands:
+            if command == RUN:
+                self._run_on()
+            else:
+                self._do(command, is_asked=True)
         return caption
 
     def _meaning(self, name: str) -> tuple[str, Sequence[str]]:
-        solution = "; ".join(self._frame.pointed("solution"))
         if name == RUN:
             return "You let it run.", ()
-        if name == SOLVE and solution:
-            return "Here is one way.", solution.split("; ")
+        if name == SOLVE and (solution := self._frame.pointed("solution")):
+            return "Here is one way.", "; ".join(solution).split("; ")
         move = moves(self._run, self._look()).get(name)
         if move is None:
             raise StoryError("That move is not possible in this picture.")
         return move.caption, move.commands
 
-    def _do(self, command: str) -> None:
-        beat = self._run.beat(command)
-        if beat is not None:
-            self._beats.append(beat)
+    def _do(self, command: str, *, is_asked: bool = False) -> None:
+        """Carry out *command*. It gets words if it is remarkable, or *is_asked* for."""
+        before, events = self._look(), self._run.events
+        if beat := self._run.beat(Line(command=command)):
+            change = self._change(before, events)
+            words = step(change) or (small_talk(change) if is_asked else "")
+            invariant, _, bite = "".join(self._frame.pointed("bite")).partition(" ")
+            if invariant not in (one["name"].split()[0] for _, one in change.of("violated")):
+                bite = ""
+            self._beats.append(replace(beat, scene=change.after, words=words, bite=bite))
+
+    def _change(self, before: Scene, events: int) -> Change:
+        run, is_shop = self._run, self._frame.view == "tickets"
+        return Change(before, self._look(), run.stage.events[events:], run.onlooker.past, is_shop)
 
     def _look(self) -> Scene:
-        return self._marked(self._run.onlooker.look())
-
-    def _marked(self, scene: Scene) -> Scene:
+        scene = self._run.onlooker.look()
         under_way = [m | {"held": True} if m["id"] in self._held else m for m in scene["under_way"]]
         return scene | {"under_way": under_way}
 
     def _drawn(self, beat: Beat) -> Beat:
-        scene = self._marked(beat.scene)
-        return replace(
-            beat,
-            moved=tuple(filter(is_drawn, beat.moved)),
-            lost=tuple(filter(is_drawn, beat.lost)),
-            scene=scene | {"under_way": list(filter(is_drawn, scene["under_way"]))},
-        )
+        parts = (beat.moved, beat.lost, beat.scene["under_way"])
+        moved, lost, under_way = (list(filter(is_drawn, part)) for part in parts)
+        return replace(beat, moved=moved, lost=lost, scene=beat.scene | {"under_way": under_way})
 
     # -- running on --------------------------------------------------------------------------------
 
@@ -135,7 +142,7 @@ class Playground:
                 del self._beats[beats:]  # A retry that changed nothing is not worth watching.
 
     def _deliver_all(self) -> None:
-        """Deliver in waves: all that is in flight, then all that this has caused."""
+        """Deliver the oldest message and those like it, until none is left."""
         while len(self._beats) < BEATS_MAX:
             scene = self._look()
             free = [message for message in scene["under_way"] if "held" not in message]
@@ -143,7 +150,9 @@ class Playground:
             if not wave:
                 self._drop_repeats(free)
                 return
-            self._do(f"deliver {_numbers(wave)}")
+            kinds = [(message["kind"], message.get("number")) for message in wave]
+            like = [one for one, kind in zip(wave, kinds, strict=True) if kind == kinds[0]]
+            self._do(f"deliver {_numbers(like)}")
 
     def _drop_repeats(self, stuck: Sequence[Mapping[str, Any]]) -> None:
         """Of the messages that cannot arrive, keep only the newest between any two servers."""

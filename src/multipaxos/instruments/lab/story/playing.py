@@ -1,7 +1,7 @@
 """Play a run of the story frame by frame."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from itertools import takewhile
 from typing import Any
 
@@ -22,16 +22,18 @@ class Beat:
     What one command did.
 
     *moved* and *lost* are the messages that it delivered and dropped, and *scene* is the result.
+    After a reader's move, *words* tell it, and *bite* says how a missing rule did harm in it.
     """
 
-    moved: tuple[dict[str, Any], ...]
-    lost: tuple[dict[str, Any], ...]
     scene: Scene
+    moved: Sequence[dict[str, Any]] = ()
+    lost: Sequence[dict[str, Any]] = ()
+    words: str = ""
+    bite: str = ""
 
     def plain(self) -> dict[str, Any]:
         """Return the beat as the page gets it."""
-        moves = {"moved": list(self.moved), "lost": list(self.lost)}
-        return {"scene": self.scene} | {name: some for name, some in moves.items() if some}
+        return {part.name: some for part in fields(self) if (some := getattr(self, part.name))}
 
 
 class Playing:
@@ -55,7 +57,7 @@ class Playing:
         self.sent: dict[int, int] = {}
         self.ended: dict[int, int] = {}
         for line in settings:
-            self._perform(line)
+            self.perform(line)
         self.stage.begin()
 
     def replayed(self, frames: Sequence[Frame], settings: Sequence[Line] = ()) -> "Playing":
@@ -69,10 +71,6 @@ class Playing:
         for frame in frames:
             run.play(replace(frame, commands=list(actions_of(frame))))
         return run
-
-    def supposing(self, frame: Frame) -> "Playing":
-        """Replay the run so far, adding the settings at the start of *frame*."""
-        return self.replayed(self.frames, settings_of(frame))
 
     @property
     def events(self) -> int:
@@ -92,9 +90,9 @@ class Playing:
             if line in (actions[-1:] if is_brief else actions[:1]):
                 # Customers who were already served leave the picture.
                 self.onlooker.forget_answers()
-            beats.append(self._beat(line))
+            beats.append(self.beat(line))
         shown = [beat for beat in beats if beat is not None]
-        shown = shown or [Beat(moved=(), lost=(), scene=self.onlooker.look())]
+        shown = shown or [Beat(scene=self.onlooker.look())]
         shown[-1].scene["orders"] += [{"at": at, "value": value} for at, value in arrivals(frame)]
         return tuple(shown[-1:] if is_brief else shown)
 
@@ -102,40 +100,26 @@ class Playing:
         """Write *words* above the next commands of the script."""
         self.script.append(f"# {words.replace('*', '')}")
 
-    def perform(self, command: str) -> None:
-        """Carry out a *command* that no chapter has. Raises StoryError."""
-        self._perform(Line(command=command))
-
-    def beat(self, command: str) -> Beat | None:
-        """Do the same, and return what changes in the picture, if anything."""
-        return self._beat(Line(command=command))
-
-    def _beat(self, line: Line) -> Beat | None:
+    def beat(self, line: Line) -> Beat | None:
+        """Carry out *line*; return what changes in the picture, if anything. Raises StoryError."""
         before, events = self.onlooker.look(), self.events
-        self._perform(line)
+        self.perform(line)
         scene = self.onlooker.look()
         for message in scene["under_way"]:
             self.sent.setdefault(message["id"], self.turn)
         if scene == before:
             return None
-        moved, lost = self._ended(before, events) if not _is_sweep(line.command) else ((), ())
-        return Beat(moved=moved, lost=lost, scene=scene)
-
-    def _ended(
-        self, before: Scene, events: int
-    ) -> tuple[tuple[dict[str, Any], ...], tuple[dict[str, Any], ...]]:
-        """Return the messages in flight *before* that have since arrived, and those lost."""
         ended: dict[str, list[dict[str, Any]]] = {"delivered": [], "dropped": []}
-        known = {message["id"]: message for message in before["under_way"]}
+        # A message sent and delivered within one command is not shown.
+        shown = {} if _is_sweep(line.command) else {one["id"]: one for one in before["under_way"]}
         for event in self.stage.events[events:]:
-            fields = event.fields
-            # A message sent and delivered within one command is not shown.
-            if event.kind in ended and fields["id"] in known:
-                self.ended[fields["id"]] = self.turn
-                ended[event.kind].append(known[fields["id"]])
-        return tuple(ended["delivered"]), tuple(ended["dropped"])
+            if event.kind in ended and event.fields["id"] in shown:
+                self.ended[event.fields["id"]] = self.turn
+                ended[event.kind].append(shown[event.fields["id"]])
+        return Beat(scene=scene, moved=ended["delivered"], lost=ended["dropped"])
 
-    def _perform(self, line: Line) -> None:
+    def perform(self, line: Line) -> None:
+        """Carry out *line*, and add it to the script. Raises StoryError."""
         try:
             perform(self.stage, line)
         except ScriptError as error:

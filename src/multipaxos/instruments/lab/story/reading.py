@@ -8,7 +8,7 @@ A chapter as it is written: a Markdown page that can be read as it is.
     A and B have accepted x.                a paragraph is a frame: 25 words at most
 
         propose A x                         what is indented leads to it: a script of the lab
-        deliver A->B Prepare
+        repeat 2 frames                     the commands of the chapter's first two frames
 
     > around A B                            a line around these servers; the others step back
     > around B C: promised 3.C              the same, with a label
@@ -16,13 +16,15 @@ A chapter as it is written: a Markdown page that can be read as it is.
     > show list                             what the cards show; above all frames, for the chapter
     > customer z at C                       a customer who has not ordered yet
     > plain words                           messages do not have their names yet
-    > without clocks                        leases are not drawn yet
-    > aside                                 what this frame does is undone after it
+    > without clocks                        leases are not drawn; or without stars
     > in short                              only its last change is shown
     > code Class.method                     on request, show these lines of the example
     > drag clock                            something to drag: majorities, clock or backoff
     > dare twice                            the reader delivers each message, to reach this goal
-    > solution crash A; deliver B->C *      commands that reach it
+    > solution crash A; run                 commands that reach it
+    > bite I3 It had to refuse.             what to say when the missing rule breaks this invariant
+    > side trip A duel                      a side trip, up to the chapter's end or "main road"
+    > frame 15 14                           its number, if not the next; then former ones
     (More about that.)                      a note, for who wants to know
 
     ## What may C propose?                  a question at this frame
@@ -33,7 +35,6 @@ A chapter as it is written: a Markdown page that can be read as it is.
 """
 
 import re
-from dataclasses import dataclass, field
 from functools import cache
 from importlib.resources import files
 
@@ -44,8 +45,9 @@ INDENT = "    "
 RULE = "---"
 POINT = re.compile(
     r"around( \w+)+(: .+)?|look at( \w+)+|show (votes|tickets|numbers|list|members)|"
-    r"customer [w-z] at \w+|plain words|without clocks|aside|in short|code [\w.]+|"
-    r"drag (majorities|clock|backoff)|dare (twice|double|duel)|solution .+"
+    r"customer [w-z] at \w+|plain words|without (clocks|stars)|in short|code [\w.]+|"
+    r"drag (majorities|clock|backoff)|dare (twice|double|duel)|solution .+|"
+    r"bite I\d+ .+|side trip .+|main road|frame( \d+)+"
 )
 NAME = re.compile(r"(\d+)-[\w-]+")
 
@@ -71,17 +73,6 @@ def read_chapter(name: str, text: str) -> Chapter:
     return reader.chapter(int(number[1]))
 
 
-@dataclass
-class _Asked:
-    """A question that is being read: the answers so far, and the frames below the newest one."""
-
-    words: str
-    frame: Frame
-    answers: list[Answer] = field(default_factory=list)
-    newest: str = ""
-    below: list[Frame] = field(default_factory=list)
-
-
 class _Reader:
     """Parses line by line. State: the chapter so far, and the current paragraph."""
 
@@ -91,7 +82,7 @@ class _Reader:
         self._title = ""
         self._points: list[str] = []
         self._runs: list[list[Frame]] = [[]]
-        self._asked: _Asked | None = None
+        self._asked: Question | None = None
         self._paragraph: list[str] = []
         self._marks = {
             "### ": self._answer,
@@ -106,7 +97,7 @@ class _Reader:
         text = line.strip()
         mark = next((mark for mark in self._marks if text.startswith(mark)), None)
         if line.startswith(INDENT) and text and not self._paragraph:
-            self._newest.commands.append(Line(number=self._place, command=text))
+            self._newest.commands += self._commands(text)
         elif mark is not None:
             self._end_paragraph()
             self._marks[mark](text.removeprefix(mark).strip())
@@ -134,7 +125,9 @@ class _Reader:
     @property
     def _frames(self) -> list[Frame]:
         """Where the next frame belongs: below an answer, as long as a question is open."""
-        return self._runs[-1] if self._asked is None else self._asked.below
+        if self._asked is not None and not self._asked.answers:
+            raise self._fault("a question comes with its answers: ### ANSWER")
+        return self._runs[-1] if self._asked is None else self._asked.answers[-1].frames
 
     @property
     def _newest(self) -> Frame:
@@ -142,13 +135,16 @@ class _Reader:
             raise self._fault("this belongs to a frame, and there is none above it")
         return self._frames[-1]
 
+    def _commands(self, text: str) -> list[Line]:
+        if repeat := re.fullmatch(r"repeat (\d+) frames?", text):
+            return [line for frame in self._runs[0][: int(repeat[1])] for line in frame.commands]
+        return [Line(number=self._place, command=text)]
+
     def _end_paragraph(self) -> None:
         words, self._paragraph = " ".join(self._paragraph), []
         if words.startswith("(") and words.endswith(")"):
             self._newest.note = words[1:-1]
         elif words:
-            if self._asked is not None and not self._asked.newest:
-                raise self._fault("a question comes with its answers: ### ANSWER")
             self._frames.append(Frame(words=words, points=[*self._points]))
 
     def _name_it(self, title: str) -> None:
@@ -164,24 +160,19 @@ class _Reader:
 
     def _question(self, words: str) -> None:
         self._end_question()
-        self._asked = _Asked(words=words, frame=self._newest)
+        self._newest.question = self._asked = Question(words=words)
 
     def _answer(self, words: str) -> None:
-        asked = self._asked
-        if asked is None:
+        if self._asked is None:
             raise self._fault("an answer belongs to a question: ## QUESTION")
-        if asked.newest:
-            asked.answers.append(Answer(words=asked.newest, frames=tuple(asked.below)))
-            asked.below = []
-        asked.newest = words
+        self._asked.answers.append(Answer(words=words))
 
     def _end_question(self) -> None:
         """Close the question: the frames below its last answer continue the story."""
         asked, self._asked = self._asked, None
         if asked is None:
             return
-        if not asked.answers or not asked.below:
+        if len(asked.answers) <= 1 or not asked.answers[-1].frames:
             raise self._fault("a question has two answers, and the story goes on below the last")
-        answers = (*asked.answers, Answer(words=asked.newest))
-        asked.frame.question = Question(words=asked.words, answers=answers)
-        self._runs[-1].extend(asked.below)
+        self._runs[-1].extend(asked.answers[-1].frames)
+        asked.answers[-1].frames.clear()

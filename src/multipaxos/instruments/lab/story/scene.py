@@ -73,7 +73,7 @@ class Onlooker:
         shown: dict[str, Any] = {"status": status, "at": 0 if state is None else state.instance}
         if state is None or state.is_blank:
             return shown | {"blank": True}
-        if server.uid in self.past.voteless:
+        if server.uid in self.past.voteless and not (server.up and server.replica.is_member):
             shown["voteless"] = True
         if self._shows(state.instance):
             shown |= _votes(state.acceptor)

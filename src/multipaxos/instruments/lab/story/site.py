@@ -13,7 +13,8 @@ from multipaxos.instruments.lab.export import data_of, frame
 from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.run import run_of
-from multipaxos.instruments.lab.story.telling import titles, told
+from multipaxos.instruments.lab.story import reading
+from multipaxos.instruments.lab.story.telling import told
 
 LAB = "lab.html"
 
@@ -34,7 +35,7 @@ def write_site(directory: Path, *, worker: str = "") -> int:
 
 
 def _pages(worker: str) -> Iterator[tuple[str, str]]:
-    chapters = [told(number) for number in range(1, len(titles()) + 1)]
+    chapters = [told(chapter.number) for chapter in reading.chapters()]
     before, after = frame("story.html", holds="story", site=_elements(worker, ""))
     yield "index.html", f"{before}{data_of(chapters)}{after}"
     before, after = frame(site=_elements(worker, ""))

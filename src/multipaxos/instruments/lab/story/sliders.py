@@ -51,9 +51,9 @@ def _play_backoff(run: Playing, frame: Frame, milliseconds: int) -> Playing:
         for envelope in list(run.stage.cluster.manual.held):
             is_slow = type(envelope.message).__name__ == "Accept"
             travel = ACCEPT_TRAVEL_MS if is_slow else TRAVEL_MS
-            run.perform(f"delay #{run.stage.delivery.number(envelope)} {travel}ms")
-        run.perform("steps 1")
-    run.perform("hold")
+            run.perform(Line(command=f"delay #{run.stage.delivery.number(envelope)} {travel}ms"))
+        run.perform(Line(command="steps 1"))
+    run.perform(Line(command="hold"))
     return run
 
 

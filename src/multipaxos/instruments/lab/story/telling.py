@@ -1,13 +1,14 @@
 """
 Play a chapter on the real protocol; each frame is an instant of the run.
 
-The page gets plain data. Frames are named by position: ``3.4`` is the fourth of chapter 3, and
-``3.4a1`` the first that plays out the first answer to its question.
+The page gets plain data. ``3.4`` names a frame of chapter 3, and ``3.4a1`` the first that plays out
+the first answer to its question.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
+from itertools import pairwise
 from typing import Any
 
 from multipaxos.instruments.lab.play import OFFSTAGE
@@ -17,11 +18,10 @@ from multipaxos.instruments.lab.story.moves import offers
 from multipaxos.instruments.lab.story.playground import Playground, is_drawn
 from multipaxos.instruments.lab.story.playing import Beat, Playing, settings_of
 from multipaxos.instruments.lab.story.reading import chapters
+from multipaxos.instruments.lab.story.road import contents, names_of, ways
 from multipaxos.instruments.lab.story.sliders import SLIDERS
 
 LETTERS = "abcdefgh"
-ASIDE = "aside"
-"""Marks a hypothetical frame: its commands are undone afterwards."""
 WITH_SLOTS = {"show list", "show members"}
 """A run with one of these points has more than one ticket."""
 
@@ -52,7 +52,7 @@ class Shot:
 @cache
 def told(number: int) -> Mapping[str, Any]:
     """Return the chapter with this *number* as plain data. Raises StoryError."""
-    return tell(_chapter(number))
+    return tell(_chapter(str(number)), chapters())
 
 
 def touched(name: str, moves: Sequence[str], *, stop: int | None = None) -> Mapping[str, Any]:
@@ -61,7 +61,7 @@ def touched(name: str, moves: Sequence[str], *, stop: int | None = None) -> Mapp
 
     Return what the last of them leads to, as plain data.
     """
-    shot = _named_shots(_chapter_of(name)).get(name)
+    shot = _shots(_chapter(name.partition(".")[0])).get(name)
     if shot is None:
         raise StoryError("the story has no frame of that name")
     slider = SLIDERS.get("".join(shot.frame.pointed("drag")))
@@ -75,44 +75,29 @@ def touched(name: str, moves: Sequence[str], *, stop: int | None = None) -> Mapp
     return touch | {"script": _script(run, "By hand, from the story")}
 
 
-def titles() -> list[str]:
-    """Return the titles of all chapters, in their order."""
-    return [chapter.title for chapter in chapters()]
-
-
-def _chapter_of(name: str) -> int:
-    number = name.partition(".")[0]
-    return next((one.number for one in chapters() if str(one.number) == number), 0)
-
-
-@cache
-def _named_shots(number: int) -> Mapping[str, Shot]:
-    shots = _shots(_chapter(number))
-    return dict(zip(_names(number, shots), shots, strict=True))
-
-
-def _chapter(number: int) -> Chapter:
+def _chapter(number: str) -> Chapter:
     for chapter in chapters():
-        if chapter.number == number:
+        if str(chapter.number) == number:
             return chapter
-    raise StoryError(f"there is no chapter {number}: they are counted from 1 to {len(chapters())}")
+    raise StoryError(f"there is no chapter of that number: the story has {len(chapters())}")
 
 
-def tell(chapter: Chapter) -> Mapping[str, Any]:
-    """Play *chapter*, and return it as plain data. Raises StoryError."""
-    shots = _shots(chapter)
-    names = _names(chapter.number, shots)
-    runs = list(dict.fromkeys(shot.run for shot in shots))
-    frames = []
-    for place, shot in enumerate(shots):
-        plain = _plain(shot) | _way(shots, names, place) | {"run": runs.index(shot.run)}
-        if shot.since is not None:
-            plain["since"] = names[shots.index(shot.since)]
-        frames.append(plain)
+def tell(chapter: Chapter, story: Sequence[Chapter]) -> Mapping[str, Any]:
+    """Play *chapter* of the *story*, and return it as plain data. Raises StoryError."""
+    shots, road = _shots(chapter), ways(story)
+    names = {shot: name for name, shot in shots.items()}
+    runs = list(dict.fromkeys(shot.run for shot in names))
+    frames = [
+        _plain(shot)
+        | _way(road, shot, name, [*shots])
+        | {"run": runs.index(shot.run), "since": shot.since and names[shot.since]}
+        for name, shot in shots.items()
+    ]
     return {
         "number": chapter.number,
         "title": chapter.title,
         "frames": frames,
+        "contents": list(contents(story)),
         "runs": [_script(run, chapter.title) + _tidying(run) for run in runs],
     }
 
@@ -120,21 +105,22 @@ def tell(chapter: Chapter) -> Mapping[str, Any]:
 # -- the runs --------------------------------------------------------------------------------------
 
 
-def _shots(chapter: Chapter) -> list[Shot]:
-    return [shot for frames in chapter.runs for shot in _played(chapter, frames)]
+@cache
+def _shots(chapter: Chapter) -> dict[str, Shot]:
+    shots, names, name = {}, names_of(chapter), ""
+    for shot in (shot for frames in chapter.runs for shot in _played(chapter, frames)):
+        if not shot.side:
+            name = next(names)[0]
+        shots[name + shot.side] = shot
+    return shots
 
 
 def _played(chapter: Chapter, frames: Sequence[Frame]) -> Iterator[Shot]:
-    """Play one run of *chapter*, including its asides and wrong answers."""
+    """Play one run of *chapter*, including its wrong answers."""
     points = {point for frame in frames for point in frame.points}
     run = Playing(chapter.name, settings_of(frames[0]), one_ticket=not points & WITH_SLOTS)
     newest: Shot | None = None
     for frame in frames:
-        if ASIDE in frame.points:
-            aside = Shot(frame, run.supposing(frame), newest)
-            aside.futures.append(run)
-            yield aside
-            continue
         newest = Shot(frame, run, newest)
         sides = list(_answers(run, newest))
         newest.futures += [side.run for side in sides]
@@ -148,7 +134,7 @@ def _answers(run: Playing, asked: Shot) -> Iterator[Shot]:
     for letter, answer in zip(LETTERS, answers, strict=False):
         # An answer without commands needs no run of its own.
         has_commands = any(frame.commands for frame in answer.frames)
-        other = run.supposing(answer.frames[0]) if has_commands else run
+        other = run.replayed(run.frames, settings_of(answer.frames[0])) if has_commands else run
         newest = asked
         for number, frame in enumerate(answer.frames, start=1):
             newest = Shot(frame, other, newest, side=f"{letter}{number}")
@@ -158,30 +144,15 @@ def _answers(run: Playing, asked: Shot) -> Iterator[Shot]:
 # -- plain data ------------------------------------------------------------------------------------
 
 
-def _names(number: int, shots: Sequence[Shot]) -> list[str]:
-    names, place = [], 0
-    for shot in shots:
-        place += not shot.side
-        names.append(f"{number}.{place}{shot.side}")
-    return names
-
-
-def _way(shots: Sequence[Shot], names: Sequence[str], place: int) -> dict[str, Any]:
-    """Return the name of the frame at *place*, and its links: next, previous, and by answer."""
-    story = [name for name, shot in zip(names, shots, strict=True) if not shot.side]
-    name, shot = names[place], shots[place]
+def _way(road: Mapping[str, Any], shot: Shot, name: str, names: Sequence[str]) -> dict[str, Any]:
+    """Return the name of *shot*, and its links: next, previous, and by answer."""
+    asked = name.removesuffix(shot.side)
+    way = dict(road[asked])
     if shot.side:
-        asked = name.removesuffix(shot.side)
-        is_last = place + 1 == len(shots) or shots[place + 1].side[:1] != shot.side[0]
-        back = asked if shot.side.endswith("1") else names[place - 1]
-        return {"name": name, "back": back, "next": asked if is_last else names[place + 1]}
-    here = story.index(name)
-    way: dict[str, Any] = {"name": name}
-    if here > 0:
-        way["back"] = story[here - 1]
-    if here + 1 < len(story):
-        way["next"] = story[here + 1]
-    if shot.frame.question is not None:
+        back, on = (f"{asked}{shot.side[0]}{int(shot.side[1:]) + step}" for step in (-1, 1))
+        back, on = (one if one in names else asked for one in (back, on))
+        way |= {"name": name, "formerly": [], "back": back, "next": on}
+    elif shot.frame.question is not None:
         way["question"] = _question(shot.frame.question, name, way["next"])
     return way
 
@@ -201,23 +172,18 @@ def _question(question: Question, name: str, following: str) -> dict[str, Any]:
 def _plain(shot: Shot) -> dict[str, Any]:
     frame = shot.frame
     beats = [_beat(beat, shot).plain() for beat in shot.beats]
-    changes = [
-        beat
-        for place, beat in enumerate(beats)
-        if place == 0 or beat != {"scene": beats[place - 1]["scene"]}
-    ]
+    changes = [beat for before, beat in pairwise(beats) if beat != {"scene": before["scene"]}]
     drag = "".join(frame.pointed("drag"))
     extras = {
         "note": frame.note,
         "code": [excerpt(name) for name in frame.pointed("code")],
         "dare": "".join(frame.pointed("dare")),
-        "is_solved": bool(frame.pointed("solution")),
         "drag": drag,
         "slider": _slider(shot, drag) if drag in SLIDERS else None,
     }
     return {
         "words": frame.words,
-        "beats": changes,
+        "beats": [beats[0], *changes],
         "at": shot.events,
         "offers": shot.offers,
         "look": _look(frame),
@@ -233,7 +199,8 @@ def _look(frame: Frame) -> dict[str, Any]:
         "lit": [uid for point in frame.pointed("look") for uid in point.split()[1:]],
         "view": frame.view,
         "isPlain": bool(frame.pointed("plain")),
-        "hasClocks": not frame.pointed("without"),
+        "hasClocks": "without clocks" not in frame.points,
+        "hasStars": "without stars" not in frame.points,
     }
 
 
@@ -267,16 +234,13 @@ def _tidying(run: Playing) -> str:
 def _beat(beat: Beat, shot: Shot) -> Beat:
     """Leave only the messages in flight that the story is about; in a dare, that is any of them."""
     is_dare = shot.frame.pointed("dare")
-    under_way = [
-        message
-        for message in beat.scene["under_way"]
-        if (is_drawn(message) if is_dare else _matters(message["id"], shot.futures))
-    ]
+    drawn = filter(is_drawn, beat.scene["under_way"])
+    under_way = [one for one in drawn if is_dare or _matters(one["id"], shot.futures)]
     return replace(beat, scene=beat.scene | {"under_way": under_way})
 
 
 def _matters(message: int, futures: Sequence[Playing]) -> bool:
     """Tell whether *message* arrives, or is lost by name, soon after it was sent."""
     return any(
-        message in run.ended and run.ended[message] <= run.sent[message] + 1 for run in futures
+        message in run.ended and run.ended[message] <= run.sent[message] + 2 for run in futures
     )
