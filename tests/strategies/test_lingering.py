@@ -13,13 +13,17 @@ from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.recipes.leases import text_of_hold
-from multipaxos.recipes.lock_record import free_text
+from multipaxos.recipes.lock_record import LockRecord
 from multipaxos.runtime.driver import Driver
 from multipaxos.speed.batching import BUSY_SECONDS, LINGER, LINGER_SECONDS
 
 DELAY_SECONDS = 0.0002
 PATIENT = "tests.simulation.machines:PatientBids"
+
+
+def held_by(name: str) -> str:
+    """Return the text of a lock that *name* holds."""
+    return f'{{"holder": "{name}", "hold": "1"}}'
 
 
 class PromptTwinDriver(TwinDriver):
@@ -45,20 +49,20 @@ class Contest:
         self.cluster.run_for(2.2)  # Between two renewals.
         self.master = master_of(self.cluster)
         self.follower = others(self.cluster, self.master)[0]
-        self.finish(self.cluster.submit(self.master, ("SET", "k", free_text(0))))
+        self.finish(self.cluster.submit(self.master, ("SET", "k", LockRecord(token=0).text)))
         self.first = self.finish(self.lock("ann"))
         self.cluster.run_for(2 * BUSY_SECONDS)
 
     def lock(self, name: str, uid: str | None = None) -> ClientCall:
         """Let *name* ask the master, or *uid*, for the lock."""
-        command = ("LOCK", "k", "k#line", f"k#line/{name}:1", text_of_hold(name, "1"), "60000")
+        command = ("LOCK", "k", "k#line", f"k#line/{name}:1", held_by(name), "60000")
         return self.cluster.submit(uid or self.master, command)
 
     def unlock(self, name: str) -> ClientCall:
         """Let *name* release the lock."""
-        ticket, text = f"k#line/{name}:1", text_of_hold(name, "1")
+        ticket, text = f"k#line/{name}:1", held_by(name)
         return self.cluster.submit(
-            self.master, ("UNLOCK", "k", "k#line", ticket, text, free_text(1))
+            self.master, ("UNLOCK", "k", "k#line", ticket, text, LockRecord(token=1).text)
         )
 
     def finish(self, call: ClientCall) -> ClientCall:
@@ -90,7 +94,7 @@ def test_waiters_share_the_link_of_the_release_in_their_order(contest: Contest) 
     assert {link_of_call(contest.finish(call)) for call in waiters} == {link_of_call(release)}
     assert [result_of(call) for call in waiters] == [0, 1]
     server = contest.cluster.servers[contest.master]
-    assert server.replica.snapshot.value["k"][0] == text_of_hold("bob", "1")
+    assert server.replica.snapshot.value["k"][0] == held_by("bob")
     assert server.driver is not None
     assert server.driver.seconds_left(LINGER) == 0
 
