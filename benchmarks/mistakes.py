@@ -17,7 +17,7 @@ from rich.console import Console
 
 from composable_paxos import Accept
 from multipaxos.chain.links import Founding, Snapshot
-from multipaxos.chain.messages import Decided, Envelope, IAmAt
+from multipaxos.chain.messages import Decided, Envelope, Stamp
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
 from multipaxos.instruments.simulation.campaigns.campaign import (
@@ -29,6 +29,7 @@ from multipaxos.instruments.simulation.campaigns.campaign import (
 from multipaxos.instruments.simulation.campaigns.search import Search
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.machines.charter import Charter
+from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit
@@ -39,7 +40,6 @@ from multipaxos.strategies.forwarding import Forwarding
 from multipaxos.strategies.recovery import Recovering
 from multipaxos.strategies.strangers import MeetingStrangers
 from multipaxos.strategies.sync import Synchronization
-from multipaxos.strategies.vouching import Vouching
 
 Method = Callable[..., Any]
 
@@ -77,17 +77,15 @@ def ignore_links(
         right(server, envelope, message)
 
 
-def compare_links_only(right: Method, server: Vouching, envelope: Envelope, reply: IAmAt) -> None:
-    """Overlook a forgotten vote on the link that the server remembers."""
-    if reply.heard is not None and reply.heard[0] == server._remembered[0]:  # noqa: SLF001
-        reply = replace(reply, heard=None)
-    right(server, envelope, reply)
+def take_own_echo(right: Method, alarm: OldCopyAlarm, stamp: Stamp) -> object:
+    """Count the stamps of this very run against its disk."""
+    return right(alarm, stamp._replace(run="another"))
 
 
-def doubt_first_answer(right: Method, server: Vouching, witness: str, heard: object) -> object:
-    """Allow for inferred votes even in an answer that the peer gave before it could infer any."""
-    with patch.object(server, "_answered", {witness}):
-        return right(server, witness, heard)
+def count_ahead(right: Method, alarm: OldCopyAlarm, envelope: Envelope) -> Envelope:
+    """Stamp a message with the save that is still to come."""
+    stamp = alarm.stamp and alarm.stamp._replace(saves=alarm.stamp.saves + 1)
+    return replace(right(alarm, envelope), stamp=stamp)
 
 
 def ignore_the_winner(right: Method, server: Express, envelope: Envelope, accept: Accept) -> object:
@@ -136,19 +134,12 @@ MISTAKES = {
     "forward never repeated": Mistake(
         planted=instead(Forwarding, "_forward_oldest", lambda *_: None), needs_master=True
     ),
-    "vouching compares only the link": Mistake(
-        planted=instead(Vouching, "receive_i_am_at", compare_links_only)
-    ),
     "express lane ignores the winner": Mistake(
         planted=instead(Express, "_is_routine_accept", ignore_the_winner), needs_master=True
     ),
     "recovery is not saved": Mistake(planted=instead(Recovering, "go_on_alone", recover_in_place)),
-    "intact server gives up its vote": Mistake(
-        planted=instead(Vouching, "hides_position_from", lambda *_: False)
-    ),
-    "evidence taken for an echo": Mistake(
-        planted=instead(Vouching, "_is_own_echo", doubt_first_answer), needs_master=True
-    ),
+    "alarm hears its own echo": Mistake(planted=instead(OldCopyAlarm, "_exposes", take_own_echo)),
+    "save counted too soon": Mistake(planted=instead(OldCopyAlarm, "stamped", count_ahead)),
     "founding does not listen first": Mistake(
         planted=instead(MeetingStrangers, "may_found_yet", lambda *_: True)
     ),

@@ -45,7 +45,6 @@ from multipaxos.strategies.strangers import MeetingStrangers
 from multipaxos.strategies.sync import Synchronization
 from multipaxos.strategies.thrifty import Thrifty
 from multipaxos.strategies.upgrade import Upgrading
-from multipaxos.strategies.vouching import Vouching
 
 ORDER: tuple[type[BaseReplicatedValue], ...] = (
     FixedOrder,
@@ -53,7 +52,6 @@ ORDER: tuple[type[BaseReplicatedValue], ...] = (
     Pipelining,
     Express,
     Expiring,
-    Vouching,
     Recovering,
     Upgrading,
     MeetingStrangers,
@@ -98,8 +96,8 @@ NOT_PLAIN = _names_where(lambda strategy: not strategy.is_plain)
 SHORTCUTS = "shortcuts"
 """Shorthand for NOT_PLAIN in a list of strategies to leave out."""
 
-FORMER = ("early", "abstention")
-"""Removed strategies, whose names are still accepted in a list of strategies to leave out."""
+FORMER = ("early", "abstention", "vouching")
+"""Removed strategies, whose names are still accepted, and have no effect."""
 
 
 def timers_of(mixin: type) -> dict[Timer, str]:
@@ -165,7 +163,7 @@ def find_strategy(name: str) -> type[BaseReplicatedValue]:
             f"the class {name} has no docstring: its first line tells what the strategy does"
         )
     says: object = found.strategy
-    if not isinstance(says, Strategy) or says.inside not in ("", *STRATEGIES):
+    if not isinstance(says, Strategy) or says.inside not in ("", *STRATEGIES, *FORMER):
         raise UnknownStrategyError(
             f"{name}.strategy must be a {Strategy.__module__}.Strategy whose 'inside' is empty "
             f"or names a built-in strategy, not {says!r}"
@@ -248,6 +246,7 @@ def strategy_names(
             msg = f"{name!r} cannot be left out; these can: {', '.join(removable)}"
             raise UnknownStrategyError(msg)
     left_out = [*without, *ON_REQUEST, *(() if master else MASTER_ONLY)]
+    extra = [name for name in extra if name not in FORMER]
     if any(name not in STRATEGIES for name in extra):
         # Early votes bypass hooks that a user's strategy may rely on, such as receive_accept.
         left_out.append(Pipelining.strategy.name)
@@ -285,13 +284,14 @@ def _in_order(names: Sequence[str]) -> tuple[str, ...]:
     own = [name for name in dict.fromkeys(names) if name not in (*STRATEGIES, *FORMER)]
     for name in reversed(own):
         inside = _declaration_of(find_strategy(name)).inside
-        order.insert(order.index(inside) + 1 if inside else 0, name)
+        order.insert(order.index(inside) + 1 if inside in order else 0, name)
     return tuple(name for name in order if name in names)
 
 
 def needs_of(name: str) -> tuple[str, ...]:
     """Return the dependencies of the strategy *name*."""
-    return _declaration_of(find_strategy(name)).needs
+    needs = () if name in FORMER else _declaration_of(find_strategy(name)).needs
+    return tuple(needed for needed in needs if needed not in FORMER)
 
 
 def _declaration_of(mixin: type[BaseReplicatedValue]) -> Strategy:

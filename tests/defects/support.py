@@ -22,11 +22,10 @@ from multipaxos.trace import TraceEvent
 
 M = TypeVar("M")
 
-PLAIN = strategy_names(master=False, without=("vouching",))
-MASTER = strategy_names(master=True, without=("vouching",))
-"""A server that starts again votes at once: nobody here puts back an older copy of a disk."""
-WHOLE = strategy_names(master=False, without=("vouching", "replay"))
-WHOLE_MASTER = strategy_names(master=True, without=("vouching", "replay", "brevity"))
+PLAIN = strategy_names(master=False)
+MASTER = strategy_names(master=True)
+WHOLE = strategy_names(master=False, without=("replay",))
+WHOLE_MASTER = strategy_names(master=True, without=("replay", "brevity"))
 """With these, who missed a link catches up with all that the links amount to."""
 TRIO = ("A", "B", "C")
 

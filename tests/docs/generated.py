@@ -256,7 +256,7 @@ def settings() -> str:
 
 def strategies() -> str:
     """List the strategies, outermost first, with their timers and their own messages."""
-    assert set(Timer) <= TIMERS.keys()
+    assert set(Timer) - {Timer.VOUCH} <= TIMERS.keys()
     return _table(
         ("strategy", "purpose", "enabled", "timers", "own messages"),
         [

@@ -195,7 +195,7 @@ def test_an_added_strategy_is_safe(
 def test_links_learned_from_a_peer_are_safe(bounds: Bounds) -> None:
     """Also where servers tell each other links, and keep what comes early, nothing breaks."""
     limits = {"master": False, **bounds}
-    strategies = strategy_names(master=bool(limits["master"]), without=("comparison", "vouching"))
+    strategies = strategy_names(master=bool(limits["master"]), without=("comparison",))
     model = ChainModel(ChainBounds(**limits), compose(strategies))  # type: ignore[arg-type]
 
     found = explore(model, states_max=20_000)

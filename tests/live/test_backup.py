@@ -131,10 +131,11 @@ def test_a_new_cluster_begins_with_a_backup(cluster: LiveCluster, tmp_path: Path
         new.end()
 
 
+@pytest.mark.parametrize("is_told", [False, True], ids=["by the alarm", "by --restored"])
 def test_restored_files_of_a_single_server_are_noticed(
-    cluster: LiveCluster, tmp_path: Path
+    cluster: LiveCluster, tmp_path: Path, is_told: bool
 ) -> None:
-    """It joins anew, and says on standard error what to do instead, though it was to be quiet."""
+    """It joins anew, and says so on standard error, though it was to be quiet."""
     options = ["--state", "dictionary", "--quiet"]
     cluster.kill("C")
     copies = [
@@ -148,11 +149,13 @@ def test_restored_files_of_a_single_server_are_noticed(
         cluster.wait("C", lambda status: status.get("link", 0) >= link)
         cluster.kill("C")
         for copy in copies:
-            shutil.copy(copy, cluster.state_directory)
+            # With the option, even the lock file's objection does not count.
+            if not (is_told and copy.suffix == ".lock"):
+                shutil.copy(copy, cluster.state_directory)
 
-        cluster.start("C", options=options)
+        cluster.start("C", options=[*options, *["--restored"] * is_told])
 
-        said = "an older copy of its state was put back"
+        said = "it was started with --restored" if is_told else "has heard of a later save"
         assert wait_until(
             lambda: any(said in line for line in cluster.processes["C"].lines),
             seconds=WAIT_SECONDS_MAX,

@@ -24,6 +24,8 @@ BEFORE_MEMBERS = "d8cd3fa"
 """The last commit whose chains did not know their members."""
 BEFORE_QUOTA = "e476841d"
 """The last commit of the second release."""
+BEFORE_STAMPS = "c5f5b02c"
+"""The last commit of the third release."""
 FAR_FUTURE = 4_000_000_000_123
 
 OLD_PROGRAM = """
@@ -147,6 +149,36 @@ def test_a_cluster_gets_its_quota_only_when_the_last_server_is_upgraded(tmp_path
     finally:
         for client in clients.values():
             client.close()
+        cluster.end()
+
+
+def test_servers_of_this_release_and_the_last_restart_in_any_order(tmp_path: Path) -> None:
+    """Each is upgraded or downgraded beside the others, and nobody takes its disk for a copy."""
+    cluster = LiveCluster(tmp_path, master=True)
+    old_program = program_of(BEFORE_STAMPS, tmp_path)
+
+    def start(uid: str) -> None:
+        """Start the old release for a small letter."""
+        if uid.isupper():
+            cluster.start(uid)
+        else:
+            process = ServerProcess(uid.upper(), cluster.options, program=old_program)
+            cluster.processes[uid.upper()] = process
+            cluster.started.append(process)
+
+    try:
+        for restarted in ("abC", "B", "c", "Acb"):
+            for uid in {*restarted.upper()} & {*cluster.processes}:
+                cluster.kill(uid)
+            for uid in restarted:
+                start(uid)
+            cluster.wait_until_all_vote(*"ABC")
+            cluster.propose(restarted[0].upper(), restarted)
+
+        for uid in "ABC":
+            assert not any("malformed" in why for why in cluster.status(uid)["refused_by_reason"])
+        assert not any("older copy" in line for each in cluster.started for line in each.lines)
+    finally:
         cluster.end()
 
 

@@ -65,8 +65,3 @@ def test_the_command_refuses_what_it_would_ignore(words: str, complaint: str) ->
     result = CliRunner().invoke(simulate, ["--recipes", *words.split()])
 
     assert complaint in result.output + str(result.exception)
-
-
-def test_a_server_with_an_old_copy_of_its_disk_repeats_no_vote_from_it() -> None:
-    """Here its peers have not vouched for it yet when its master's lease runs out."""
-    assert play((9295, None)).violation is None

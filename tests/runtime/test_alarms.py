@@ -114,6 +114,16 @@ def test_differing_states_raise_an_alarm(tmp_path: Path) -> None:
     assert hear(1) == {}
 
 
+def test_the_drift_of_a_server_that_is_gone_is_forgotten(tmp_path: Path) -> None:
+    """It may have been removed for its clock."""
+    server = founded(tmp_path)
+    server.hear_clock("C", rate=1.05)
+
+    server.hear_clock("B", minutes=31)
+
+    assert alarms(server) == {}
+
+
 def test_clock_drift_raises_an_alarm(tmp_path: Path) -> None:
     """Drift within the allowance for both clocks does not."""
     server = founded(tmp_path)

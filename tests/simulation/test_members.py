@@ -1,7 +1,6 @@
 """Members that change while a cluster runs, and servers that are wrong about who they are."""
 
 from dataclasses import replace
-from random import Random
 
 import pytest
 
@@ -10,7 +9,7 @@ from multipaxos.composition import strategy_names
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
-from multipaxos.instruments.simulation.nemesis.stale_disks import StaleDisks
+from multipaxos.instruments.simulation.nemesis.old_copies import OldCopies
 from multipaxos.instruments.simulation.network_model import NetworkModel
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 
@@ -64,39 +63,6 @@ def test_the_last_member_goes_on_alone_and_with_others_again() -> None:
     assert cluster.servers["A"].driver.seconds_left(Timer.SYNC) > 0
 
 
-@pytest.mark.parametrize("master", [False, True], ids=["plain", "master"])
-def test_an_older_copy_of_a_disk_is_found_out_while_the_others_are_there(master: bool) -> None:
-    """Whoever heard of a vote says so, be it one server alone; the copy casts no second one."""
-    found_out = 0
-    for seed in range(12):
-        rng = Random(seed)
-        cluster = SimulatedCluster(
-            founded=True, seed=seed, strategies=strategy_names(master=master), traced=False
-        )
-        cluster.start()
-        cluster.run_for(3.0)
-        uid = rng.choice(cluster.uids)
-        disk = cluster.servers[uid].disk
-        copy = disk.state
-        assert copy is not None
-        for number in range(rng.randrange(1, 12)):
-            cluster.submit(rng.choice(cluster.uids), ("SET", f"v{number}"))
-            cluster.run_for(rng.choice((0.0005, 0.001, 0.1)))
-        # Nobody but a master hears of its vote on the last link that it asked for.
-        cluster.run_for(0.1)
-        cluster.crash(uid)
-        cluster.put_back(uid, copy)
-
-        cluster.start(uid)
-        cluster.run_for(5.0)
-
-        wrote = cluster.submit(uid, ("SET", "after"))
-        assert cluster.run_until(lambda: wrote.answered, limit_seconds=10.0)  # noqa: B023
-        assert disk.state is not None
-        found_out += disk.state.birth != copy.birth
-    assert found_out > 1, "most votes are on links that it has learned when it is asked for one"
-
-
 @pytest.mark.parametrize(
     "fault", [{}, {"full": True}, {"fails": True}, {"cut": Cut.BEFORE_SAVE}], ids=str
 )
@@ -104,7 +70,7 @@ def test_a_faulty_disk_is_not_replaced_by_a_copy(fault: dict[str, object]) -> No
     """Its file is lost, and nothing comes in its place."""
     cluster = SimulatedCluster(founded=True, strategies=strategy_names(master=False))
     cluster.start()
-    copies = StaleDisks(cluster)
+    copies = OldCopies(cluster)
     copies.take("A")
     for number in range(3):
         cluster.submit("A", ("SET", f"v{number}"))
@@ -112,7 +78,7 @@ def test_a_faulty_disk_is_not_replaced_by_a_copy(fault: dict[str, object]) -> No
     cluster.crash("A")
     vars(cluster.servers["A"].disk).update(fault)
 
-    assert copies.put_back("A") is not bool(fault)
+    assert copies.put_back("A", 0) is not bool(fault)
 
 
 @pytest.mark.parametrize("inherited", [False, True], ids=["new", "of an older version"])

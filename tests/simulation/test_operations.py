@@ -72,7 +72,12 @@ def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) ->
             "I8 .* after a restart it",
         ),
         (
-            "intact server gives up its vote",
+            "alarm hears its own echo",
+            Scripted(seed=0, kinds=(StepKind.LOAD,) * 2),
+            "I12 .* gives up its vote",
+        ),
+        (
+            "save counted too soon",
             Scripted(seed=0, kinds=(StepKind.LOAD,)),
             "I12 .* gives up its vote",
         ),
@@ -94,7 +99,7 @@ def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) ->
     ],
 )
 def test_a_fault_that_needs_an_operator_is_found(mistake: str, plan: RunPlan, words: str) -> None:
-    """Each was a real fault, which campaigns without an operator could not find."""
+    """Most were real faults, which campaigns without an operator could not find."""
 
     def play_seeds() -> None:
         for seed in range(12):

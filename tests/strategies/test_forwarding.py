@@ -403,7 +403,6 @@ def test_the_detour_ends_when_the_master_answers() -> None:
     straight = hand.write("z", client="three")
 
     for on_a_detour in (first, second):
-        # Without the release, the answer would name no vote, and so vouch for an old disk copy.
         question = WhereAreYou(birth="birth-of-A", release=RELEASE)
         assert sent(on_a_detour, WhereAreYou) == [("B", question)]
         assert [uid for uid, _ in sent(on_a_detour, Forward)] == ["B", "C"]

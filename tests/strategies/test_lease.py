@@ -223,6 +223,16 @@ def test_a_renewal_counts_from_its_acceptance() -> None:
     assert not hand.value.may_propose()
 
 
+def test_a_shorter_bid_does_not_shorten_the_wait() -> None:
+    """It may be a late one of an earlier run, while the master trusts its present lease."""
+    hand = respectful()
+    shorter = replace(RENEWAL, lease_seconds=MASTER_B.lease_seconds / 10)
+
+    outbox = hand.receive(Accept(proposal_id=MASTERS, value=shorter), sender="B")
+
+    assert Timer.FOREIGN_LEASE not in outbox.timers
+
+
 def test_a_repeated_accept_does_not_restart_the_lease_timer() -> None:
     """Nor does the master restart its timer for it."""
     hand = respectful()

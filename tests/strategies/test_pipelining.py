@@ -380,24 +380,6 @@ def test_votes_that_overtake_each_other_count_when_their_link_is_reached() -> No
     assert [result_of(call) for call in calls] == list(range(1, 61))
 
 
-def test_a_follower_that_restarts_must_cast_its_uncounted_votes_again() -> None:
-    """It may have come back with an older copy of its disk, and nobody could tell."""
-    cluster, master = distant(servers="AB")
-    cluster.run_for(0.1)
-    cluster.block(master, "B")
-    (first,) = stream(cluster, master, 1)
-    cluster.heal()
-    (second,) = stream(cluster, master, 1, every=1.1 * ROUND_TRIP)
-    cluster.crash("B")
-    cluster.start("B")
-    cluster.run_for(1.1 * ROUND_TRIP)
-
-    cluster.hurry(master, Timer.RETRANSMIT)
-    cluster.run_for(3 * ROUND_TRIP)
-
-    assert second.returned_at == pytest.approx((first.returned_at or 0) + ROUND_TRIP)
-
-
 def test_a_window_without_probes_is_always_open() -> None:
     """That is how the explorer runs it. Its links leave without a pause."""
     always = type("Always", (compose(MASTER),), {"sends_probes": False})

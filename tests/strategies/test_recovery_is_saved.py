@@ -39,7 +39,7 @@ def test_loading_gives_the_recovered_state(
 ) -> None:
     """Also if a link is decided in the same event, so that the save has links to replay."""
     state = stored(instance=5, founders=(), snapshot=Snapshot(charter=CHARTER))
-    hand = Hand(compose(strategy_names(master=master, without=["vouching"])), state=state)
+    hand = Hand(compose(strategy_names(master=master)), state=state)
     hand.start()
     with closing(opened(kind, tmp_path)) as storage:
         storage.save(Save(state=state))

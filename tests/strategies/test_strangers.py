@@ -64,7 +64,7 @@ def test_founder_that_hears_of_its_earlier_chain_too_late_halts() -> None:
     cluster.run_for(3)
 
     cluster.start("B")
-    cluster.run_for(0.1)
+    cluster.run_for(cluster.settings.rejoin_seconds + 0.1)
 
     assert "move its state file to a safe place" in (cluster.servers["A"].halted or "")
     assert cluster.servers["B"].halted is None

@@ -162,8 +162,8 @@ def test_each_reason_for_a_refusal_comes_with_its_words() -> None:
     }
 
 
-OF_OTHER_STRATEGIES = {Reason.NO_STRATEGY, Reason.CONDITION}
-"""Refusals that need a strategy which these runs lack; tests/strategies has them."""
+OF_OTHER_STRATEGIES = {Reason.NO_STRATEGY, Reason.CONDITION, Reason.UNSURE}
+"""Refusals that need a strategy which these runs lack, or an earlier release."""
 
 FORGED = {
     Reason.OTHER_CHAIN,

@@ -40,7 +40,7 @@ class Timer(StrEnum):
     REJOIN = "rejoin"
     GRACE = "founding grace"
     GREETING = "greeting"
-    VOUCH = "vouch"
+    VOUCH = "vouch"  # No longer set.
     DOUBT = "doubt"
     UPGRADE = "upgrade"
     EXPIRY = "expiry"

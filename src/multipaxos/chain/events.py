@@ -65,7 +65,7 @@ class Reason(StrEnum):
     FOUNDERS = "founders"  # The proposer founds a chain without this server or rules.
     NO_MEMBER = "no member"  # The chain does not name this server in its present life.
     NO_MEMORY = "no memory"  # This server has no memory yet.
-    UNSURE = "unsure"  # This server has started again, and may have an old copy of its state.
+    UNSURE = "unsure"  # Only in traces of earlier releases: its state may be an old copy.
     NO_STRATEGY = "no strategy"  # None of this server's strategies takes such a message.
     OTHER_CHAIN = "other chain"  # The message is about another chain (chain).
     OTHER_FOUNDING = "other founding"  # A catch-up tells of another link 0 (chain).

@@ -21,7 +21,7 @@ from multipaxos.machines.state_machine import THIRD_VERSION
 
 class JoiningHooks(RequestQueue):
     """
-    What the strategies ``rejoin``, ``strangers``, ``vouching``, ``recovery`` and ``upgrade`` share.
+    What the strategies ``rejoin``, ``strangers``, ``recovery`` and ``upgrade`` share.
 
     *whereabouts*: the position that each peer has reported since this server's birth. The runtime
     sets *backup*, the state to found a chain with, and *wall_microseconds*, the time of a recovery.
@@ -59,7 +59,7 @@ class JoiningHooks(RequestQueue):
         return tuple(uid for uid in self.peers if uid not in self.whereabouts)
 
     def newest_vote_of(self, uid: PeerID) -> tuple[int, ProposalID] | None:  # noqa: ARG002
-        """Return the link and proposal of the newest vote seen from *uid*."""
+        """Return None. Nothing calls this any more; strategies may still override it."""
         return None
 
     # -- founding and joining ----------------------------------------------------------------------

@@ -8,9 +8,9 @@ As in :mod:`composable_paxos.paxos`, a verb asks or tells, a participle answers.
 """
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Annotated, Any, ClassVar, Protocol, get_args
+from typing import Annotated, Any, ClassVar, NamedTuple, Protocol, get_args
 
 from composable_paxos import Message, PeerID, ProposalID
 from multipaxos.chain.fields import Limits, Natural
@@ -30,6 +30,7 @@ CLOCK_RELEASE = 2
 BACKUP_RELEASE = 2
 QUOTA_RELEASE = 3
 VOTERS_RELEASE = 3
+STAMP_RELEASE = 4
 
 DIGEST_MAX = 2**32 - 1
 
@@ -118,10 +119,11 @@ class IAmAt:
     - *birth*, *release*: its present life, and its protocol release.
     - *newborn*: true if it knows no chain. Otherwise *founding* is link 0.
     - *may_have_voted_on*: the last link on which it may have voted.
-    - *heard*: the link and proposal of the newest vote that it has seen from the asking server.
+    - *stamps*: those that its driver has heard from the asking server.
     - *has_backup*: true if it will found the chain with a backup.
     - *clock*: its time in seconds; None if the asking server would not understand that.
-    - *voters*: sent only to a server on another chain. *founders*: used only by release 0.
+    - *voters*: sent only to a server on another chain.
+    - *founders*, *heard*: only earlier releases send these.
     """
 
     asked_in: str
@@ -135,6 +137,7 @@ class IAmAt:
     has_backup: bool = False
     clock: float | None = None
     voters: tuple[PeerID, ...] = ()
+    stamps: tuple[tuple[str, str, int], ...] = ()
 
 
 SHARED: tuple[type, ...] = (
@@ -150,6 +153,14 @@ def snake_name(kind: type) -> str:
     return re.sub(r"(?<=.)(?=[A-Z])", "_", kind.__name__).lower()
 
 
+class Stamp(NamedTuple):
+    """In this *run* of its process, a server's *life* has completed so many *saves*."""
+
+    life: str
+    run: str
+    saves: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Envelope:
     """
@@ -157,7 +168,7 @@ class Envelope:
 
     *cluster* is the configured name; *chain_id* is empty until the sender knows link 0.
     *decided_by* is the proposal that decided the link before *instance*; None if the sender does
-    not say.
+    not say. Only drivers write and read the *stamp*: see :mod:`multipaxos.runtime.old_copies`.
     """
 
     cluster: str
@@ -167,3 +178,4 @@ class Envelope:
     receiver: PeerID
     message: Message | ChainMessage
     decided_by: ProposalID | None = None
+    stamp: Stamp | None = field(default=None, compare=False)

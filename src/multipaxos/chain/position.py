@@ -175,8 +175,8 @@ class ChainPosition:
         """Draw a unique name: 64 random bits."""
         return f"{self.rng.getrandbits(64):016x}"
 
-    def become_stranger(self) -> None:
-        """Take a new birth, because this server no longer knows how it voted."""
+    def forget_votes(self) -> None:
+        """Take a new birth, without any votes. Once started, call ``become_stranger`` instead."""
         self.birth = self.draw_name()
         self.votes_from = 0
         self.founders = ()
@@ -219,8 +219,14 @@ class ChainPosition:
         """Send *message* about the instance in progress; to oneself, at the end of this event."""
         if receiver == self.uid and isinstance(message, Message):
             self._to_self.append((self.instance, message))
-            return
-        envelope = Envelope(
+        elif receiver == self.uid:
+            self._to_self.append((self.instance, self.envelope_to(receiver, message)))
+        else:
+            self.outbox.send += (self.envelope_to(receiver, message),)
+
+    def envelope_to(self, receiver: PeerID, message: Message | ChainMessage) -> Envelope:
+        """Return *message* in an envelope that says where this server is."""
+        return Envelope(
             cluster=self.membership.cluster,
             chain_id=self.chain_id,
             instance=self.instance,
@@ -229,10 +235,6 @@ class ChainPosition:
             message=message,
             decided_by=self.decided_by,
         )
-        if receiver == self.uid:
-            self._to_self.append((self.instance, envelope))
-        else:
-            self.outbox.send += (envelope,)
 
     def broadcast(self, message: Message | ChainMessage) -> None:
         """Send *message* to all voters, this server included."""

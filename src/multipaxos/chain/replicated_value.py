@@ -381,6 +381,12 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
             self.note(EventKind.ACCEPTED, text, proposal_id=number, value=value, was_early=True)
         return acceptor
 
+    def become_stranger(self) -> None:
+        """Begin a new life with the same snapshot, as if a catch-up had ended the membership."""
+        self.forget_votes()
+        self.advance_instance(self.instance, self.snapshot, learned=None)
+        self.charter_changed()
+
     def charter_changed(self) -> None:
         """Handle new members or rules of the chain."""
         self.tell_charter()

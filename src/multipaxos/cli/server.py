@@ -72,6 +72,13 @@ from multipaxos.cli.strategies import check_strategies, strategy_options
     help="Serve busy Redis clients in N more processes. Use it when the server fills one core and "
     "N others are idle. Needs Linux; not with TLS.",
 )
+@click.option(
+    "--restored",
+    "is_restored",
+    is_flag=True,
+    help="The state is an old copy, such as a snapshot of the disk: give up its votes, catch up, "
+    "and vote again once the others have admitted this server. For one start only.",
+)
 @strategy_options
 @click.option(
     "--faults-from-stdin",

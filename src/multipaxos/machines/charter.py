@@ -3,7 +3,7 @@ The charter: the members that vote, and the rules for applying links.
 
 The chain decides both, never a server's own files: two servers that used different quorums, or
 remembered different clients, would disagree for good. A command in a link changes the charter from
-the next link on. A server votes on a link only after learning all earlier ones, so all voters agree
+the next link on. A vote counts only behind the links that it was cast behind, so all voters agree
 on the membership, and any change to it is safe. (Paxos Made Simple, 3: the set of servers is part
 of the state)
 """

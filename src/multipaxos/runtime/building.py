@@ -54,6 +54,8 @@ def build_server(
     try:
         replica = _make_replica(options, machine, storage.load())
         _give_backup(replica, beginning_path(options.directory, options.uid))
+        if options.is_restored and not replica.memoryless:
+            _refuse_unless_dispensable(replica)
         return Server(
             options,
             replica=replica,
@@ -80,6 +82,15 @@ def _give_backup(replica: BaseReplicatedValue, path: Path) -> None:
         replica.backup = read_beginning(path, replica.newest_machine)
     else:
         path.unlink(missing_ok=True)
+
+
+def _refuse_unless_dispensable(replica: BaseReplicatedValue) -> None:
+    if not replica.usual_quorums.can_decide(replica.peers):
+        raise NotStartedError(
+            f"with --restored, {replica.uid} would give up its vote, and the other members are too "
+            "few to admit it again. To go on with the data in this copy, start it alone without "
+            f"that option and without {replica.uid}.lock, and run 'multipaxos recover'"
+        )
 
 
 def _find_machine(name: str, tell: Callable[[str], None]) -> StateMachine:
@@ -112,7 +123,7 @@ def _load_certificate(
 def _open_storage(
     options: ServerOptions, machine: StateMachine, tell: Callable[[str], None]
 ) -> Storage:
-    is_restored = os.path.lexists(beginning_path(options.directory, options.uid))
+    has_backup = os.path.lexists(beginning_path(options.directory, options.uid))
     return STORAGES[options.storage](
         options.directory,
         cluster=options.config.cluster,
@@ -121,7 +132,8 @@ def _open_storage(
         sessions_max=options.config.settings.sessions_max,
         history_max=options.config.history_max,
         tell=tell,
-        is_only_copy=len(options.config.servers) == 1 and not is_restored,
+        is_only_copy=len(options.config.servers) == 1 and not has_backup,
+        is_restored=options.is_restored,
     )
 
 

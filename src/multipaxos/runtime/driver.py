@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from operator import call
 from typing import Protocol, TypeVar, TypeVarTuple
 
 from multipaxos.chain.effects import (
@@ -24,6 +25,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, Result
+from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import Clock, Messenger, Storage, StorageError, Worker
 from multipaxos.speed.express import Express
 
@@ -97,6 +99,8 @@ class Driver:
     after the other, each with all its effects, because new events wait in a backlog. Only the rest
     of the server goes on. It may read the decided state meanwhile, so a save goes to the background
     only if no decision depends on it. Only the express lane can tell that.
+
+    Events also wait there before the protocol starts, while the *alarm* asks if the disk is old.
     """
 
     def __init__(  # noqa: PLR0913 - the ports and callbacks
@@ -119,6 +123,7 @@ class Driver:
         worker: Worker | None = None,
         on_idle: Callable[[], None] = lambda: None,
         peers_busy_seconds: Callable[[], float] = lambda: 0.0,
+        alarm: OldCopyAlarm | None = None,
     ) -> None:
         """
         Store the ports and the optional *observer*; nothing happens before :meth:`start`.
@@ -149,6 +154,7 @@ class Driver:
         self.worker = worker
         self.on_idle = on_idle
         self.peers_busy_seconds = peers_busy_seconds
+        self.alarm = alarm
         self.save_seconds = 0.0
         self.halted = False
         self.halted_for_good = False
@@ -162,15 +168,31 @@ class Driver:
         self._background: tuple[Outbox, Callable[[], None]] | None = None
         self._backlog: deque[Callable[[], None]] = deque()
         self._arrived: list[Envelope] = []
+        self._cancel_late_start: Callable[[], None] | None = None
 
     @property
     def is_busy(self) -> bool:
         """Whether a new request would have to wait for a save, or for the link in flight."""
         return self.is_saving or bool(self.replica.paxos.asked_to_accept)
 
+    @property
+    def is_starting(self) -> bool:
+        """Whether the protocol still waits for the alarm."""
+        return self._cancel_late_start is not None
+
     def start(self) -> None:
-        """Start the protocol, which sets its first timers and sends its first messages."""
-        self.run(self.replica.start)
+        """Start the protocol; first give the peers a moment to expose an old copy of the disk."""
+        alarm, charter = self.alarm, self.replica.snapshot.charter
+        if alarm is not None and alarm.awaits_answers:
+            if charter is not None:
+                self.on_charter(charter)
+            now = self.clock.seconds()
+            for uid in self.replica.peers:
+                self._send(alarm.question(uid, now))
+            if alarm.wait_seconds:
+                self._cancel_late_start = self.clock.call_later(alarm.wait_seconds, self._begin)
+                return
+        self._begin()
 
     def submit(self, request_id: RequestID, command: Command, since: int | None = None) -> None:
         """
@@ -200,6 +222,8 @@ class Driver:
             if self.observer is not None:
                 for envelope in envelopes:
                     self.observer.delivered(envelope)
+            if self.alarm is not None:
+                self._listen(self.alarm, envelopes)
             self.run(_each, self.replica.receive, envelopes)
 
     def stop(self, reason: str | None = None) -> None:
@@ -209,6 +233,7 @@ class Driver:
         A background save is completed. Storage stays open: its owner closes it.
         """
         self.halted = True
+        self._end_wait()
         for cancel in self._cancel.values():
             cancel()
         self._cancel.clear()
@@ -228,7 +253,7 @@ class Driver:
         """Call *event*, a method of the protocol object, and perform its effects."""
         if self.halted:
             return
-        if self._background is not None:
+        if self._background is not None or self._cancel_late_start is not None:
             self._backlog.append(lambda: self.run(event, *arguments))
             return
         assert not self.is_saving, "SavedBeforeSent: an event began during another's save"
@@ -282,10 +307,7 @@ class Driver:
             return
         if outbox.events:
             self._report_events(outbox)
-        for envelope in outbox.send:
-            if self.observer is not None:
-                self.observer.sent(envelope)
-            self.messenger.send(envelope)
+        self._send(outbox.send)
         for timer, seconds in outbox.timers.items():
             self._change_timer(timer, seconds, started_at)
         # Watchers first: one may have been handed a lock, for which many others wait.
@@ -300,6 +322,12 @@ class Driver:
         if outbox.halt is not None:
             self.halted_for_good = True
             self._halt(outbox.halt)
+
+    def _send(self, envelopes: Iterable[Envelope]) -> None:
+        for envelope in envelopes if self.alarm is None else map(self.alarm.stamped, envelopes):
+            if self.observer is not None:
+                self.observer.sent(envelope)
+            self.messenger.send(envelope)
 
     def _report_events(self, outbox: Outbox) -> None:
         if self.observer is not None:
@@ -333,6 +361,8 @@ class Driver:
                 self._halt(str(error))
             return False
         self.is_saving = False
+        if self.alarm is not None and outbox.save is not None:
+            self.alarm.saved(outbox.save.state)
         self.on_saved(self.save_seconds)
         if self.observer is not None:
             self.observer.saved(outbox)
@@ -390,6 +420,35 @@ class Driver:
             self._fire(lease)
         self.run(_each, self.replica.retry_read, reads)
 
+    # -- an old copy of the disk -------------------------------------------------------------------
+
+    def _listen(self, alarm: OldCopyAlarm, envelopes: Sequence[Envelope]) -> None:
+        for envelope in envelopes:
+            alarm.hear(envelope)
+            if alarm.awaits(envelope.sender):
+                self._send(alarm.question(envelope.sender, self.clock.seconds()))
+        if self.is_starting:
+            if not alarm.awaits_answers:
+                self._begin()
+        elif alarm.witness is not None:
+            self.run(_each, call, (alarm.report, self.replica.become_stranger))
+
+    def _begin(self) -> None:
+        """Start the protocol, in a new life if the disk is old, and work off the backlog."""
+        self._end_wait()
+        if self.alarm is not None and self.alarm.witness is not None:
+            self.run(
+                _each, call, (self.alarm.report, self.replica.forget_votes, self.replica.start)
+            )
+        else:
+            self.run(self.replica.start)
+        self._work_off_backlog()
+
+    def _end_wait(self) -> None:
+        cancel, self._cancel_late_start = self._cancel_late_start, None
+        if cancel is not None:
+            cancel()
+
     # -- saving in the background ------------------------------------------------------------------
 
     def _save_in_background(self, outbox: Outbox, worker: Worker) -> None:
@@ -421,9 +480,12 @@ class Driver:
         if self.replica.paxos.asked_to_accept:
             # Requests go first, to be in the link that follows the votes in the backlog.
             self.on_idle()
+        self._work_off_backlog()
+        self.on_idle()
+
+    def _work_off_backlog(self) -> None:
         while self._backlog and not (self.is_saving or self.halted):
             self._backlog.popleft()()
-        self.on_idle()
 
     def _receive_arrived(self) -> None:
         arrived, self._arrived = self._arrived, []

@@ -23,6 +23,10 @@ class Messenger(Protocol):
 class Storage(Protocol):
     """Keeps one server's durable state and the history of decided links."""
 
+    @property
+    def saves(self) -> int:
+        """How many saves have led to the state, once it is loaded."""
+
     def load(self) -> DurableState | None:
         """
         Return what was saved last, or None if nothing was ever saved.

@@ -58,8 +58,7 @@ class DistinguishedLearner(SpeedHooks):
         """Make up for the acceptance that *uid* did not get: it learns only by counting them."""
         super().found_plain(uid)
         number, value = self.paxos.state.accepted_id, self.paxos.state.accepted_value
-        # A server that does not vote now may have this from an old copy of its disk (PromiseKept).
-        if value is not None and self.vote_refusal(number) is None:
+        if value is not None:
             self.send(uid, Accepted(acceptor=self.uid, proposal_id=number, value=value))
 
     @override

@@ -40,6 +40,11 @@ class PlainFallback(SpeedHooks):
         super().take_hint(envelope)
 
     @override
+    def charter_changed(self) -> None:
+        self._plain.intersection_update(self.voters)
+        super().charter_changed()
+
+    @override
     def speaks_plainly(self, uid: PeerID) -> bool:
         """Return whether *uid* is a plain peer, without super(), which returns False."""
         return uid in self._plain

@@ -56,7 +56,6 @@ from multipaxos.strategies.resolution import Resolving
 from multipaxos.strategies.strangers import MeetingStrangers
 from multipaxos.strategies.sync import Synchronization
 from multipaxos.strategies.upgrade import Upgrading
-from multipaxos.strategies.vouching import Vouching
 
 K = TypeVar("K")
 
@@ -66,7 +65,6 @@ HARMLESS = frozenset({"choose_quorums", "first_rules", "roles"})
 
 class Express(
     Expiring,
-    Vouching,
     Recovering,
     Upgrading,
     MeetingStrangers,
@@ -106,7 +104,7 @@ class Express(
     strategy = Strategy(
         "express",
         needs=(
-            *("expiry", "vouching", "recovery", "upgrade", "strangers", "rejoin", "reads"),
+            *("expiry", "recovery", "upgrade", "strangers", "rejoin", "reads"),
             *("hand-over", "master", "detours", "forwarding", "lease", "replay", "parts"),
             *("comparison", "sync", "resolution", "batching", "courtesy", "brevity"),
             "group-commit",
@@ -136,7 +134,6 @@ class Express(
             self._covers_server
             # It votes, and one vote decides nothing.
             and self.is_member
-            and not self.waits
             and self.instance >= self.votes_from
             and self.quorums.accept_size > 1
             # The chain names its members, and all of them take shortcuts, as far as is known.
@@ -250,8 +247,6 @@ class Express(
         message = envelope.message
         if isinstance(message, Accepted) and self._is_late_vote(envelope, message):
             # It has no effects, so it may stand anywhere in an event.
-            self._infer_votes(envelope)
-            self._hear(message.acceptor, envelope.instance, message.proposal_id)
             if not self._has_begun:
                 self._complete = _do_nothing
         elif not self._is_first():
@@ -259,7 +254,7 @@ class Express(
         elif isinstance(message, Accept) and self._is_routine_accept(envelope, message):
             self._vote(envelope, message)
         elif isinstance(message, Accepted) and self._is_routine_vote(envelope, message):
-            self._count(envelope, message)
+            self._count(message)
         else:
             super().receive(envelope)
 
@@ -356,7 +351,6 @@ class Express(
 
     def _vote(self, envelope: Envelope, message: Accept) -> None:
         """Accept the master's link, and tell the master."""
-        self._infer_votes(envelope)
         if envelope.instance > self.instance:
             last = self.paxos.state
             known = Resolution(
@@ -369,11 +363,9 @@ class Express(
         self.send(number.uid, Accepted(acceptor=self.uid, proposal_id=number, value=None))
         self._complete = self._save_vote
 
-    def _count(self, envelope: Envelope, message: Accepted) -> None:
+    def _count(self, message: Accepted) -> None:
         """Count a vote; if it decides the link, apply that, and propose the next one."""
-        self._infer_votes(envelope)
         number, link = message.proposal_id, self.paxos.wish
-        self._hear(message.acceptor, self.instance, number)
         resolution = self.paxos.receive_accepted(
             Accepted(acceptor=message.acceptor, proposal_id=number, value=link)
         )
@@ -421,7 +413,6 @@ class Express(
     def _accept(self, accept: Accept) -> None:
         """Accept a link, and count this server's own vote."""
         self._accepted_at = self.now
-        self._asked[accept.proposal_id.uid] = (self.instance, accept.proposal_id)
         accepted = self.paxos.receive_accept(accept)
         assert isinstance(accepted, Accepted), "PromiseKept: nothing was promised here"
         self.paxos.receive_accepted(accepted)

@@ -1,9 +1,9 @@
 """
 Pipelining: a distant master keeps several links in flight (Paxos Made Simple, 3).
 
-Members, leases and recovery rest on one fact: a server that votes on a link knows all links below
-it. So a vote on a later link is cast *early, on a condition*, and takes effect only when the voter
-gets there. The condition names the tag of the link that the master proposed just before.
+Who votes on a link, and who is its master, follows from the links below it. A server may not know
+these yet. So its vote on a later link is cast *early, on a condition*, and takes effect only when
+it gets there. The condition names the tag of the link that the master proposed just before.
 
 1. An early vote counts only once the link before it is decided as the condition says.
 2. On entering the link, by learning or by a catch-up, the voter makes the vote its acceptance if
@@ -29,7 +29,7 @@ from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind, Reason, Refusal
 from multipaxos.chain.fields import Natural
 from multipaxos.chain.links import EarlyVote, Link, NewMaster, Snapshot, Update, Updates, tag_of
-from multipaxos.chain.messages import ChainMessage, Envelope, Sync, WhereAreYou
+from multipaxos.chain.messages import ChainMessage, Envelope, Sync
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
@@ -235,11 +235,7 @@ class Pipelining(SpeedHooks):
         own = ProposalID(MASTERS_NUMBER, self.uid)
         if isinstance(message, AcceptEarly) or (type(message) is Sync and self.decided_by == own):
             message = Accept(proposal_id=own, value=None)
-        elif not isinstance(message, Accept):
-            return super().may_overtake_save(message)
-        # Peers infer from a message's position that its sender has saved nearly as far.
-        is_near = self.saved is not None and self.instance - self.saved.instance <= WINDOW_LINKS_MAX
-        return is_near and super().may_overtake_save(message)
+        return super().may_overtake_save(message)
 
     def _propose_early(self, link: Link) -> None:
         links = self.links_in_flight()
@@ -337,21 +333,11 @@ class Pipelining(SpeedHooks):
     def foreign_lease_ended(self) -> None:
         """Also tell the peers of the early votes, so that they need no round for each link."""
         number = self.paxos.state.accepted_id
-        # A server that does not vote now may have these from an old copy of its disk (PromiseKept).
-        votes = [vote for vote in self.early_votes if self.vote_refusal(vote.proposal_id) is None]
-        if votes and number != LOWEST:
+        if self.early_votes and number != LOWEST:
             self.broadcast(Accepted(acceptor=self.uid, proposal_id=number, value=None))
-        for vote, uid in product(votes, self.peers):
+        for vote, uid in product(self.early_votes, self.peers):
             self.send(uid, AcceptedEarly(link=vote.link, tag=tag_of(vote.value)))
         super().foreign_lease_ended()
-
-    @override
-    def receive_where_are_you(self, envelope: Envelope, message: WhereAreYou) -> None:
-        # The sender has restarted, perhaps with an old copy of its state. Vouching would reveal
-        # only the votes that were counted, so it must cast the others again.
-        for voters in self._early_voters.values():
-            voters.pop(envelope.sender, None)
-        super().receive_where_are_you(envelope, message)
 
     @override
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:

@@ -61,6 +61,11 @@ class Comparison(BaseReplicatedValue):
         self.digests.append(self.snapshot.digest)
 
     @override
+    def charter_changed(self) -> None:
+        self.differ = {uid: told for uid, told in self.differ.items() if uid in self.voters}
+        super().charter_changed()
+
+    @override
     def receive_sync(self, envelope: Envelope, message: Sync) -> None:
         super().receive_sync(envelope, message)
         if message.digest is not None:

@@ -96,8 +96,11 @@ class LeaseRespect(BaseReplicatedValue):
 
     def _count_from_vote(self, bid: Link | None) -> None:
         """Respect the lease anew if this server has just voted for a renewal."""
-        is_new = self.respected and bid != self.counts_for
-        if is_new and isinstance(bid, NewMaster) and bid.uid == self.master:
+        last = self.counts_for
+        if not (self.respected and last and isinstance(bid, NewMaster) and bid.uid == self.master):
+            return
+        # A late bid of an earlier run, with other settings, must not shorten the wait.
+        if bid != last and bid.lease_seconds >= last.lease_seconds:
             self._count_for(bid)
 
     def timeout_foreign_lease(self) -> None:

@@ -35,7 +35,7 @@ class MasterLease(BaseReplicatedValue):
     - *bid*: this server's pending bid. *_bid_timer* measures its lease, once it has been sent.
     - *wanted*: true if the next link should be a bid.
     - *_is_clients_turn*: true right after a bid won, so that updates go before the next one.
-    - *in_office*: true if the chain's newest bid was made by this server since its last start.
+    - *_won*: the name of the last bid of this run that it has seen win.
     """
 
     strategy = Strategy("master", for_masters=True)
@@ -44,10 +44,16 @@ class MasterLease(BaseReplicatedValue):
         """Begin as a follower."""
         super().__init__(**arguments)
         self.wanted = False
-        self.in_office = False
         self.bid: NewMaster | None = None
+        self._won: str | None = None
         self._is_clients_turn = False
         self._bid_timer: Timer | None = None
+
+    @property
+    def in_office(self) -> bool:
+        """Whether the chain's master is a bid that this server has made since its last start."""
+        master = self.snapshot.master
+        return master is not None and master.bid == self._won
 
     @override
     def joined(self) -> None:
@@ -93,9 +99,13 @@ class MasterLease(BaseReplicatedValue):
             self._end_lease()
             for timer in (Timer.ELECTION, Timer.RENEWAL):
                 self.cancel_timer(timer)
-        elif self.master is None and self.instance > 1 and self.uid == self.voters[0]:
-            # The master has left, so its successor skips the random wait.
-            self.wanted = True
+        elif self.master == self.uid:
+            self.wanted |= not self.in_office  # The chain may name an earlier life.
+        elif self.master is None and self.instance > 1:
+            # The master has left, or this server is new. The first voter skips the random wait.
+            self._end_lease()
+            self.wanted |= self.uid == self.voters[0]
+            self._wait_for_election()
 
     @override
     def send_accept(self, accept: Accept) -> None:
@@ -125,7 +135,8 @@ class MasterLease(BaseReplicatedValue):
     def instance_began(self, *, learned: Link | None) -> None:
         may_name_master = learned is None or isinstance(learned, NewMaster)
         self._is_clients_turn = may_name_master and self.master == self.uid
-        if learned is not None and learned == self.bid:
+        if isinstance(learned, NewMaster) and learned == self.bid:
+            self._won = learned.bid
             self._elected()
         else:
             if self.bid not in self.links_in_flight():
@@ -184,7 +195,6 @@ class MasterLease(BaseReplicatedValue):
         if self.lease is not None:
             self.cancel_timer(self.lease)
         self.lease, self._bid_timer, self.bid = self._bid_timer, None, None
-        self.in_office = True
         held_seconds = self.settings.held_lease_seconds
         self.note(EventKind.LEASE_BEGAN, "is master", lease=self.lease, seconds=held_seconds)
         self.cancel_timer(Timer.ELECTION)
@@ -192,7 +202,7 @@ class MasterLease(BaseReplicatedValue):
     def _named(self) -> None:
         # Being named by the chain is not enough: a master needs a bid of this life whose timer
         # still runs. A server named without a live bid bids again.
-        self.in_office = False
+        self._won = None
         if self.master == self.uid:
             self.wanted = True
         elif self.master is not None:

@@ -99,6 +99,12 @@ class Recovering(BaseReplicatedValue):
         self._is_checking_chain = False
 
     @override
+    def charter_changed(self) -> None:
+        # A name may now stand for another server, or for another life.
+        self._other_chains.clear()
+        super().charter_changed()
+
+    @override
     def receive_other_chain(self, envelope: Envelope) -> None:
         super().receive_other_chain(envelope)
         if envelope.chain_id == self.chain_id:

@@ -42,9 +42,9 @@ class Rejoining(BaseReplicatedValue):
     Makes a server a member of a new chain, or of one that exists.
 
     A server without a state may have voted and forgotten it. So the members of a chain are not
-    servers but their lives; each has a name, its *birth*. A server that votes on a link knows all
-    links below it. So if a link names a new life, the earlier life voted on no later link, and the
-    new one may vote from there on (VotesNotForgotten).
+    servers but their lives; each has a name, its *birth*. A link that names a new life was proposed
+    after the earlier life had ended. So that one voted on no link behind it, not even early, and
+    the new one may vote from there on (VotesNotForgotten).
 
     A non-member asks all peers where they are. If one of them knows a chain, it catches up and asks
     to be named. If none does, and every configured server has answered, they found a chain. Link 0
@@ -78,11 +78,6 @@ class Rejoining(BaseReplicatedValue):
     def timeout_rejoin(self) -> None:
         """Ask again; if the first founder takes too long, found the chain."""
         self.may_found |= self._could_found
-        self._find_place()
-
-    @override
-    def become_stranger(self) -> None:
-        super().become_stranger()
         self._find_place()
 
     @override
@@ -166,7 +161,6 @@ class Rejoining(BaseReplicatedValue):
                 founding=self.founding,
                 # An older version would not understand the rest.
                 release=RELEASE if message.release else 0,
-                heard=self.newest_vote_of(envelope.sender) if message.release else None,
                 has_backup=self.backup is not None and message.release >= BACKUP_RELEASE,
                 clock=round(self.now, 6) if message.release >= CLOCK_RELEASE else None,
                 voters=self.voters if names_voters else (),

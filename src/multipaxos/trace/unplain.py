@@ -233,6 +233,7 @@ _LATER = frozenset(
         ("IAmAt", "has_backup"),
         ("IAmAt", "clock"),
         ("IAmAt", "voters"),
+        ("IAmAt", "stamps"),
         ("Sync", "digest"),
     }
 )

@@ -68,7 +68,8 @@ def test_a_refusal_is_explained_by_its_own_rule(reason: Reason) -> None:
 
     why = explanation.why[1]
     assert why is not None
-    assert why[0] == f"refuse-{reason.value.replace(' ', '-')}"
+    own = f"refuse-{reason.value.replace(' ', '-')}"
+    assert why[0] == ("forgot" if reason is Reason.UNSURE else own)
     assert why[0] in RULES
     assert expected in why[1]
 

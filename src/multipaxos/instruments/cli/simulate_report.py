@@ -95,11 +95,14 @@ def tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Statis
         if plan.demands_progress
         else "answers were not required, because the strategies that ensure them are left out"
     )
-    page.say(
-        f"No invariant broke in {plan.seconds:g} s with faults and {result.peace_seconds:.1f} s "
-        f"without; {answered}.",
-        style=f"bold {GREEN}",
-    )
+    if result.harm:
+        page.say(f"An old copy of a disk got past the alarm. {result.harm}", style=f"bold {AMBER}")
+    else:
+        page.say(
+            f"No invariant broke in {plan.seconds:g} s with faults and "
+            f"{result.peace_seconds:.1f} s without; {answered}.",
+            style=f"bold {GREEN}",
+        )
     page.label(
         "requests",
         f"{result.requests}: {result.answered} answered, {result.refused} refused, "
@@ -119,6 +122,17 @@ def tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Statis
         page.label("operator's steps", taken or "none")
     seen = [f"{statistics.count_of(each)} {each}" for each in Sometimes]
     page.label("seen", ", ".join(seen))
+    _tell_old_copies(page, statistics)
+
+
+def _tell_old_copies(page: Page, sums: Statistics) -> None:
+    caught = sums.copies_in_time + sums.copies_late
+    if copies := caught + sums.copies_missed:
+        page.label(
+            "old copies",
+            f"{caught:,} of {copies:,} caught ({caught / copies:.0%}), {sums.copies_in_time:,} of "
+            f"them before the protocol started; runs that ended at a forgotten vote: {sums.harmed}",
+        )
 
 
 # -- a campaign ------------------------------------------------------------------------------------
@@ -185,6 +199,7 @@ def tell_sometimes(page: Page, plan: CampaignPlan, total: Statistics) -> bool:
         style = (RED if each in plan.demanded else AMBER) if count == 0 else ""
         line = Text.assemble(INDENT, (f"{count:>{width},} times", style), f"  {MEANINGS[each]}")
         page.console.print(line)
+    _tell_old_copies(page, total)
     missing = [each.value for each in total.missing if each in plan.demanded]
     if missing:
         page.say()

@@ -74,7 +74,8 @@ class RunResult:
     sum of *answered*, *refused* and *unknown*. Among the answered ones, *answered_elsewhere* counts
     those not answered by the first server tried; *failed_conditions* and *local_reads* are also
     subsets. *delivered* counts messages, and *steps* all events. *seconds* is the virtual time of
-    both phases, and *peace_seconds* that of the second, which has no faults.
+    both phases, and *peace_seconds* that of the second, which has no faults. *old_copies* counts
+    those that the alarm caught "in time" or "late", or "missed"; *harm* is what one of them broke.
     """
 
     happened: Mapping[FaultKind, int]
@@ -91,6 +92,8 @@ class RunResult:
     steps: int
     seconds: float
     peace_seconds: float
+    old_copies: Mapping[str, int] = field(default_factory=dict)
+    harm: str | None = None
 
 
 class RandomRun:
@@ -186,12 +189,15 @@ class RandomRun:
 
         self.undecided: str | None = None
         """The reason why the check of I11 gave up, if it did."""
+        self._harm: str | None = None
 
     def play(self) -> RunResult:
         """
         Run both phases and the checks; return what happened.
 
         Raises InvariantViolation, also for an assertion of the protocol's own that names one.
+        But Paxos assumes that no vote is forgotten. If an old copy gets past the alarm and breaks a
+        rule on a link for which it lacks votes, the run ends there, and reports that as *harm*.
         """
         try:
             with collecting_seldom():
@@ -200,6 +206,10 @@ class RandomRun:
                 self._check_results()
         except AssertionError as error:
             raise violation_of(error) from error
+        except InvariantViolation as violation:
+            if violation.name == PROGRESS or not self.nemesis.old_copies.explain(violation):
+                raise
+            self._harm = str(violation)
         return self.result()
 
     def violation(self) -> InvariantViolation | None:
@@ -234,6 +244,8 @@ class RandomRun:
             steps=cluster.time.steps,
             seconds=cluster.time.now,
             peace_seconds=max(0.0, cluster.time.now - self.plan.seconds),
+            old_copies=self.nemesis.old_copies.counts(),
+            harm=self._harm,
         )
 
     def _disturb(self) -> None:

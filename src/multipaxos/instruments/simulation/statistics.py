@@ -75,7 +75,7 @@ class Statistics:
 
     *rounds* counts the proposal numbers that were sent; a round is wasted unless it chose its link.
     *faults* counts injected faults, including *crashes* and *partitions*. *seconds* is simulated
-    time.
+    time. Old copies of disks were caught in time, late or never, and *harmed* so many runs.
     """
 
     runs: int = 0
@@ -100,6 +100,10 @@ class Statistics:
     requests_answered_elsewhere: int = 0
     failed_conditions: int = 0
     local_reads: int = 0
+    copies_in_time: int = 0
+    copies_late: int = 0
+    copies_missed: int = 0
+    harmed: int = 0
 
     def __add__(self, other: "Statistics") -> "Statistics":
         """Return the sum of both, field by field."""
@@ -183,6 +187,10 @@ class Counting(ClusterObserver):
             requests_answered_elsewhere=result.answered_elsewhere,
             failed_conditions=result.failed_conditions,
             local_reads=result.local_reads,
+            copies_in_time=result.old_copies.get("in time", 0),
+            copies_late=result.old_copies.get("late", 0),
+            copies_missed=result.old_copies.get("missed", 0),
+            harmed=int(result.harm is not None),
             **self.counts,
         )
 

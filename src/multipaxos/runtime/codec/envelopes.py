@@ -11,7 +11,7 @@ import composable_paxos as paxos
 from composable_paxos import ProposalID
 from multipaxos.chain import links, messages
 from multipaxos.chain.fields import fault_in_message
-from multipaxos.chain.messages import Envelope
+from multipaxos.chain.messages import Envelope, Stamp
 from multipaxos.machines.values import result_to_plain
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.codec.derived import Format, format_of
@@ -87,6 +87,7 @@ def encode_envelope(envelope: Envelope) -> bytes:
         "sender": envelope.sender,
         "receiver": envelope.receiver,
         "decided": envelope.decided_by,
+        "from_stamp": envelope.stamp,
     }
     message = envelope.message
     kind: type = type(message)
@@ -117,6 +118,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         receiver=datagram.receiver,
         message=_message_from_wire(datagram),
         decided_by=None if datagram.decided is None else ProposalID(*datagram.decided),
+        stamp=None if datagram.from_stamp is None else Stamp(*datagram.from_stamp),
     )
 
 
@@ -186,6 +188,7 @@ def _to_wire(  # noqa: PLR0911 - one case per message
                 has_backup=message.has_backup,
                 clock=message.clock,
                 voters=message.voters,
+                stamps=message.stamps,
             )
 
 
@@ -248,6 +251,7 @@ def _message_from_wire(  # noqa: PLR0911 - one case per message
                 has_backup=datagram.has_backup,
                 clock=datagram.clock,
                 voters=datagram.voters,
+                stamps=datagram.stamps,
             )
 
 

@@ -1,9 +1,9 @@
 """
 Templates for the two messages that a master and its followers exchange for every link.
 
-From one link to the next, an Accept differs only in the link's number and value, and an Accepted
-without a value only in the number. The codec writes or checks the rest once, and it is reused from
-then on. So a value is not scanned again for each receiver. Texts and errors are the codec's own.
+From one link to the next, an Accept differs only in its value and two numbers: the link, and the
+saves in the stamp. The codec writes or checks the rest once, and it is reused from then on. So a
+value is not scanned again for each receiver. Texts and errors are the codec's own.
 """
 
 import re
@@ -13,7 +13,7 @@ from functools import lru_cache
 from composable_paxos import Accept, Accepted, PeerID, ProposalID
 from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import Nothing
-from multipaxos.chain.messages import Envelope
+from multipaxos.chain.messages import Envelope, Stamp
 from multipaxos.runtime.codec import envelopes
 from multipaxos.runtime.codec.parts import MalformedDatagramError, decode_link, encode_link
 
@@ -22,14 +22,15 @@ _SOME_VALUE = b'{"kind":"nothing"}'
 _FORM = re.compile(
     rb'(\{"type":"accept(?:ed)?","cluster":"[^"]{,32}","chain":"[^"]{,32}","link":)'
     rb"(0|[1-9][0-9]{,14})"
-    rb'(,"from":[^{]{,200}"value":)(null\}\Z|(?=\{))'
+    rb'(?:(,"from":[^{]{,200}?,"from_stamp":\["[^"]{,32}","[^"]{,32}",)(0|[1-9][0-9]{,14}))?'
+    rb'([],][^{]{,200}"value":)(null\}\Z|(?=\{))'
 )
-"""What comes before the link's number, the number, what follows up to the value, and a null."""
+"""The text before the link's number, that; before the saves, these; before the value, a null."""
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
     """Return *envelope* as JSON; MalformedDatagramError if it cannot be encoded."""
-    message = envelope.message
+    message, stamp = envelope.message, envelope.stamp
     if not 0 <= envelope.instance <= INTEGER_MAX:
         return envelopes.encode_envelope(envelope)
     if isinstance(message, Accept):
@@ -39,8 +40,9 @@ def encode_envelope(envelope: Envelope) -> bytes:
     else:
         return envelopes.encode_envelope(envelope)
     route = envelope.cluster, envelope.chain_id, envelope.sender, envelope.receiver
-    head, middle = _written(route, envelope.decided_by, message.proposal_id, acceptor)
-    return b"".join((head, b"%d" % envelope.instance, middle, value, b"}"))
+    run, saves = (None, b"") if stamp is None else (stamp[:2], b"%d" % stamp.saves)
+    head, middle, tail = _written(route, run, envelope.decided_by, message.proposal_id, acceptor)
+    return b"".join((head, b"%d" % envelope.instance, middle, saves, tail, value, b"}"))
 
 
 def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
@@ -48,10 +50,12 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
     form = _FORM.match(text)
     if form is None or not text.endswith(b"}"):
         return envelopes.decode_envelope(text, own)
-    head, number, middle, null = form.groups()
+    head, number, middle, saves, tail, null = form.groups(b"")
     try:
-        known = _read(head, middle, _NO_VALUE if null else _SOME_VALUE)
+        known = _read(head, middle, tail, _NO_VALUE if null else _SOME_VALUE)
         message = known.message
+        if bool(known.stamp) != bool(saves):
+            return envelopes.decode_envelope(text)
         if isinstance(message, Accept):
             value = decode_link(text[form.end() : -1])
             message = Accept(proposal_id=message.proposal_id, value=value)
@@ -67,17 +71,19 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         receiver=known.receiver,
         message=message,
         decided_by=known.decided_by,
+        stamp=known.stamp and Stamp(known.stamp.life, known.stamp.run, int(saves)),
     )
 
 
 @lru_cache
 def _written(
     route: tuple[str, str, PeerID, PeerID],
+    run: tuple[str, str] | None,
     decided_by: ProposalID | None,
     proposal_id: ProposalID,
     acceptor: PeerID | None,
-) -> tuple[bytes, bytes]:
-    """Return the text before the link's number, and from there up to the value."""
+) -> tuple[bytes, bytes, bytes]:
+    """Return the texts before the link's number, before the saves, and before the value."""
     cluster, chain_id, sender, receiver = route
     example = Envelope(
         cluster=cluster,
@@ -87,19 +93,20 @@ def _written(
         receiver=receiver,
         message=Accept(proposal_id=proposal_id, value=Nothing()),
         decided_by=decided_by,
+        stamp=run and Stamp(*run, 0),
     )
     if acceptor is not None:
         vote = Accepted(acceptor=acceptor, proposal_id=proposal_id, value=None)
         example = replace(example, message=vote)
     form = _FORM.match(envelopes.encode_envelope(example))
     assert form is not None, "the codec writes this form"
-    return form[1], form[3]
+    return form[1], form[3] or b"", form[5]
 
 
 @lru_cache
-def _read(head: bytes, middle: bytes, value: bytes) -> Envelope:
+def _read(head: bytes, middle: bytes, tail: bytes, value: bytes) -> Envelope:
     """Return the envelope about link 0 that has these parts, if the codec would write it so."""
-    text = b"%b0%b%b}" % (head, middle, value)
+    text = b"".join((head, b"0", middle, b"0" if middle else b"", tail, value, b"}"))
     example = envelopes.decode_envelope(text)
     if envelopes.encode_envelope(example) != text:
         raise MalformedDatagramError("written in another way")

@@ -40,6 +40,9 @@ Proposal: TypeAlias = tuple[Number, Uid]
 Founders: TypeAlias = Annotated[tuple[tuple[Uid, Name], ...], Meta(max_length=SERVERS_MAX)]
 """``[["A","4f1c"],["B","a200"]]``: each founder with its birth."""
 
+Stamp: TypeAlias = tuple[Name, Name, Integer]
+"""``["4f1c","a3e0",812]``: a life, one of its runs, and a count of saves."""
+
 Result: TypeAlias = Any
 """``true``, ``"text"``, ``7``, ``["a",null]``, ``{"error":"ERR …"}``; the rest is checked later."""
 SessionRow: TypeAlias = tuple[Client, Integer, Integer, Result]
@@ -180,7 +183,8 @@ class Datagram(
     """
     The envelope. Its fields and the message's share one flat object.
 
-    The optional ``"decided":[1,"A"]`` names the proposal that decided the previous link.
+    The optional ``"decided":[1,"A"]`` names the proposal that decided the previous link, and
+    ``"from_stamp"`` how often the sender has saved.
     """
 
     cluster: Cluster
@@ -189,6 +193,7 @@ class Datagram(
     sender: Uid
     receiver: Uid
     decided: Proposal | None = None
+    from_stamp: Stamp | None = None
 
     format: ClassVar[Any] = None
     """What converts a derived structure; None for those in this file."""
@@ -251,7 +256,7 @@ class IAmAt(Datagram, tag="i_am_at", kw_only=True):
     """
     Its ``voted`` is the highest link that the sender may have voted on.
 
-    Optional fields: ``"heard":[12,[2,"A"]]``, the receiver's newest vote that the sender knows of;
+    Optional fields: ``"stamps":[…]``, those heard from the receiver; ``"heard"``, up to release 3;
     ``"has_backup":true``, if the sender is to start a chain from a backup; ``"clock":86400.25``, if
     the receiver supports it; ``"voters":["A","B"]``, if the receiver is on another chain.
 
@@ -269,6 +274,7 @@ class IAmAt(Datagram, tag="i_am_at", kw_only=True):
     has_backup: bool = False
     clock: Seconds | None = None
     voters: Annotated[tuple[Uid, ...], Meta(max_length=SERVERS_MAX)] = ()
+    stamps: tuple[Stamp, ...] = ()
 
 
 Handwritten: TypeAlias = (

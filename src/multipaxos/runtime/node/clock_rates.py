@@ -75,13 +75,13 @@ class ClockRates:
         """
         Return how much faster our clock runs than each peer's: 0.01 means 1 %.
 
-        Peers with too few samples are omitted.
+        Peers with too few samples are omitted, and so are those that have long been gone.
         """
-        found = {}
+        found, long_ago = {}, self._seconds() - 2 * WINDOWS_KEPT * WINDOW_SECONDS
         for uid, marks in self._marks.items():
             # Skip the current window, which may have only slow replies so far. At least one window
             # separates the two compared, so network delay has little effect.
-            if len(marks) >= WINDOWS_MIN:
+            if len(marks) >= WINDOWS_MIN and marks[-1].began > long_ago:
                 first, last = marks[0], marks[-2]
                 found[uid] = (last.ahead - first.ahead) / (last.at - first.at)
         return found

@@ -29,6 +29,7 @@ from multipaxos.runtime.node.majority import CannotGoOnError, Majority
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.role import Role, role_of
 from multipaxos.runtime.node.status import Addresses
+from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.faults import FaultyMessenger, parse_faults
 from multipaxos.runtime.peers.key_watch import KeyWatch
@@ -152,6 +153,12 @@ class Node:
             worker=SaveThread(reactor.callFromThread) if options.owns_process else None,
             on_idle=self.requests.hand_over,
             peers_busy_seconds=self._long_messages.seconds_left,
+            alarm=OldCopyAlarm(
+                replica,
+                run=os.urandom(6).hex(),
+                saves=storage.saves,
+                is_restored=options.is_restored,
+            ),
         )
         is_watched = is_monitored or options.is_managed
         self._majority = Majority(

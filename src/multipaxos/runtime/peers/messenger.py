@@ -145,6 +145,7 @@ class PeerMessenger:
             reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
             self.refuse(Refusal.UNREACHABLE, reason, receiver)
             return
+        envelope = self._questions.understood(envelope)
         if isinstance(envelope.message, _MARKED):
             envelope = self._questions.marked(envelope)
         try:

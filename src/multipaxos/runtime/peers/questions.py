@@ -1,10 +1,9 @@
 """
 Tags WhereAreYou with a random mark, so that replies from before a restart are ignored.
 
-A starting server asks its peers whether it remembers all its votes, and identifies itself by its
-birth. The birth also survives in an old copy of its disk, so replies recorded earlier could be
-replayed to vouch for that copy. The messenger therefore appends a fresh mark to the birth, and
-strips it from the replies. Servers of older versions echo the birth unchanged.
+A server names itself by its birth, which outlives a restart, but a reply may be out of date by
+then. The messenger therefore appends a fresh mark to the birth, and strips it from the replies.
+Servers of older versions echo the birth unchanged.
 
 The mark ends with the asking server's port, which a TCP connection does not reveal. So even a
 server that does not know the asker can reply.
@@ -15,16 +14,30 @@ import secrets
 from dataclasses import replace
 
 from composable_paxos import PeerID
-from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.messages import STAMP_RELEASE, Envelope, IAmAt, WhereAreYou
 
 
 class Questions:
-    """Marks questions and answers. State: our own mark, and each peer's latest."""
+    """
+    Marks questions and answers, and learns from them who understands stamps.
+
+    State: our own mark, each peer's latest, and the release that each has announced last.
+    """
 
     def __init__(self, port: int) -> None:
         """Draw a mark for this start of the server, which listens on *port*."""
         self._own = f"{secrets.token_urlsafe(4)}.{port:04x}"
         self._marks: dict[PeerID, str] = {}
+        self._releases: dict[PeerID, int] = {}
+
+    def understood(self, envelope: Envelope) -> Envelope:
+        """Return the outgoing *envelope* without stamps, unless its receiver knows them."""
+        message = envelope.message
+        # A question must also reach a peer that was downgraded, so that its answer tells of that.
+        if self._releases.get(envelope.receiver, 0) >= STAMP_RELEASE:
+            return replace(envelope, stamp=None) if type(message) is WhereAreYou else envelope
+        bare = replace(message, stamps=()) if type(message) is IAmAt else message
+        return replace(envelope, message=bare, stamp=None)
 
     def marked(self, envelope: Envelope) -> Envelope:
         """Return the outgoing *envelope* with its mark."""
@@ -42,11 +55,13 @@ class Questions:
         match envelope.message:
             case WhereAreYou(birth=marked) as question:
                 birth, _, self._marks[envelope.sender] = marked.partition(".")
+                self._releases[envelope.sender] = question.release
                 return replace(envelope, message=replace(question, birth=birth))
             case IAmAt(asked_in=marked) as answer:
                 asked_in, _, mark = marked.partition(".")
                 if mark != self._own:
                     return None
+                self._releases[envelope.sender] = answer.release
                 return replace(envelope, message=replace(answer, asked_in=asked_in))
             case _:
                 return envelope

@@ -110,7 +110,7 @@ class FileStorage(ABC):
 
     Links are replayed with *machine* and *sessions_max*. *tell* receives warnings for the operator.
     If the lock file shows that a state has gone missing, that is a warning, or an error if it was
-    the only copy (*is_only_copy*).
+    the only copy (*is_only_copy*). An old copy is refused, unless the operator says *is_restored*.
 
     *named_path* is the file's name in the directory. *path* is where it really is, which differs if
     that is a symbolic link.
@@ -138,10 +138,12 @@ class FileStorage(ABC):
         files: FileSystem = REAL_FILES,
         tell: Callable[[str], None] = lambda _: None,
         is_only_copy: bool = False,
+        is_restored: bool = False,
     ) -> None:
         self.files = files
         self.tell = tell
         self.is_only_copy = is_only_copy
+        self.is_restored = is_restored
         self.directory = Path(directory)
         with suppress(OSError):  # Opening will explain why there is no current directory.
             self.directory = self.directory.absolute()  # The program may change it later.
@@ -160,6 +162,11 @@ class FileStorage(ABC):
         self._state: DurableState | None = None
         self._saves = 0
         self._has_failed = False
+
+    @property
+    def saves(self) -> int:
+        """How many saves have led to the state, once it is loaded."""
+        return self._saves
 
     def load(self) -> DurableState | None:
         """Return the last saved state, or None if there is none; raise StorageError if in doubt."""
@@ -392,7 +399,7 @@ class FileStorage(ABC):
                 self._report_missing(place)
             return
         noted = place.noted.get(contents.identity.file, 0)
-        is_old = noted > contents.saves
+        is_old = noted > contents.saves and not self.is_restored
         if contents.state.is_blank and not is_old and self._is_of_another_start(contents.identity):
             self._begin_anew(contents.state.birth)
             return
@@ -402,9 +409,9 @@ class FileStorage(ABC):
             raise StorageError(
                 f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
                 f"state of {uid} {noted} times ({self.why_old}). {self._bring_back()}. "
-                f"{_move_away(uid)}"
+                f"{_move_away(uid)}. With --restored it does the same, but begins with this copy"
             )
-        if place.noted and not noted:
+        if place.noted and not noted and not self.is_restored:
             self.tell(
                 f"{self.path} is not the state that {self.identity.uid} used last, according to "
                 f"{place.lock_path.name}: if it is an old copy, stop the server and move it away"

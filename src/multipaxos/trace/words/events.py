@@ -413,7 +413,7 @@ EVENTS: Mapping[str, Words] = {
     "members": Words(line=_members),
     "forgot": Words(
         line=lambda fields: f"finds that {_text(fields)}",
-        note=lambda fields: f"has forgotten its vote on link {fields['voted']}",
+        note=lambda fields: f"has forgotten how it voted on link {fields['voted']}",
     ),
     "differs": Words(
         line=lambda fields: f"finds that {_text(fields)}",

@@ -103,16 +103,20 @@ def _describe_read(result: Any) -> str:
 
 
 def describe_place(message: Mapping[str, Any]) -> str:
-    """Describe the sender's position in an ``IAmAt``, and any vote of the receiver's it reports."""
+    """Describe the sender's position in an ``IAmAt``, and what it has heard of the receiver."""
     if message["newborn"]:
         return "new too"
     if not message.get("release"):
         return f"may have voted on link {message['may_have_voted_on']}"
-    heard = message["heard"]
-    of_yours = (
-        "" if heard is None else f", heard of your vote {_number(heard[1])} on link {heard[0]}"
-    )
-    return f"at link {message['may_have_voted_on']}{of_yours}"
+    return f"at link {message['may_have_voted_on']}{_heard(message, 'your')}"
+
+
+def _heard(message: Mapping[str, Any], whose: str) -> str:
+    """Return what the sender of an ``IAmAt`` has heard of the one who asked, if anything."""
+    if heard := message.get("heard"):
+        return f", heard of {whose} vote {_number(heard[1])} on link {heard[0]}"
+    saves = [stamp[2] for stamp in message.get("stamps", ())]
+    return f", heard of {whose} save {max(saves)}" if saves else ""
 
 
 def label(message: Mapping[str, Any]) -> str:
@@ -215,10 +219,4 @@ def _position(message: Mapping[str, Any], receiver: str) -> str:
     at = message["may_have_voted_on"]
     if not message.get("release"):
         return f"may have voted on links up to {at}"
-    heard = message["heard"]
-    if heard is None:
-        return f"is at link {at}, and has heard no vote of it"
-    return (
-        f"is at link {at}, and that the newest vote that it has heard of {receiver} is "
-        f"{number(heard[1])} on link {heard[0]}"
-    )
+    return f"is at link {at}" + _heard(message, f"{receiver}'s")

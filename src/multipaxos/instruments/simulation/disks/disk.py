@@ -7,9 +7,11 @@ unsynced sectors; the last case is a torn write.
 """
 
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
+from typing import NamedTuple
 
 from typing_extensions import override
 
@@ -32,14 +34,35 @@ class Cut(Enum):
     AFTER_SAVE = "after save"
 
 
+RECENT_SAVES = 5
+"""How many of its last states a disk keeps for faults that undo saves."""
+
+
+class Copy(NamedTuple):
+    """The *state* on a disk after so many *saves* of its file."""
+
+    state: DurableState
+    saves: int
+
+
+@dataclass(slots=True)
+class Rollback:
+    """An old copy of the life *birth*: whether it *has run* since, and whether it *is caught*."""
+
+    birth: str
+    has_run: bool = False
+    is_caught: bool = False
+
+
 class Disk(ABC):
     """
     A server's durable storage and its faults.
 
     State: the *state* and *history* of the last completed save, which must survive; the file's
-    *life*, which each wipe increments; whether that life began with an older copy (*is_copy*); the
-    lock holder; and pending faults. *full* persists, while
-    *fails*, *cut* and *stall* hit the next save. *amount*, from zero to one, is how far an
+    *life*, which counts each loss of votes; the *rollback* that it began with, if any; its *recent*
+    states; the lock holder; and pending faults. *full* persists, while *fails*, *cut* and *stall*
+    hit the next save.
+    *amount*, from zero to one, is how far an
     interrupted save gets. *in_flight* is that save's outbox, if known; it becomes *survived* if a
     later process loads its state. Each save counts as *save_seconds* of *busy_seconds*, but only
     one in the background lets virtual time pass.
@@ -50,7 +73,8 @@ class Disk(ABC):
         self.state: DurableState | None = None
         self.history: list[DecidedLink] = []
         self.life = 0
-        self.is_copy = False
+        self.rollback: Rollback | None = None
+        self.recent: deque[Copy] = deque(maxlen=RECENT_SAVES)
         self.saves = 0
         self.save_seconds = 0.0
         self.busy_seconds = 0.0
@@ -63,6 +87,16 @@ class Disk(ABC):
         self.survived: Outbox | None = None
         self._dying = False
         self._holder: object | None = None
+
+    @property
+    def file_saves(self) -> int:
+        """How many saves have led to the state; *saves* also counts those of lost files."""
+        return self.recent[-1].saves if self.recent else 0
+
+    @property
+    def is_old_copy(self) -> bool:
+        """Whether it holds a life that has forgotten saves, and has not found out."""
+        return self.rollback is not None and not self.rollback.is_caught
 
     def open(self) -> "SimulatedStorage":
         """Open the file for one process: StorageError while another one holds it."""
@@ -85,7 +119,8 @@ class Disk(ABC):
         self.history = []
         self.in_flight = None
         self.life += 1
-        self.is_copy = False
+        self.rollback = None
+        self.recent.clear()
         self._wipe()
 
     def load(self) -> DurableState | None:
@@ -156,9 +191,15 @@ class Disk(ABC):
         """Forget what belonged to the process."""
 
     def _keep(self, save: Save) -> None:
-        self.state = save.state
+        before, self.state = self.state, save.state
+        if before and before.birth != save.state.birth and before.founding == save.state.founding:
+            self.life += 1  # Its server has given up its votes.
         self.history.extend(save.decided)
         self.saves += 1
+        self.recent.append(Copy(save.state, self.file_saves + 1))
+        if self.rollback is not None:
+            self.rollback.has_run |= save.state.birth == self.rollback.birth
+            self.rollback.is_caught |= save.state.birth != self.rollback.birth
 
 
 class SimulatedStorage:
@@ -167,6 +208,11 @@ class SimulatedStorage:
     def __init__(self, disk: Disk) -> None:
         """Write to *disk*."""
         self._disk = disk
+
+    @property
+    def saves(self) -> int:
+        """How many saves have led to the state."""
+        return self._disk.file_saves
 
     def load(self) -> DurableState | None:
         """Return what was saved last, or None."""

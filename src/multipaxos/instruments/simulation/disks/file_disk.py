@@ -60,19 +60,19 @@ class FileDisk(Disk):
             self._storage.save(save)
         finally:
             self.files.before_step = lambda: None
-        self._check_durable(save.state)
+        self._check_durable(save.state, self._storage.saves)
 
-    def _check_durable(self, state: DurableState) -> None:
-        """I8: if the power failed now, the next process would load *state*."""
+    def _check_durable(self, state: DurableState, saves: int) -> None:
+        """I8: if the power failed now, the next process would load *state*, and count *saves*."""
         storage = self._make_storage(self.files.after_power_cut(), self._uid)
         try:
             found = storage.load()
         except StorageError as error:
             why = f"could not load it: {error}"
         else:
-            if found == state:
+            if (found, storage.saves) == (state, saves):
                 return
-            why = f"would load {found}, not {state}"
+            why = f"would load {found} as save {storage.saves}, not {state} as save {saves}"
         raise InvariantViolation(
             SAVED_BEFORE_SENT,
             state.instance,

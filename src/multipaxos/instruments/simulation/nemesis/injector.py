@@ -15,8 +15,8 @@ from multipaxos.instruments.simulation.nemesis.majorities import (
     can_decide_after_admitting,
     draw_majority,
 )
+from multipaxos.instruments.simulation.nemesis.old_copies import OldCopies
 from multipaxos.instruments.simulation.nemesis.schedule import Fault, Pair, between
-from multipaxos.instruments.simulation.nemesis.stale_disks import StaleDisks
 from multipaxos.instruments.simulation.nemesis.triggers import Aim
 from multipaxos.machines.charter import quorums_of
 from multipaxos.machines.state_machine import Command
@@ -26,19 +26,6 @@ READINGS_MAX = 4
 
 LOOK_SECONDS = 0.02
 """The shortest interval at which to check whether a doomed process has died."""
-
-FATAL = frozenset(
-    (
-        FaultKind.CRASH,
-        FaultKind.CRASH_IN_SAVE,
-        FaultKind.POWER_FAILURE,
-        FaultKind.LOST_DISK,
-        FaultKind.POWER_CUT,
-        FaultKind.FULL_DISK,
-        FaultKind.FAILING_WRITE,
-    )
-)
-"""Faults that kill processes, and with them all state in memory."""
 
 
 class Nemesis:
@@ -67,9 +54,7 @@ class Nemesis:
         self._faults = tuple(faults)
         self._clock_error = clock_error
         self._cuts: dict[int, tuple[Pair, ...]] = {}
-        self._stale_disks = StaleDisks(cluster)
-        if any(fault.aim and fault.kind is FaultKind.LOST_DISK for fault in self._faults):
-            cluster.observers += (self._stale_disks,)
+        self.old_copies = OldCopies(cluster)
         self._strikes: dict[FaultKind, Callable[[Fault], bool]] = {
             FaultKind.CRASH: self._crash,
             FaultKind.CRASH_IN_SAVE: self._crash_in_save,
@@ -85,11 +70,6 @@ class Nemesis:
             FaultKind.BRIDGE: self._partition,
             FaultKind.CLOCK: self._change_clock,
         }
-
-    @property
-    def in_doubt(self) -> bool:
-        """Whether a server has yet to discover that its disk is an older copy."""
-        return self._stale_disks.in_doubt
 
     def start(self) -> None:
         """Plan all faults; those with an aim wait for their moment."""
@@ -144,15 +124,11 @@ class Nemesis:
         They include servers that lost their memory and do not vote yet, since these already count
         against the failures that the cluster tolerates.
         """
-        if self.in_doubt:
-            return ()
         majority = draw_majority(self._cluster, self._cluster.rng)
         return tuple(uid for uid in self._cluster.enabled() if uid not in majority)
 
     def _strike(self, fault: Fault) -> None:
-        if self.stopped or (fault.kind in FATAL and self.in_doubt):
-            return
-        if self._strikes[fault.kind](fault):
+        if not self.stopped and self._strikes[fault.kind](fault):
             self.happened[fault.kind] = self.happened.get(fault.kind, 0) + 1
 
     def permits(self, change: Command) -> bool:
@@ -161,8 +137,7 @@ class Nemesis:
 
         The real command checks that, too. If so, no disk is lost that the change will depend on.
         """
-        cluster, doubted = self._cluster, self._stale_disks.doubted
-        is_safe = can_decide_after(cluster, {*cluster.enabled()} - {doubted}, change)
+        is_safe = can_decide_after(self._cluster, self._cluster.enabled(), change)
         self._changes += [change] if is_safe else []
         return is_safe
 
@@ -182,7 +157,7 @@ class Nemesis:
         if not cluster.servers[uid].up:
             return False
         cluster.crash(uid)
-        self._stale_disks.take(uid)
+        self.old_copies.take(uid)
         self._mend_after(fault, partial(cluster.start, uid))
         return True
 
@@ -220,8 +195,7 @@ class Nemesis:
         """
         Crash a server and lose its disk, if those with memory can decide without it.
 
-        The disk may be replaced by an older copy, which is just as bad. For an aimed fault, that is
-        a copy from just before its moment.
+        The disk may be replaced by an older copy, which counts as lost, noticed or not.
         """
         cluster, uid = self._cluster, fault.server(self._cluster.uids)
         others = [other for other in cluster.enabled() if other != uid]
@@ -234,8 +208,7 @@ class Nemesis:
             return False
         self._lost_disks = lost
         cluster.crash(uid)
-        is_rolled_back = fault.aim is not None and self._stale_disks.roll_back(uid)
-        if not is_rolled_back and not self._stale_disks.put_back(uid):
+        if not self.old_copies.put_back(uid, fault.draw // len(cluster.uids)):
             cluster.wipe(uid)
         self._mend_after(fault, partial(cluster.start, uid))
         return True

@@ -11,7 +11,9 @@ from multipaxos.machines.state_machine import Command
 
 def votes(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bool:
     """Tell whether *charter* of the current chain names *uid* in the life that its disk records."""
-    state = cluster.servers[uid].disk.state
+    disk = cluster.servers[uid].disk
+    # An old copy may be found out at any time, and lose its vote.
+    state = None if disk.is_old_copy else disk.state
     if state is None or charter is None or state.chain_id != cluster.chains.current.name:
         return False
     return charter.names(uid, state.birth)

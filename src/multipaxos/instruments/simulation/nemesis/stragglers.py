@@ -14,7 +14,7 @@ from collections import Counter
 from typing_extensions import override
 
 from composable_paxos import Accepted, PeerID, Prepare, Promise
-from multipaxos.chain.messages import Envelope, IAmAt
+from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.network_model import often_short
 from multipaxos.instruments.simulation.observation import ClusterObserver
@@ -61,8 +61,7 @@ class Stragglers(ClusterObserver):
         group = (wire, kind, getattr(message, "proposal_id", None))
         older_link, older = self._latest.get(group, (link, envelope))
         self._latest[group] = (link, envelope)
-        is_lookalike = older_link != link and not self._would_vouch_for_a_copy(older, envelope)
-        if is_lookalike and self._is_copied(f"lookalike {kind}"):
+        if older_link != link and self._is_copied(f"lookalike {kind}"):
             self._copy(older, 0.0)
 
     def _repeat_old_votes(self, envelope: Envelope) -> None:
@@ -75,15 +74,6 @@ class Stragglers(ClusterObserver):
             if votes and self._is_copied("old votes"):
                 for vote in votes:
                     self._copy(vote, 0.0)
-
-    def _would_vouch_for_a_copy(self, older: Envelope, newer: Envelope) -> bool:
-        """Tell whether *older* may predate the restoring of a disk: see :class:`Copies`."""
-        return (
-            isinstance(older.message, IAmAt)
-            and isinstance(newer.message, IAmAt)
-            and older.message.asked_in == newer.message.asked_in
-            and self.cluster.servers[newer.receiver].disk.life > 0
-        )
 
     def _is_copied(self, kind: str) -> bool:
         self._candidates[kind] += 1

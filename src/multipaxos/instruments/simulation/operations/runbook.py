@@ -26,7 +26,7 @@ from multipaxos.instruments.simulation.workloads.commands import commands_of
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 from multipaxos.strategies.recovery import Recovering
-from multipaxos.strategies.vouching import UNSAVED_LINKS
+from multipaxos.strategies.rejoin import NEAR_LINKS
 
 Procedure: TypeAlias = Iterator[float]
 
@@ -110,7 +110,7 @@ class Runbook:
             self.doing = ""
 
     def _can_begin(self) -> bool:
-        return not self._nemesis.in_doubt and can_decide(self._cluster, self._cluster.enabled())
+        return can_decide(self._cluster, self._cluster.enabled())
 
     # -- members -----------------------------------------------------------------------------------
 
@@ -211,10 +211,10 @@ class Runbook:
             yield rng.choice(PAUSES) + LOOK_SECONDS * rng.random()
 
     def _load(self) -> Procedure:
-        """Let a server miss more links than any server leaves unsaved; then try a majority."""
+        """Let a server fall far behind; then try a majority."""
         yield from self._stop()
         with self._quiet_period():
-            for _ in range(UNSAVED_LINKS + 8):
+            for _ in range(NEAR_LINKS + 8):
                 yield from self._write()
         yield from self._majority()
 

@@ -60,7 +60,10 @@ class Audit:
 
     def began_life(self, server: SimulatedServer, before: DurableState) -> None:
         """I12: check that *server* gives up the life in *before* only for a reason."""
-        if server.disk.is_copy or before.chain_id != self._chains.current.name:
+        rollback = server.disk.rollback
+        if (
+            rollback and rollback.birth == before.birth
+        ) or before.chain_id != self._chains.current.name:
             return
         charter = before.snapshot.charter
         if charter is not None and charter.names(server.uid, before.birth):
@@ -74,7 +77,7 @@ class Audit:
     def after_event(self, server: SimulatedServer) -> None:
         """I10: check that *server* will respect the lease it knows of until that lease ends."""
         # An event that saves in the background ends, and sets its timers, when the save does.
-        if server.driver is None or server.driver.is_saving:
+        if server.driver is None or server.driver.is_saving or server.driver.is_starting:
             return
         bid = server.driver.replica.snapshot.master
         if bid is None:

@@ -7,7 +7,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import Backup, DurableState, Snapshot
 from multipaxos.chain.succession import first_link_after
-from multipaxos.instruments.simulation.disks.disk import Cut
+from multipaxos.instruments.simulation.disks.disk import Copy, Cut, Rollback
 from multipaxos.instruments.simulation.servers.chains import Branch
 from multipaxos.instruments.simulation.servers.processes import Processes
 
@@ -27,13 +27,14 @@ class FaultInjection(Processes):
         server.backup = None
         server.trace.record("wiped", {})
 
-    def put_back(self, uid: PeerID, state: DurableState) -> None:
-        """Put an older copy of the state file of *uid* back, which must be down."""
+    def put_back(self, uid: PeerID, state: DurableState, saves: int = 1) -> None:
+        """Give *uid*, which must be down, the state file that it had after so many *saves*."""
         self.wipe(uid)
-        storage = self.servers[uid].disk.open()
+        disk = self.servers[uid].disk
+        storage = disk.open()
         storage.save(Save(state=state))
         storage.close()
-        self.servers[uid].disk.is_copy = True
+        disk.recent[-1], disk.rollback = Copy(state, saves), Rollback(state.birth)
 
     def set_clock_rate(self, uid: PeerID, rate: float) -> None:
         """Let the clock of *uid* run at *rate* from now on."""

@@ -10,7 +10,7 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
 from multipaxos.chain.links import tag_of
-from multipaxos.chain.messages import SHARED, Envelope
+from multipaxos.chain.messages import SHARED, Envelope, WhereAreYou
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
 from multipaxos.instruments.invariants.cluster import ChosenLink
@@ -23,9 +23,9 @@ from multipaxos.instruments.simulation.servers.audit import Audit
 from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import ServerObserver, TagWatch
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import StorageError
 from multipaxos.speed.pipelining import Pipelining
-from multipaxos.strategies.vouching import Vouching
 
 
 class Processes(ClusterAssembly):
@@ -127,6 +127,9 @@ class Processes(ClusterAssembly):
 
     def send(self, envelope: Envelope) -> None:
         """Carry *envelope* on the network in use: this is every server's messenger."""
+        rollback = self.servers[envelope.sender].disk.rollback
+        if rollback and not rollback.is_caught and type(envelope.message) is not WhereAreYou:
+            rollback.has_run = True
         if type(envelope.message) not in SHARED:
             check_sendable(self.servers[envelope.sender].replica, envelope.message)
         if self.audit is not None:
@@ -186,9 +189,11 @@ class Processes(ClusterAssembly):
         if replica.founding is not None:
             server.backup = None
         replica.backup = replica.backup or server.backup
-        if self.is_founded and server.starts == 1 and isinstance(replica, Vouching):
-            # The run begins in the middle: nobody has just started, or forgotten anything.
-            replica.waits = False
+        alarm = OldCopyAlarm(replica, run=f"run-{server.starts}", saves=storage.saves)
+        if self.is_founded and server.starts == 1 and not (disk.life or self.addresses.are_real):
+            alarm.suspect = None  # The run begins in the middle: nobody has just started.
+        if self.is_manual:
+            alarm.wait_seconds = 0.0  # Time stands still, and the script decides what comes first.
         if self.audit is not None:
             self.audit.watch_learner(replica)
         self.invariants.quorums.choose(server.uid, replica.choose_quorums)
@@ -203,6 +208,7 @@ class Processes(ClusterAssembly):
             on_charter=self.addresses.connect(replica, server.ask_where),
             stopwatch=lambda: disk.busy_seconds,
             worker=server.worker,
+            alarm=alarm,
         )
         if disk.cut or disk.fails:
             server.note_outboxes()

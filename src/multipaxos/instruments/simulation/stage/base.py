@@ -7,8 +7,8 @@ from math import isfinite
 from typing import Any, ClassVar
 
 from composable_paxos import PeerID
-from multipaxos.chain.links import DurableState
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.disks.disk import Copy
 from multipaxos.instruments.simulation.stage.manual_delivery import ManualDelivery
 from multipaxos.instruments.simulation.stage.narration import narrate
 from multipaxos.instruments.simulation.stage.setup import Setup
@@ -71,7 +71,7 @@ class StageBase:
         self.lines: list[str] = []
         self.performed: list[str] = []
         self.steps_taken: list[Step] = []
-        self._copies: dict[PeerID, DurableState] = {}
+        self._copies: dict[PeerID, Copy] = {}
         self._tolerant = tolerant
         self._on_step = on_step
         self._started: SimulatedCluster | None = None

@@ -40,6 +40,8 @@ class TimeCommands(StageBase):
         known = self.cluster.servers[uid].known_timers
         if name not in known:
             raise BadCommandError(f"{name!r} is not a timer; the timers are: {', '.join(known)}")
+        if name == Timer.VOUCH:
+            return  # Older scripts end a wait with it, which a scripted server now skips.
         with as_bad_command(LookupError):
             self.cluster.hurry(uid, Timer(name))
 

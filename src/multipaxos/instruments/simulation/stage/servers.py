@@ -32,17 +32,17 @@ class ServerCommands(StageBase):
     def backup(self, rest: str) -> None:
         """``backup B``: keep a copy of its state file."""
         uid = self._uid(rest)
-        state = self.cluster.servers[uid].disk.state
-        if state is None:
+        recent = self.cluster.servers[uid].disk.recent
+        if not recent:
             raise BadCommandError(f"{uid} has no state file")
-        self._copies[uid] = state
+        self._copies[uid] = recent[-1]
 
     def restore(self, rest: str) -> None:
         """``restore B``: put that copy back; it must be down."""
         uid = self._uid(rest)
         if uid not in self._copies:
             raise BadCommandError(f"there is no copy of the state file of {uid}: back it up first")
-        self.cluster.put_back(self._down(uid), self._copies[uid])
+        self.cluster.put_back(self._down(uid), *self._copies[uid])
 
     def pause(self, rest: str) -> None:
         """``pause A``: its events wait, its clock goes on."""

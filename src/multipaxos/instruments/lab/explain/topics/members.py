@@ -12,18 +12,17 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.instruments.lab.explain.context import EventContext, Why
 from multipaxos.instruments.lab.explain.rules import Rule
 from multipaxos.trace.plain import voters_in
-from multipaxos.trace.words.values import counted, founders_in_words, joined, name, number, text
+from multipaxos.trace.words.values import counted, founders_in_words, joined, name, text
 
 _REJOIN = "multipaxos.strategies.rejoin:Rejoining"
-_VOUCHING = "multipaxos.strategies.vouching:Vouching"
 
 RULES = (
     Rule(
         id="members",
         title="The earlier links say who votes on a link",
-        text="A server that votes on a link has learned all links before it. So all its voters "
-        "agree on who they are, and on what a quorum is, whatever the change was. A change counts "
-        "from the link after it.",
+        text="A vote counts only behind the links that it was cast behind. So all voters on a "
+        "link agree on who they are, and on what a quorum is, whatever the change was. A change "
+        "counts from the link after it.",
         invariant=QUORUMS_INTERSECT,
         paper="Paxos Made Simple, 3: the set of servers is part of the state",
         function="multipaxos.chain.position:ChainPosition._take_place",
@@ -53,8 +52,8 @@ RULES = (
         id="rejoined",
         title="A member is a server in one life",
         text="A server that lost its memory may have voted and forgotten. It votes again from the "
-        "link after the one that names its new life: a voter knows all earlier links, so the old "
-        "life voted on no later one.",
+        "link after the one that names its new life: the old life ended before that link was "
+        "proposed, so it voted on no later one.",
         invariant=PROMISE_KEPT,
         paper="Paxos Made Live, 5.1",
         function=f"{_REJOIN}.charter_changed",
@@ -64,11 +63,12 @@ RULES = (
         id="forgot",
         title="A disk may be an older copy",
         text="Somebody may restore an older copy of a disk. The server has voted since, does not "
-        "know it, and would vote again. So after its start it asks the others which of its votes "
-        "they have seen. If one knows of a later vote, its state is as good as lost.",
+        "know it, and would vote again. So each message says how often its sender has saved, and "
+        "a server that starts asks what the others have heard. If that is more than its disk "
+        "knows, it begins a new life. This is an alarm, no guarantee: those who know may be down.",
         invariant=PROMISE_KEPT,
-        function=f"{_VOUCHING}._weigh_answer",
-        mark="self._is_forgotten",
+        function="multipaxos.runtime.old_copies:OldCopyAlarm._exposes",
+        mark="stamp.saves > own.saves",
     ),
     Rule(
         id="differs",
@@ -88,15 +88,6 @@ RULES = (
         invariant=PROMISE_KEPT,
         function="multipaxos.chain.replicated_value:BaseReplicatedValue.vote_refusal",
         mark="self.is_member",
-    ),
-    Rule(
-        id="refuse-unsure",
-        title="A restarted server votes once others vouch for it",
-        text="Its disk may be an older copy. It votes on nothing until a quorum, itself included, "
-        "knows of no later vote from it.",
-        invariant=PROMISE_KEPT,
-        function=f"{_VOUCHING}.vote_refusal",
-        mark="Reason.UNSURE",
     ),
 )
 
@@ -196,8 +187,8 @@ def why_forgot(now: EventContext) -> Why:
     """Explain how an older copy of a disk was noticed."""
     witness, voted = name(now.fields["witness"]), now.fields["voted"]
     return "forgot", (
-        f"{witness} saw {now.who} vote on link {voted}, but that vote is not on its disk, which "
-        f"must be an older copy. {now.who} could take that vote back without knowing. So it counts "
+        f"{witness} knows that the disk of {now.who} is an older copy. "
+        f"{now.who} could take back a vote on link {voted} without knowing. So it counts "
         "as a server that lost its memory: it begins a new life, and asks for a link that names it."
     )
 
@@ -222,8 +213,8 @@ def why_asked_where(now: EventContext) -> Why:
         return _why_told_where(now, message, receiver)
     if now.server.members is not None:
         return "forgot", (
-            f"{now.who} asks {receiver} where it is, and which votes of {now.who} it has seen. "
-            "After a start this reveals a vote missing from disk; later it checks that others "
+            f"{now.who} asks {receiver} where it is, and what it has heard from {now.who}. "
+            "After a start this may expose an old copy of a disk; later it checks that others "
             "still answer."
         )
     return "waiting", (
@@ -243,16 +234,9 @@ def _why_told_where(now: EventContext, message: Mapping[str, Any], receiver: str
             f"{now.who} says how far it may have voted: to link {at}. The answer names the life of "
             f"{receiver} that asked, so an old one cannot mislead it."
         )
-    heard = message["heard"]
-    lacks = (
-        f"It has seen no vote from {receiver}, so none is missing from that disk."
-        if heard is None
-        else f"The newest vote of {receiver} that it has seen is {number(heard[1])} on link "
-        f"{heard[0]}: if the disk of {receiver} ends before that, it is an older copy."
-    )
     return "forgot", (
-        f"{now.who} says that it is at link {at}. {lacks} The answer names the life of {receiver} "
-        "that asked, so an old one cannot mislead it."
+        f"{now.who} says that it is at link {at}, and what it has heard from {receiver}. If the "
+        f"disk of {receiver} ends before that, it is an older copy."
     )
 
 

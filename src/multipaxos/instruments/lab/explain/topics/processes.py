@@ -122,7 +122,7 @@ def why_started(now: EventContext) -> Why:
             "it may vote at once."
         )
     asks = "WhereAreYou" in now.sent
-    doubt = " But the disk may be an older copy, so it asks the others before it votes." * asks
+    doubt = " But the disk may be an older copy, so it asks the others about that." * asks
     return "start", (
         f"{now.who} starts with what is on its disk: it is at link {disk['instance']}, "
         f"{_votes(disk)}. It honours that, so nobody can tell the crash from a slow "

@@ -26,7 +26,7 @@ _PURPOSES: Mapping[str, tuple[str, str]] = {
     "tell": ("brevity", "to tell the others what was decided, if no request does so first"),
     "own vote": ("early-send", "to vote itself, if the others' votes have not sufficed by then"),
     "rejoin": ("waiting", "to ask the others again where they are"),
-    "vouch": ("refuse-unsure", "to ask the others again whether it has forgotten a vote"),
+    "vouch": ("forgot", "to ask the others again whether it has forgotten a vote"),
     "doubt": ("refuse-other-chain", "to weigh what the others say of their chain"),
     "upgrade": ("waiting", "to ask again whether all servers are of this version"),
     "expiry": ("chains-time", "to remove the next key that expires"),

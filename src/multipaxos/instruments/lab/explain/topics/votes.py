@@ -406,7 +406,7 @@ def _no_member(now: EventContext) -> Why:
 
 
 def _unsure(now: EventContext) -> Why:
-    return "refuse-unsure", (
+    return "forgot", (
         f"{_asked(now)}. {now.who} has just started, and its disk may be an older copy. Until "
         "enough others have said that they know of no later vote, it casts none."
     )

@@ -1,0 +1,70 @@
+"""Old copies of disks: they are put back whether or not anybody can notice."""
+
+from collections import Counter
+from dataclasses import dataclass
+
+from composable_paxos import PeerID
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.disks.disk import Copy, Rollback
+
+
+@dataclass(frozen=True, slots=True)
+class _Loss:
+    """A *rollback*, and the *links* on which it may have undone votes."""
+
+    rollback: Rollback
+    links: range
+
+
+class OldCopies:
+    """
+    Copies of the disks of a *cluster*, to be put back when a disk is lost.
+
+    State: a copy of each disk, and what was lost each time that one was put back.
+    """
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        """Begin without any."""
+        self._cluster = cluster
+        self._copies: dict[PeerID, Copy] = {}
+        self._losses: list[_Loss] = []
+
+    def take(self, uid: PeerID) -> None:
+        """Copy the disk of *uid*, unless an older copy is kept."""
+        recent = self._cluster.servers[uid].disk.recent
+        if recent:
+            self._copies.setdefault(uid, recent[-1])
+
+    def put_back(self, uid: PeerID, draw: int) -> bool:
+        """
+        Replace the disk of *uid* with its copy, or undo its last saves; *draw* chooses.
+
+        Return False if there is no older state, if the disk can take none, or if it is to be lost.
+        """
+        disk = self._cluster.servers[uid].disk
+        if not disk.recent or disk.full or disk.fails or disk.cut is not None:
+            return False
+        *earlier, lost = disk.recent
+        copy = self._copies.pop(uid, lost)
+        if copy is lost:
+            copy = earlier[draw // 2 % len(earlier)] if earlier and draw % 2 else lost
+        if copy is lost:
+            return False
+        self._cluster.put_back(uid, *copy)
+        assert disk.rollback is not None
+        last = max((vote.link for vote in lost.state.early_votes), default=lost.state.instance)
+        self._losses.append(_Loss(disk.rollback, range(copy.state.instance, last + 1)))
+        return True
+
+    def explain(self, violation: InvariantViolation) -> bool:
+        """Tell whether *violation* is on a link for which a copy that was let in lacks votes."""
+        return any(loss.rollback.has_run and violation.link in loss.links for loss in self._losses)
+
+    def counts(self) -> Counter[str]:
+        """Count the copies that were caught in time, late, and not at all."""
+        return Counter(
+            ("late" if rollback.has_run else "in time") if rollback.is_caught else "missed"
+            for rollback in (loss.rollback for loss in self._losses)
+            if rollback.has_run or rollback.is_caught
+        )

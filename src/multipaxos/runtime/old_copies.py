@@ -1,0 +1,134 @@
+"""
+The alarm for an old copy of a disk. It compares counts of saves, and knows nothing of Paxos.
+
+1. What a server sends carries a *stamp*: its life, its run, and how many saves it has completed.
+2. Its peers remember the highest stamp of each run, and repeat these whenever it asks.
+3. If another run of this life got further than the disk, the disk is old: a new life begins.
+
+The alarm is never false, because a count is sent only once it is durable, and this run's own stamps
+are left out. It is no guarantee: those who know may be down, or have restarted since.
+"""
+
+from dataclasses import replace
+from math import inf
+
+from composable_paxos import PeerID
+from multipaxos.chain.events import EventKind
+from multipaxos.chain.links import DurableState
+from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, Stamp, WhereAreYou
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+
+RUNS_KEPT = 16
+"""For how many of each peer's last runs the highest stamp is remembered."""
+
+
+class OldCopyAlarm:
+    """
+    Watches the *run* of *replica* that starts from a disk with so many *saves*.
+
+    The driver starts the protocol once all peers have answered, or after *wait_seconds*. A state
+    that *is_restored* is known to be old, so nobody is asked.
+
+    State: the *stamp* of the last save; the stamps that were *heard* from each peer; the *suspect*
+    stamp that this run began with, None if there is nothing to find out; when each peer was last
+    asked about it; and the *witness* that has exposed it, until the new life begins.
+    """
+
+    def __init__(
+        self, replica: BaseReplicatedValue, *, run: str, saves: int, is_restored: bool = False
+    ) -> None:
+        self._replica = replica
+        self._run = run
+        self._saves = saves
+        self._link = replica.instance
+        self.wait_seconds = replica.settings.rejoin_seconds
+        self.stamp = None if replica.memoryless else Stamp(replica.birth, run, saves)
+        self.suspect = None if is_restored else self.stamp
+        self.witness = replica.uid if is_restored and self.stamp else None
+        self._heard: dict[PeerID, dict[tuple[str, str], int]] = {}
+        self._asked_at: dict[PeerID, float] = {}
+
+    # -- for others --------------------------------------------------------------------------------
+
+    def saved(self, state: DurableState) -> None:
+        """Count the save of *state*, which is durable now."""
+        self._saves += 1
+        # A blank state has nothing to forget, and its file may be begun anew.
+        self.stamp = None if state.is_blank else Stamp(state.birth, self._run, self._saves)
+
+    def stamped(self, envelope: Envelope) -> Envelope:
+        """Return the outgoing *envelope* with its stamp; an answer also repeats the peer's."""
+        message = envelope.message
+        if type(message) is IAmAt:
+            heard = self._heard.get(envelope.receiver, {})
+            message = replace(message, stamps=tuple((*key, saves) for key, saves in heard.items()))
+        return Envelope(
+            cluster=envelope.cluster,
+            chain_id=envelope.chain_id,
+            instance=envelope.instance,
+            sender=envelope.sender,
+            receiver=envelope.receiver,
+            message=message,
+            decided_by=envelope.decided_by,
+            stamp=self.stamp,
+        )
+
+    def hear(self, envelope: Envelope) -> None:
+        """Remember the stamp on the incoming *envelope*; if it is an answer, judge the disk."""
+        if envelope.stamp is not None:
+            life, run, saves = envelope.stamp
+            heard = self._heard.setdefault(envelope.sender, {})
+            heard[life, run] = max(saves, heard.pop((life, run), 0))
+            if len(heard) > RUNS_KEPT:
+                del heard[next(iter(heard))]
+        if type(envelope.message) is IAmAt:
+            self._asked_at[envelope.sender] = inf
+            if any(self._exposes(Stamp(*stamp)) for stamp in envelope.message.stamps):
+                self.suspect, self.witness = None, envelope.sender
+
+    # -- for this server ---------------------------------------------------------------------------
+
+    @property
+    def awaits_answers(self) -> bool:
+        """Whether a voter has yet to say if the disk is old."""
+        return any(map(self.awaits, self._replica.peers))
+
+    def awaits(self, uid: PeerID) -> bool:
+        """Tell whether the disk is still suspect, and *uid* has yet to answer."""
+        return self.suspect is not None and self._asked_at.get(uid) != inf
+
+    def question(self, uid: PeerID, now: float) -> list[Envelope]:
+        """Return the question for *uid*, unless it was asked a moment ago."""
+        replica = self._replica
+        if now < self._asked_at.get(uid, -inf) + replica.settings.rejoin_seconds:
+            return []
+        self._asked_at[uid] = now
+        return [replica.envelope_to(uid, WhereAreYou(birth=replica.birth, release=RELEASE))]
+
+    def _exposes(self, stamp: Stamp) -> bool:
+        own = self.suspect
+        return (
+            own is not None
+            and stamp.life == own.life == self._replica.birth
+            and stamp.run != own.run
+            and stamp.saves > own.saves
+        )
+
+    def report(self) -> None:
+        """Tell the trace and the operator of the *witness*, in the event that begins the life."""
+        replica, witness, self.witness = self._replica, self.witness, None
+        if witness == replica.uid:
+            cause, advice = "it was started with --restored", "Leave that out at the next start"
+        else:
+            cause = f"{witness} has heard of a later save"
+            advice = (
+                "This is not always noticed: start such a server with --restored, or without "
+                "state. To copy the data of the cluster, use 'multipaxos backup'"
+            )
+        text = f"its state is an older copy, of link {self._link}: {cause}"
+        replica.note(EventKind.FORGOT, text, witness=witness, voted=self._link)
+        replica.warn(
+            f"an older copy of its state was put back, of link {self._link}: {cause}. It has "
+            "forgotten how it voted since, so it takes the state from the others, and votes again "
+            f"when they have admitted it. {advice}"
+        )
