@@ -5,7 +5,6 @@ import traceback
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 
 from multipaxos.instruments.example.random_runs import RandomRun
 from multipaxos.instruments.simulation.clock import TooManyStepsError
@@ -23,7 +22,11 @@ def first_failure(folder: Path) -> str | None:
         for number in range(RUNS):
             master = bool(number % 2)
             when = f"Run {number + 1} fails. It begins {'with' if master else 'without'} --master."
-            _check_messages(RandomRun(example, number // 2, master=master).play(), wire)
+            cluster = RandomRun(example, number // 2, master=master).play()
+            # One message of each kind goes through the real messenger's encoding.
+            kinds = {type(one.message): one for one in cluster.sent if one.receiver != "client"}
+            for one in kinds.values():
+                wire.decode(wire.encode(one.instance, one.message), example.MasterServer)
     except TooManyStepsError:
         return f"{when}\nProgress: the servers send messages or set timers without end"
     except Exception as error:  # noqa: BLE001 - it is the reader's code.
@@ -32,11 +35,3 @@ def first_failure(folder: Path) -> str | None:
         said = "".join(traceback.format_list(theirs) + traceback.format_exception_only(error))
         return f"{when}\n{said.replace('AssertionError: ', '').rstrip()}"
     return None
-
-
-def _check_messages(cluster: Any, wire: Any) -> None:
-    """Pass one message of each kind through the real messenger's encoding."""
-    server = next(host.server for host in cluster.hosts.values() if host.server)
-    kinds = {type(one.message): one for one in cluster.sent if one.receiver in cluster.hosts}
-    for one in kinds.values():
-        wire.decode(wire.encode(one.instance, one.message), server)

@@ -122,6 +122,9 @@ class Cluster:
         host = self.hosts.get(envelope.receiver)
         if host is None or host.server is None:
             return False
+        method = self.example.method_name(type(envelope.message).__name__)
+        if hasattr(self.example.MasterServer, method) and not hasattr(host.server, method):
+            return False  # It is left over from a run with --master; the messenger ignores it too.
         arguments = (envelope.sender, envelope.instance, envelope.message)
         host.gate.run(lambda: host.server.receive(*arguments))
         return True

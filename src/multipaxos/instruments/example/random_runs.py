@@ -108,14 +108,14 @@ class RandomRun:
         running = [host for host in cluster.hosts.values() if host.server]
         if cluster.server_class is self.classes[0]:
             assert len({host.disk.instance for host in running}) == 1, (
-                "Progress: a server stays behind"
+                f"Progress: a server is still behind {CALM_SECONDS} s after the last fault"
             )
             pending = [host.uid for host in running if host.disk.acceptor.accepted_id != LOWEST]
             assert not pending, f"Progress: what {pending} accepted stays undecided"
             writers = [self.random.choice(running).uid]
         else:
             writers = cluster.masters()
-            assert writers, "Progress: no master"
+            assert writers, f"Progress: no master {CALM_SECONDS} s after the last fault"
         cluster.propose(writers[0], "last")
         cluster.run(5)
-        assert set(cluster.values().values()) == {"last"}, "Progress: the last write is undecided"
+        assert set(cluster.values().values()) == {"last"}, "Progress: a write takes over 5 s"
