@@ -97,6 +97,11 @@ def test_callers_wait_or_try_once_and_are_listed(start: Start, config_path: Path
     assert wait_until(lambda: "waits" in listed(), seconds=WAIT_SECONDS_MAX)
 
     assert end_of(start("a/job", "echo no", "--no-wait")) == (3, "", "")
+    leaving = start("a/job", "echo no", "--lease", "600")
+    assert wait_until(lambda: listed().count("waits") == 2, seconds=WAIT_SECONDS_MAX)
+    leaving.terminate()
+    assert end_of(leaving) == (128 + signal.SIGTERM, "", "")
+    assert wait_until(lambda: listed().count("waits") == 1, seconds=WAIT_SECONDS_MAX)
     holder, waiter = json.loads(listed("--json"))["locks"]
     assert (holder["key"], holder["role"], holder["name"]) == ("a/job", "holds", "one\x1b")
     assert waiter["name"].endswith(f":{second.pid}")

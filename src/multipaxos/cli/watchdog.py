@@ -11,6 +11,7 @@ time to *stop_at* and a *signal*, or 0. It answers with the command's *pid*, the
 """
 
 import ctypes
+import errno
 import fcntl
 import json
 import os
@@ -44,6 +45,17 @@ def adopt_orphans() -> None:
     """On Linux, keep even a daemon that the command starts among this process's descendants."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+
+
+def _spawn(command: list[str]) -> int:
+    """Start *command* in a process group of its own; return its id."""
+    restored = (signal.SIGPIPE, signal.SIGXFSZ)  # Python ignores them.
+    try:
+        return os.posix_spawnp(command[0], command, os.environ, setpgroup=0, setsigdef=restored)
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+    return _spawn(["/bin/sh", "-c", '"$@"', "sh", *command])  # A script without "#!".
 
 
 def _tie_to_this_process(group: int) -> None:
@@ -117,11 +129,7 @@ class Watchdog:
 
     def _start(self) -> None:
         try:
-            command = self.first["command"]
-            restored = (signal.SIGPIPE, signal.SIGXFSZ)  # Python ignores them.
-            self.pid = os.posix_spawnp(
-                command[0], command, os.environ, setpgroup=0, setsigdef=restored
-            )
+            self.pid = _spawn(self.first["command"])
         except OSError as error:
             is_missing = isinstance(error, FileNotFoundError)
             self.code = EXIT_NOT_FOUND if is_missing else EXIT_NOT_EXECUTABLE
