@@ -72,6 +72,21 @@ def test_an_exception_is_told_once_with_its_text_and_traceback() -> None:
     assert of_summary.endswith("ValueError: no summary of \\x1b[2J")
 
 
+def test_the_part_of_a_state_that_cannot_be_kept_is_told() -> None:
+    """The result names only the type of the whole."""
+
+    class Listing(Divider):
+        @override
+        def apply(self, state: State, command: Command) -> tuple[State, Result]:
+            return Map(a=1, b=(2, [3])), None
+
+    told: list[str] = []
+
+    apply_safely(GuardedMachine(Listing(), told.append), 100, ("BY", "1"))
+
+    assert told[0].endswith("because of this list in it")
+
+
 @pytest.mark.parametrize("error", [MemoryError, RecursionError])
 def test_a_memory_error_stops_the_server_instead_of_becoming_a_result(
     error: type[Exception], monkeypatch: pytest.MonkeyPatch

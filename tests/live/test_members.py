@@ -175,3 +175,13 @@ def test_an_embedded_server_lists_and_changes_the_members(tmp_path: Path) -> Non
             assert await value.get() == "x"
 
     asyncio.run(main())
+
+
+def test_a_server_without_state_is_not_taken_for_an_old_one(cluster: GrowingCluster) -> None:
+    """It knows no members, so the next server is asked."""
+    cluster.start("B", lists="BC")
+    via = f"{cluster.servers['B'].client},{cluster.servers['A'].client}"
+
+    code, said = cluster.run("members", "--via", via, lists="A")
+
+    assert (code, said.splitlines()[1].split()[:3]) == (0, ["A", "a", "member"])

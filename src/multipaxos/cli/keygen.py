@@ -91,7 +91,8 @@ def _what_follows(keys: Keys) -> str:
         if keys[0] is None
         else f"key {names_of(keys)[0]} is no longer accepted"
     )
-    return f" Then run this command with --next, after which {ends}."
+    option = "--next in place of --running" if keys[0] is None else "--next"
+    return f" Then run this command with {option}, after which {ends}."
 
 
 def _check_servers(path: Path, keys: Keys, config: Config, timeout_seconds: float) -> None:

@@ -3,18 +3,19 @@
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any
 
 import click
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.failures import NoResultError
-from multipaxos.cli.parameters import host_and_port, seconds_option
+from multipaxos.cli.parameters import T, host_and_port, seconds_option
 from multipaxos.cli.requests import asking, tell
 from multipaxos.cli.results import table_lines
 from multipaxos.cli.targets import Targets, client_options
-from multipaxos.client import ClientError, Member, RefusedError, Value
+from multipaxos.client import ClientError, CommandError, Member, RefusedError, Value
+from multipaxos.client.member_list import NO_MEMBERS
 from multipaxos.client.reconfiguration import AFTERWARDS, JUST_NOW
 from multipaxos.configuration.address import Address
 from multipaxos.runtime.codec import is_uid
@@ -87,25 +88,22 @@ def members(
     match change, uids:
         case None, ():
             _refuse_addresses(peer, client, "describe a new server: use them with add or replace")
-            with asking(targets, is_read=True) as value:
-                found = value.members()
+            found = ask_chain(targets, Value.members, is_read=True)
             table, plain = "\n".join(lines_of(found)), list(map(asdict, found))
             tell(targets, table, done="The members were read", members=plain)
         case "add", (uid,):
             where = _addresses(targets, uid, peer, client)
-            change_chain(targets, lambda value: value.add_member(uid, **where, force=force))
+            ask_chain(targets, lambda value: value.add_member(uid, **where, force=force))
             _await_vote(targets, uid, wait_seconds)
         case "replace", (old, uid):
             where = _addresses(targets, uid, peer, client)
-            change_chain(
-                targets, lambda value: value.replace_member(old, uid, **where, force=force)
-            )
+            ask_chain(targets, lambda value: value.replace_member(old, uid, **where, force=force))
             _await_vote(targets, uid, wait_seconds)
         case "remove", (uid,):
             _refuse_addresses(
                 peer, client, "describe a new server: to remove one, give only its name"
             )
-            link = change_chain(targets, lambda value: value.remove_member(uid, force=force))
+            link = ask_chain(targets, lambda value: value.remove_member(uid, force=force))
             _await_next_link(targets, uid, link, wait_seconds)
         case _:
             typed = printable(" ".join([change or "", *uids]))
@@ -163,17 +161,30 @@ def _refuse_addresses(peer: Address | None, client: Address | None, why: str) ->
         raise BadInputError(f"--peer and --client {why}.")
 
 
-def change_chain(targets: Targets, change: Callable[[Value], int]) -> int:
-    """Make a *change* of members or rules; if it is refused, explain --force and what it risks."""
-    with asking(targets) as value:
-        try:
-            return change(value)
-        except RefusedError as error:
-            for reason, hint in HINTS.items():
-                if str(error).startswith(reason):
-                    said = f"refused, and certainly not done: {error}. {hint}"
-                    raise NoResultError("refused", said) from error
-            raise
+def ask_chain(targets: Targets, ask: Callable[[Value], T], *, is_read: bool = False) -> T:
+    """*ask* about members or rules; if a change is refused, explain --force and what it risks."""
+    deadline = time.monotonic() + targets.timeout_seconds
+    while True:
+        with asking(targets, is_read=is_read) as value:
+            try:
+                return ask(value)
+            except RefusedError as error:
+                for reason, hint in HINTS.items():
+                    if str(error).startswith(reason):
+                        said = f"refused, and certainly not done: {error}. {hint}"
+                        raise NoResultError("refused", said) from error
+                raise
+            except CommandError as error:
+                if str(error) != NO_MEMBERS:
+                    raise
+                if time.monotonic() > deadline:
+                    if value.status()["chain"]:
+                        raise
+                    raise NoResultError("unreachable", "No server with a state answers.") from error
+        # This server has no state yet, like one that is about to be added: ask the next.
+        first, *others = targets.servers.items()
+        targets = replace(targets, servers=dict([*others, first]))
+        time.sleep(POLL_SECONDS)
 
 
 def _await_vote(targets: Targets, uid: str, wait_seconds: float) -> None:
@@ -223,12 +234,8 @@ def _wait_for(
 ) -> Any:
     """Call *look* on members other than *without* until it finds something; None if time is up."""
     deadline = time.monotonic() + wait_seconds
-    with targets.value() as value:
-        addresses = [
-            member.client
-            for member in value.members()
-            if member.votes and member.client is not None and member.uid != without
-        ]
+    voters = [one for one in ask_chain(targets, Value.members) if one.votes and one.uid != without]
+    addresses = [member.client for member in voters if member.client is not None]
     while addresses and time.monotonic() < deadline:
         with suppress(ClientError), targets.only(",".join(addresses)).connect() as value:
             while (found := look(value)) is None and time.monotonic() < deadline:

@@ -3,7 +3,7 @@
 import click
 
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.members import change_chain, force_option
+from multipaxos.cli.members import ask_chain, force_option
 from multipaxos.cli.requests import tell
 from multipaxos.cli.results import table_lines
 from multipaxos.cli.statuses import answered, ask_everybody
@@ -30,8 +30,7 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
     """
     match change, words:
         case None, ():
-            with targets.value(is_read=True) as value:
-                found = value.rules()
+            found = ask_chain(targets, lambda value: value.rules(), is_read=True)
             lines = table_lines(list(found.items()))
             tell(targets, "\n".join(lines), done="The rules were read", **found)
         case "set", (name, text):
@@ -40,7 +39,7 @@ def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: b
             number = int(text)
             if name == "machine_version" and not force:
                 _check_versions(targets, number)
-            link = change_chain(targets, lambda value: value.set_rule(name, number, force=force))
+            link = ask_chain(targets, lambda value: value.set_rule(name, number, force=force))
             said = f"{name} is {number} after link {link}"
             tell(targets, f"done: {said}", done=said, link=link, name=name, value=number)
         case _:

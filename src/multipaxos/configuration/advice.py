@@ -18,7 +18,15 @@ def with_options(message: str, options: Mapping[str, object]) -> str:
     >>> with_options("Run 'multipaxos recover'.", {"--config": "main.toml", "--via": None})
     "Run 'multipaxos recover --config main.toml'."
     """
-    typed = "".join(
-        f" {name} {shlex.quote(str(value))}" for name, value in options.items() if value is not None
-    )
+    typed = "".join(f" {name} {quoted(value)}" for name, value in options.items() if value)
+    # This message is the result of a link, so all releases must give it in the same words.
+    message = message.replace("rules set quota_mib'", "rules set quota_mib MIB'")
     return _COMMAND.sub(lambda command: command[0] + typed, message)
+
+
+def quoted(word: object) -> str:
+    """Return *word* as a shell needs it; in double quotes, since the command is in single ones."""
+    text = str(word)
+    return (
+        text if shlex.quote(text) == text else '"{}"'.format(re.sub(r'[\\"$`]', r"\\\g<0>", text))
+    )

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.advice import quoted
 
 
 def read_private(path: Path, key: str, *, bytes_max: int) -> bytes:
@@ -32,5 +33,6 @@ def check_private(path: Path, mode: int) -> None:
     # Windows has access control lists instead, and reports every file as open to all.
     if mode & stat.S_IRWXO and sys.platform != "win32":
         raise ConfigError(
-            f"every user of this machine can access {path}: restrict it with chmod o= {path}"
+            f"every user of this machine can access {path}: restrict it with "
+            f"chmod o= {quoted(path)}"
         )

@@ -56,6 +56,9 @@ PAUSE_SECONDS_MAX = 0.1
 """A request that finds the server busy is retried after a random part of this time."""
 PREDECESSOR_SECONDS_MAX = 35.0
 """How long a start waits for another process; gunicorn gives an old worker 30 seconds to end."""
+OPTIONS_IN_PYTHON = (
+    "In Python, --state-machine is state=, --storage-format is storage=, --state-dir is directory=."
+)
 CHILDREN_SECONDS_MAX = 5.0
 """How long a stop waits for forked processes to let go of the server's sockets ..."""
 CHILDREN_LOOKS = 100
@@ -125,8 +128,8 @@ class ReplicatedValue(AsyncMethods):
             storage=storage or "",
             state=_machine_name(state),
             is_master=master,
-            extra=tuple(extra),
-            without=tuple(without),
+            extra=(extra,) if isinstance(extra, str) else tuple(extra),
+            without=(without,) if isinstance(without, str) else tuple(without),
             trace=None if trace is None else user_path(trace),
         )
         self.timeout_seconds = timeout_seconds
@@ -172,6 +175,8 @@ class ReplicatedValue(AsyncMethods):
                     self._warn(f"another process has its state; waiting {seconds} for that to end")
                 # The other process may close its sockets a moment after its files.
                 if self._waits_until is None or boot_seconds() > self._waits_until:
+                    if " --" in str(error):
+                        error.add_note(OPTIONS_IN_PYTHON)
                     raise
             await event_loop.sleep(PAUSE_SECONDS_MAX)
             if self._waits_until is None:

@@ -8,6 +8,7 @@ same way on every server, so its failure can be a result that all agree on.
 
 from collections.abc import Callable, Collection
 from functools import lru_cache
+from itertools import filterfalse
 from math import isfinite
 from traceback import format_exception
 from typing import Any, TypeVar
@@ -104,11 +105,11 @@ class GuardedMachine(StateMachine):
             return state, Failure("ERR the state machine returns no pair of state and result")
         after, result = returned[0], _as_tuples(returned[1])
         if not is_state(after):
-            return state, _not_kept("state", after)
+            return state, self._not_kept("state", after, is_state)
         if self.is_keyed and not changes_only(self.keys(command), state, after):
             return state, Failure("ERR the state machine changes what the command does not name")
         if not is_result(result):
-            return state, _not_kept("result", result)
+            return state, self._not_kept("result", result, is_result)
         return after, result
 
     @override
@@ -165,6 +166,17 @@ class GuardedMachine(StateMachine):
             self._report(error)
             return otherwise
 
+    def _not_kept(self, what: str, value: object, is_good: Callable[[object], bool]) -> Failure:
+        said = f"returns a {what} that cannot be kept"
+        part = value
+        while isinstance(part, tuple | Map):
+            items = part.values() if isinstance(part, Map) else part
+            if not (bad := list(filterfalse(is_good, items))):
+                break
+            part = bad[0]
+        self._report(TypeError(f"apply {said}, because of this {type(part).__name__} in it"))
+        return Failure(f"ERR the state machine {said}: its type is {type(value).__name__}")
+
     def _report(self, error: BaseException) -> None:
         if self._tell is not None:
             self._tell(f"the state machine {self.kind} fails:\n{traceback_of(error)}")
@@ -174,13 +186,6 @@ def traceback_of(error: BaseException) -> str:
     """Return *error* as Python prints it, but with no control character that a client has sent."""
     text = "".join(format_exception(error)).rstrip()
     return "".join(one if one.isprintable() or one == "\n" else ascii(one)[1:-1] for one in text)
-
-
-def _not_kept(what: str, value: object) -> Failure:
-    kind = type(value).__name__
-    return Failure(
-        f"ERR the state machine returns a {what} that cannot be kept: its type is {kind}"
-    )
 
 
 def _as_tuples(result: Any, *, depth: int = RESULT_DEPTH_MAX) -> Any:

@@ -50,8 +50,8 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
     def __init__(
         self,
         value: Source,
-        *,
         prefix: str,
+        *,
         on_change: Callable[[str, Any], object] = lambda _name, _value: None,
         json: bool | None = None,
     ) -> None:
@@ -61,6 +61,8 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
         The values are texts, or with *json* what a ReplicatedDict has stored.
         """
         super().__init__(value)
+        if not isinstance(prefix, str):
+            raise TypeError(f"prefix must be a text, not {prefix!r}")
         self._prefix = prefix
         self._is_json = json
         self._on_change = on_change
