@@ -122,7 +122,7 @@ def test_results_stay_in_their_folder_and_apart() -> None:
 
     found = [path.parent.as_posix() for path in sorted(Path().rglob("results.json"))]
     assert found == ["out/results/._", "out/results/Al", "out/results/al_2"]
-    assert "Not graded:\n  ../x_b_a: it is hidden, or leads out" in result.output
+    assert "Not graded:\n  ../x_b_a: its path leads out" in result.output
     assert "other: its name does not fit" in result.output
 
 

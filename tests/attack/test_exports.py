@@ -12,6 +12,7 @@ from multipaxos.instruments.course.exports import read_export
 from multipaxos.instruments.course.hand_ins import ExportError, one_hand_in
 
 UUID = "3f2b8c1e-7a44-4d0b-9c55-1b2e6f7a8d90"
+BY_HAND = ("a_3_1_al", "A_3_2_bo", "a_3_3_cy")
 WHEN = "attempt_2026-01-02-10-00-00"
 
 
@@ -91,6 +92,10 @@ def students_in(path: Path, layout: str | None = None) -> dict[str, str]:
             ["al.py", "al.zip", "bo/", "venv/a.py", "__MACOSX/._al.py", ".git/a", ".git/b"],
             {"al": "al.py al.zip", "bo": "nothing", "venv": "a.py", "": ".git"},
         ),
+        (["a_3_1_al.py", "A_3_2_bo.py", "a_3_3_cy.py"], {n: f"{n}.py" for n in BY_HAND}),
+        (["al.zip", "bo.zip", "cy_3_1_a.zip"], {n: f"{n}.zip" for n in ("al", "bo", "cy_3_1_a")}),
+        (["all/al_7_1_server.py"], {"al_7": "server.py"}),
+        (["all/al.py", "all/bo.py", "all/.a"], {"al": "al.py", "bo": "bo.py", "": ".a"}),
         (["al/server.py", "al/notes.txt"], {"al": "notes.txt server.py"}),
     ],
 )
@@ -104,7 +109,7 @@ def test_files_are_grouped_by_student(
 @pytest.mark.parametrize(
     "names, layout, students",
     [
-        ("lab_3_1_al.py lab_3_2_bo.py", "lab_3_*_{student}.py", "al bo"),
+        ("a_3_1_al.zip a_3_2_bo.zip b_3_3_cy.zip", "*_*_*_{student}.zip", "al bo cy"),
         ("lab_3_1_server.py lab_3_2_server.py", "lab_3_{student}_{file}", "1 2"),
         ("al_1_5_a.zip al_1_6_b.zip bo_2_7_a.zip bo_2_8_b.zip", "canvas", "al_1 bo_2"),
         ("al_1_3_server.py al_1_3_log.py", "{student}_*_*_{file}", "al"),

@@ -120,7 +120,7 @@ class AimingNemesis(Nemesis):
         yield from self._tempt(first, answers=len(self._held) // 2)
         second = yield from self._successor(besides=first)
         # No client has asked it for anything, so this was an election, and without the first.
-        self._elects |= self._is_unrivalled
+        self._elects |= self._is_unrivalled and len(self._others(first)) > 1
         first = yield from self._hand_over((second, first), (first, second))
         yield from self._tempt(first, answers=len(self._held))
         second = yield from self._successor(besides=first)

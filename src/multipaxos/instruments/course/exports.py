@@ -86,15 +86,10 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
     teacher *has_command*, a program need not have a file that is called server.
     """
     unused: dict[str, str] = {}
-    files = []
-    for file in files_in(path):
-        if leads_out(file.path) or file.path.parts[0].startswith("."):
-            name = str(file.path) if leads_out(file.path) else file.path.parts[0]
-            unused[name] = "it is hidden, or leads out of the export"
-        else:
-            files.append(file)
+    files = _visible(files_in(path), unused)
     is_template = layout is not None and layout not in LAYOUTS
-    files = files if is_template else _without_wrapper(files, is_sure=layout is not None)
+    if not is_template:
+        files = _visible(_without_wrapper(files, is_sure=layout is not None), unused)
     index = next((file for file in files if str(file.path) == GRADESCOPE_INDEX), None)
     if layout == "gradescope" and index is None:
         raise ExportError(f"{path} has no {GRADESCOPE_INDEX}, which names the students.")
@@ -114,6 +109,19 @@ def read_export(path: Path, layout: str | None = None, *, has_command: bool = Fa
     layouts = ["gradescope"] if names else sorted({claim.layout for claim in claims})
     lines = [f"{name}: {why}." for name, why in unused.items()]
     return Export(_hand_ins(claims, names), layouts, lines)
+
+
+def _visible(files: list[File], unused: dict[str, str]) -> list[File]:
+    """Return those of *files* that may be a student's, and note the others as *unused*."""
+    visible = []
+    for file in files:
+        if leads_out(file.path):
+            unused[str(file.path)] = "its path leads out of the export"
+        elif file.path.parts[0].startswith("."):
+            unused[file.path.parts[0]] = "it is hidden"
+        else:
+            visible.append(file)
+    return visible
 
 
 def _patterns(layout: str | None) -> dict[str, re.Pattern[str]]:
@@ -148,6 +156,10 @@ def _is_loose(claim: Claim) -> bool:
     return len(claim.file.path.parts) == 1
 
 
+def _entries(claims: Iterable[Claim]) -> set[str]:
+    return {claim.entry for claim in claims}
+
+
 def _by_student(claims: Iterable[Claim]) -> dict[str, list[Claim]]:
     found = defaultdict(list)
     for claim in claims:
@@ -166,10 +178,10 @@ def _without_wrapper(files: list[File], *, is_sure: bool) -> list[File]:
     """Step into the folders that hold the whole class."""
     inner, patterns = files, _patterns(None)
     while len({file.path.parts[0] for file in inner}) == 1:
-        if any(len(file.path.parts) == 1 for file in inner):
-            return files
         if _claim(inner[0], patterns).layout != "plain":
             return inner
+        if any(len(file.path.parts) == 1 for file in inner):
+            return files
         inner = [replace(file, path=PurePosixPath(*file.path.parts[1:])) for file in inner]
     claims = [_claim(file, patterns) for file in inner]
     if inner is files or any(first_name(file.path).as_posix().lower() in SERVERS for file in inner):
@@ -184,25 +196,36 @@ def _without_wrapper(files: list[File], *, is_sure: bool) -> list[File]:
 
 def _without_doubt(claims: list[Claim], *, has_command: bool) -> list[Claim]:
     """Return *claims*, or better ones. Only Canvas' names and plain ones can deceive."""
-    canvas = [claim for claim in claims if claim.layout == "canvas"]
-    students = _by_student(canvas)
-    entries = {claim.entry: claim.upload for claim in canvas if claim.upload}
-    share_a_name = len(entries) > 1 and len({name.rsplit("_", 1)[0] for name in students}) == 1
-    share_a_name &= not any(name.startswith("anon_") for name in students)
-    crowded = _crowded(students.values(), counts_sources=not has_command)
-    if crowded or len({*entries.values()}) < len(entries) or (share_a_name and len(students) > 1):
-        are_whole = all(not _is_loose(c) or c.path.suffix.lower() == ".zip" for c in canvas)
-        if len(entries) > len(students) and not (share_a_name and are_whole):
-            example = max(students.values(), key=len)
-            why = f"{example[0].entry} and {example[-1].entry} may be one student's, or two"
-            raise _doubt(why, "--layout canvas, --layout plain, or a template")
+    if not _is_canvas(claims, has_command=has_command):
         claims = [_claim(c.file, {}) if c.layout == "canvas" else c for c in claims]
     plain = [claim for claim in claims if claim.layout == "plain"]
     if crowded := _crowded(_by_student(plain).values(), counts_sources=False):
         why = f"{crowded[0].entry} holds several programs, which may be several students'"
         raise _doubt(why, "--layout plain, or a template such as '*/{student}/{file}'")
-    _refuse_scattered_files(sorted({claim.entry for claim in plain}))
+    _refuse_scattered_files(sorted(_entries(plain)))
     return claims
+
+
+def _is_canvas(claims: list[Claim], *, has_command: bool) -> bool:
+    """Tell Canvas' names from ones like ``lab_3_20260001_ada.zip``. Raises ExportError."""
+    canvas = [claim for claim in claims if claim.layout == "canvas"]
+    students, entries = _by_student(canvas), _entries(canvas)
+    uploads = Counter({claim.entry: claim.upload for claim in canvas if claim.upload}.values())
+    names = {student.rpartition("_")[0].lower() for student in students}
+    have_one_name = len(names) == 1 and names != {"anon"}
+    if not (
+        _crowded(students.values(), counts_sources=not has_command)
+        or max(uploads.values(), default=0) > 1
+        or (have_one_name and len(students) > 1)
+        or 2 * len(entries) < len(_entries(claims))
+    ):
+        return True
+    has_parts = any(_is_loose(claim) and claim.path.name in SERVERS for claim in canvas)
+    if len(entries) == len(students) or (have_one_name and not has_parts):
+        return False
+    example = max(students.values(), key=lambda own: len(_entries(own)))
+    why = f"{example[0].entry} and {example[-1].entry} may be one student's, or two"
+    raise _doubt(why, "--layout canvas, --layout plain, or a template")
 
 
 def _programs(claims: Sequence[Claim]) -> list[PurePosixPath]:
@@ -215,13 +238,15 @@ def _programs(claims: Sequence[Claim]) -> list[PurePosixPath]:
 
 
 def _crowded(students: Iterable[list[Claim]], *, counts_sources: bool) -> list[Claim]:
-    """Return the files of a student with several programs, if most students have several."""
+    """Return the files of a student with several programs, if most entries are of such students."""
     counts = [
         (len(_programs(own) or sources_among([c.path for c in own if counts_sources])), own)
         for own in students
     ]
     crowded = [own for count, own in counts if count > 1]
-    return crowded[0] if 2 * len(crowded) > sum(count > 0 for count, _ in counts) else []
+    single = [own for count, own in counts if count == 1]
+    is_most = sum(len(_entries(own)) for own in crowded) > sum(len(_entries(own)) for own in single)
+    return crowded[0] if is_most else []
 
 
 def _refuse_scattered_files(entries: list[str]) -> None:
@@ -251,7 +276,7 @@ def _hand_ins(claims: list[Claim], submitters: dict[str, str]) -> list[HandIn]:
         name = names.get(key, key)
         hand_in = HandIn(name if namesakes[name] <= 1 else f"{name}, {key}")
         own = students.get(key, [])
-        entries = sorted({claim.entry for claim in own if claim.layout == "plain"})
+        entries = sorted(_entries(claim for claim in own if claim.layout == "plain"))
         if entries and is_mixed and key not in submitters:
             hand_in.remarks.append("The platform did not name this, so it counts as a student.")
         if len(entries) > 1:

@@ -35,7 +35,7 @@ LANGUAGES = {
     )
 }
 SERVERS = tuple(language.server for language in LANGUAGES.values())
-DEPENDENCIES = frozenset({"node_modules", "site-packages", "venv"})
+DEPENDENCIES = frozenset({"node_modules", "site-packages", "venv", "env"})
 
 
 def is_dependency(path: PurePosixPath) -> bool:
