@@ -10,7 +10,7 @@ from multipaxos.machines.register import Register
 
 
 class Custom(Register):
-    """A user's own state machine, in its third version."""
+    """A user's own state machine, in a later version."""
 
     is_built_in = False
 
@@ -20,7 +20,7 @@ def test_a_server_is_not_handing_over_by_default() -> None:
     assert not Hand().value.is_handing_over
 
 
-@pytest.mark.parametrize("is_founded, version", [(True, 1), (False, 3)])
+@pytest.mark.parametrize("is_founded, version", [(True, 1), (False, Custom.version)])
 def test_an_old_chain_begins_with_the_first_version_of_a_custom_machine(
     is_founded: bool, version: int
 ) -> None:

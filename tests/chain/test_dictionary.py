@@ -8,7 +8,7 @@ from tests.runtime import generators
 
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.texts import text_of
+from multipaxos.machines.texts import text_of, value_of
 from multipaxos.runtime.codec import value_bytes
 
 MACHINE = Dictionary()
@@ -115,9 +115,9 @@ def test_string_lengths_and_ranges_count_bytes() -> None:
     state, length = MACHINE.apply(state, ("APPEND", "k", other_half))
 
     assert (state["k"], length) == ("é", 2)
-    assert MACHINE.apply(state, ("GETRANGE", "k", "1", "1"))[1] == other_half
+    assert MACHINE.apply(state, ("GETRANGE", "k", "1", "1"))[1] == value_of(b"\xa9")
     assert MACHINE.apply(state, ("STRLEN", "k"))[1] == 2
-    assert MACHINE.apply(state, ("SETRANGE", "k", "1", half))[0]["k"] == text_of(b"\xc3\xc3")
+    assert MACHINE.apply(state, ("SETRANGE", "k", "1", half))[0]["k"] == value_of(b"\xc3\xc3")
 
 
 def test_append_in_version_1_keeps_its_old_behaviour() -> None:
@@ -295,7 +295,7 @@ def test_is_read_distinguishes_reads_from_writes() -> None:
     assert reads == {
         *("GET", "EXISTS", "TOUCH", "MGET", "STRLEN", "GETRANGE", "TYPE", "MEMORY"),
         *("KEYS", "SCAN", "RANDOMKEY", "DBSIZE"),
-        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "FINGERPRINT", "GETPREFIX"),
+        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "FINGERPRINT", "GETPREFIX", "GETSTAMP"),
     }
 
 

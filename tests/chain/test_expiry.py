@@ -7,8 +7,8 @@ from immutables import Map
 
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.earlier import with_durations
 from multipaxos.machines.expiry import TIED
-from multipaxos.machines.moments import with_duration
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, Result, apply_safely
 
@@ -179,7 +179,7 @@ def test_invalid_arguments_get_the_errors_of_redis(command: str, fault: str) -> 
 )
 def test_the_receiving_server_turns_absolute_times_into_durations(command: str, dated: str) -> None:
     """The chain knows no time of day: servers may differ in that, and people set it."""
-    assert with_duration(Dictionary().dated(tuple(command.split()), 5000)) == tuple(dated.split())
+    assert with_durations(Dictionary().dated(tuple(command.split()), 5000)) == tuple(dated.split())
 
 
 def run(*commands: str, before: dict[str, Any] | None = None) -> list[Result]:
@@ -275,7 +275,7 @@ def test_a_machine_that_keeps_no_time_ignores_it() -> None:
     machine = find_machine("dictionary").of_version(1)
 
     assert machine.at(5) is machine
-    assert machine.ends(Map({"a": "1"})) == ()
+    assert not machine.ends(Map({"a": "1"}))
     assert machine.dated(("GET", "a"), 5) == ("GET", "a")
 
 

@@ -24,10 +24,11 @@ from multipaxos.chain.links import (
 )
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.pipelines import Pipelining, pack
+from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Command, CommandForm, Failure, Result, changes_of
+from multipaxos.machines.units import Pipelining
 
 Outcomes = tuple[tuple[RequestID, Outcome], ...]
 

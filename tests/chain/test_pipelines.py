@@ -7,22 +7,18 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.expiry import TOO_MUCH_TO_WATCH
+from multipaxos.machines.earlier import with_durations, without_bounds
 from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.guard import GuardedMachine
+from multipaxos.machines.lifetimes import TOO_MUCH_TO_WATCH
 from multipaxos.machines.pipelines import (
     MALFORMED,
-    NO_READS,
-    Pipelining,
     commands_of,
     expect,
-    inner,
     pack,
     pack_conditional,
     pack_transaction,
     unpack,
-    with_durations,
-    without_bounds,
 )
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
@@ -36,6 +32,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
+from multipaxos.machines.units import NO_READS, Pipelining, inner
 from multipaxos.machines.values import result_from_plain, result_to_plain
 
 DICTIONARY = Pipelining(Dictionary())
@@ -281,7 +278,7 @@ def test_an_oversized_value_is_not_fingerprinted() -> None:
     """The server would do nothing else for too long."""
     state = Map({"a": "x" * 2**20})
 
-    assert Dictionary().apply(state, ("FINGERPRINT", *"a" * 129))[1] == TOO_MUCH_TO_WATCH
+    assert Dictionary().apply(state, ("FINGERPRINT", *"a" * 129))[1] == Failure(TOO_MUCH_TO_WATCH)
 
 
 @pytest.mark.parametrize("read, version", [("GET a", 2), ("", 3), ("DEL a", 3), ("GET", 3)])

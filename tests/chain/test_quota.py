@@ -14,15 +14,8 @@ from multipaxos.chain.ledger import Effect, apply_link
 from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.pipelines import Pipelining, pack, pack_conditional
-from multipaxos.machines.quota import (
-    ENTRY_BYTES,
-    MIB,
-    apply_within,
-    is_over_quota,
-    may_grow,
-    size_of,
-)
+from multipaxos.machines.pipelines import pack, pack_conditional
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, is_over_quota, size_of
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import (
     Command,
@@ -33,6 +26,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     changes_of,
 )
+from multipaxos.machines.units import Pipelining, apply_within
 
 MACHINE = find_machine("dictionary")
 FULL = Map({"big": "x" * (MIB - 2 * ENTRY_BYTES - len("bigk12")), "k": "12"})
@@ -68,7 +62,6 @@ def test_a_write_that_would_exceed_the_quota_changes_nothing(command: str) -> No
 
     assert size_of(FULL) == MIB
     assert is_over_quota(result)
-    assert may_grow(MACHINE, words)
     assert (effect.snapshot.value, effect.applied) == (FULL, ())
     assert apply(FULL, words, 2)[0].applied == apply(FULL, words, 0)[0].applied == (words,)
 

@@ -9,7 +9,6 @@ from tests.chain.support import FOUNDERS, FOUNDING, Hand, link_of, request, stor
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.machines.charter import begin_command
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
     Command,
@@ -18,6 +17,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
+from multipaxos.machines.units import Pipelining
 
 MACHINE = Register()
 

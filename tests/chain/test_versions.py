@@ -9,7 +9,6 @@ from typing_extensions import override
 from multipaxos.chain.history import replay
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.state_machine import (
     Command,
     CommandForm,
@@ -18,6 +17,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     UnknownVersionError,
 )
+from multipaxos.machines.units import Pipelining
 
 
 class Counter(StateMachine):

@@ -5,16 +5,17 @@ from typing import TypeVar
 
 import pytest
 from immutables import Map
-from tests.chain.test_quota import Log
 
-from multipaxos.machines import find_machine, pipelines
+from multipaxos.machines import pipelines
+from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.sizes import TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, in_order, is_walk, scans, walk
+from multipaxos.machines.units import Pipelining, walk
+from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, in_order
 
 T = TypeVar("T")
 
-DICTIONARY = find_machine("dictionary")
+DICTIONARY = Pipelining(Dictionary())
 KEYS = [f"key {number} é" for number in range(3 * KEYS_TOGETHER)]
 NOW = 10
 STATE = Map({key: ("text", NOW + place % 3 - 1) for place, key in enumerate(KEYS)} | {"a": "stays"})
@@ -36,7 +37,7 @@ def done(steps: Generator[None, None, T]) -> tuple[T, int]:
 def read(command: Command, order: ScanOrder | None = None) -> Result:
     """Read by steps, of which there are several."""
     order = order or ScanOrder(STATE)
-    result, count = done(walk(DICTIONARY, STATE, command, time=NOW, order=order))
+    result, count = done(walk(Dictionary().at(NOW), STATE, command, order))
     assert count > 1
     return result
 
@@ -54,21 +55,18 @@ def read(command: Command, order: ScanOrder | None = None) -> Result:
         ("SCAN", "0", "COUNT", "10000"),
         ("SCAN", "0", "COUNT", "1000", "MATCH", "*7 é"),
         ("SCAN", "4000000000", "COUNT", "50"),
-        ("SCAN", "123", "TYPE", "hash"),
         pipelines.pack([("KEYS", "a"), ("GET", "a"), ("DBSIZE",)], reads=True),
     ],
     ids=str,
 )
 def test_a_stepwise_read_equals_a_read_at_once(command: Command) -> None:
     """Cursors, order, and keys whose time is over included."""
-    assert is_walk(DICTIONARY, command)
-
     assert read(command) == DICTIONARY.at(NOW).apply(STATE, command)[1]
 
 
 def test_the_results_of_many_stepwise_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A transaction may ask for all keys thousands of times."""
-    monkeypatch.setattr("multipaxos.machines.walks.REPLY_CHARACTERS_MAX", 1000)
+    monkeypatch.setattr("multipaxos.machines.units.REPLY_CHARACTERS_MAX", 1000)
 
     assert read(pipelines.pack([("KEYS", "*")] * 1000, reads=True)) == TOO_LONG
 
@@ -110,30 +108,9 @@ def test_a_scan_order_is_rebuilt_when_the_state_outgrows_it() -> None:
 
 def test_an_invalid_stepwise_read_returns_an_error() -> None:
     """As it is in one go: a chain may keep an older version of the dictionary."""
-    older = DICTIONARY.of_version(1)
-    steps = walk(older, Map(), ("RANDOMKEY",), time=0, order=ScanOrder(Map()))
+    steps = walk(FirstDictionary(), Map(), ("RANDOMKEY",), None)
 
     assert "unknown command" in str(done(steps)[0])
-
-
-@pytest.mark.parametrize(
-    "command", [("GET", "KEYS"), ("DBSIZE",), ("SET", "a", "SCAN"), ("READS", "1", "DBSIZE")]
-)
-def test_other_commands_run_in_one_step(command: Command) -> None:
-    """They look at the keys that they name."""
-    assert not is_walk(DICTIONARY, command)
-
-
-def test_commands_of_custom_machines_are_not_split_into_steps() -> None:
-    """The register's are: it is the default machine, and has all commands of the dictionary."""
-    assert not is_walk(pipelines.Pipelining(Log()), ("KEYS", "*"))
-    assert is_walk(find_machine("register"), ("KEYS", "*"))
-
-
-def test_only_a_scan_needs_an_order() -> None:
-    """Also among other reads."""
-    assert scans(pipelines.pack([("KEYS", "*"), ("SCAN", "0")], reads=True))
-    assert not scans(("KEYS", "*"))
 
 
 def test_many_texts_are_sorted_in_steps() -> None:

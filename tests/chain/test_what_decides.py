@@ -8,10 +8,11 @@ from tests.chain.support import CHARTER, Hand, link_of, request, stored
 from multipaxos.chain import ledger
 from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.settings import Settings
-from multipaxos.machines import charter, dictionary, state_machine, strings
+from multipaxos.machines import charter, keyspace, listing, state_machine, strings, syntax, units
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.pipelines import Pipelining, pack
+from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.units import Pipelining
 
 COMMANDS: tuple[Command, ...] = (
     ("SET", "a", "1"),
@@ -61,16 +62,24 @@ def test_no_server_setting_affects_the_state() -> None:
         (ledger, "RESULT_CHARACTERS_MAX", 1024),
         (ledger, "PIPELINED_CHARACTERS_MAX", 64),
         (ledger, "PIPELINED_RESULTS_MAX", 128),
-        (dictionary, "KEY_CHARACTERS_MAX", 4096),
-        (strings, "PATTERN_CHARACTERS_MAX", 1024),
+        (syntax, "KEY_CHARACTERS_MAX", 4096),
+        (syntax, "PATTERN_CHARACTERS_MAX", 1024),
         (strings, "INTEGER_MAX", 2**63 - 1),
         (strings, "STRING_BYTES_MAX", 512 * 1024 * 1024),
         (strings, "FLOAT_CHARACTERS_MAX", 5 * 1024),
         (strings, "FLOAT_EXPONENT_MAX", 4932),
         (strings, "FLOAT_DIGITS", 17),
-        (strings, "SCAN_COUNT", 10),
-        (strings, "SCAN_STEPS_MAX", 64),
+        (listing, "SCAN_COUNT", 10),
+        (listing, "SCAN_STEPS_MAX", 64),
         (state_machine, "RESULT_DEPTH_MAX", 16),
+        (state_machine, "DIGESTED_MAX", 2048),
+        (units, "WORK_MAX", 200_000_000),
+        (units, "WORK_OF_LONGEST", 16_000_000_000),
+        (units, "SHORT_CHARACTERS", 64 * 1024),
+        (keyspace, "KEY_WORK", 300),
+        (keyspace, "FOUND_WORK", 900),
+        (keyspace, "WIDE_WORK", 6),
+        (strings, "DIGIT_WORK", 30),
         (charter, "MEMBERS_MAX", 9),
     ],
 )

@@ -38,17 +38,19 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "Watched keys per connection: <runtime.redis.commands.transactions.WATCHED_KEYS_MAX>, "
-            "whose values have <machines.expiry.FINGERPRINTED_CHARACTERS_MAX> characters."
+            "whose values have <machines.lifetimes.FINGERPRINTED_CHARACTERS_MAX> characters."
         ),
         (
-            "What one transaction [copies](quota.md#costly-commands): <machines.costs.COST_MAX> "
-            "bytes."
+            "The [work](quota.md#costly-commands) of a transaction: <machines.units.WORK_MAX> "
+            "units for each <machines.units.SHORT_CHARACTERS> characters in it, and "
+            "<machines.units.WORK_OF_LONGEST> in all."
         ),
         (
-            "Characters in a key: <machines.dictionary.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
-            "pattern: <machines.strings.PATTERN_CHARACTERS_MAX>."
+            "Characters in a key: <machines.syntax.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
+            "pattern: <machines.syntax.PATTERN_CHARACTERS_MAX>."
         ),
-        "An integer for `INCR`: <machines.strings.INTEGER_MAX>.",
+        "Characters in a stamp: <machines.lifetimes.STAMP_CHARACTERS_MAX>.",
+        "An integer for `INCR`: <machines.expiry.INTEGER_MAX>.",
         (
             "A number for `INCRBYFLOAT`: <machines.strings.FLOAT_CHARACTERS_MAX> characters, "
             "<machines.strings.FLOAT_EXPONENT_MAX> digits before the point."
@@ -134,10 +136,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "What it reads, writes and returns: "
             "<runtime.redis.commands.script_messages.DATA_BYTES_MAX> bytes. Each key that it "
-            "reads or writes counts <runtime.redis.scripting.workspace.OVERHEAD_BYTES> bytes more."
+            "uses, and each write, counts <machines.workspace.OVERHEAD_BYTES> bytes more."
         ),
         (
-            "The store in which it may call `KEYS`, `SCAN`, `RANDOMKEY` or `DBSIZE`: "
+            "The store in which it may call `KEYS`, `SCAN`, `RANDOMKEY` or `GETPREFIX`: "
             "<runtime.redis.commands.script_messages.LISTED_KEYS_MAX> keys, with "
             "<runtime.redis.commands.script_messages.LISTED_CHARACTERS_MAX> characters."
         ),
@@ -227,6 +229,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 INTERNAL = frozenset(
     {
         "TIME_MAX",
+        "DIGESTED_MAX",
         "STRANGERS_MAX",
         "WHOLE_CHARACTERS_MAX",
         "ARGUMENT_BYTES_MAX",

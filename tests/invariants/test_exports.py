@@ -25,7 +25,7 @@ from multipaxos.instruments.invariants.linearizability import (
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.strings import NO_INTEGER
+from multipaxos.machines.syntax import NO_INTEGER
 
 REGISTER, DICTIONARY = Register(), Dictionary()
 

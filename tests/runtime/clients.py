@@ -1,11 +1,10 @@
 """A client port without sockets: its transport and its server are played by the test."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeAlias
 
-from immutables import Map
 from twisted.internet.address import IPv4Address
 from twisted.internet.task import Clock
 
@@ -14,7 +13,6 @@ from multipaxos.composition import compose, strategy_names
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.config import built_in_config
 from multipaxos.machines import pipelines
-from multipaxos.machines.costs import cost_of
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.loop.slices import Slices
@@ -168,9 +166,9 @@ class Service:
         """Answer with the command's name."""
         return Chosen(link=6, result=command[0])
 
-    def cost_of(self, command: Command) -> int:
-        """Return the cost of *command* on a state with one long value."""
-        return cost_of(command, Map({"long": "x" * 2**20}))
+    def affordable(self, commands: Sequence[Command]) -> int:
+        """Afford thirty reads of the long value, or any other commands."""
+        return min(len(commands), 30) if "long" in commands[0] else len(commands)
 
     def lose_majority(self) -> None:
         """Find that too few others answer."""

@@ -13,7 +13,6 @@ from multipaxos.chain.links import RequestID
 from multipaxos.configuration.address import Address
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import (
     Command,
@@ -24,6 +23,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
+from multipaxos.machines.units import Pipelining
 from multipaxos.runtime.node.role import Role
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (

@@ -8,7 +8,6 @@ import pytest
 from tests.runtime.clients import Service, Transport, request, with_replica
 
 from multipaxos.chain.links import Chosen
-from multipaxos.machines.costs import COST_TOGETHER
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.sizes import TOO_LARGE
 from multipaxos.machines.state_machine import Result
@@ -239,7 +238,7 @@ def test_a_pipeline_is_cut_where_its_commands_cost_much() -> None:
 
     connection.dataReceived(request("GETRANGE", "long", "0", "-1") * 100)
 
-    assert len(commands_of(*service.commands())) == COST_TOGETHER // 2**20
+    assert len(commands_of(*service.commands())) == 30
 
 
 @pytest.mark.parametrize(

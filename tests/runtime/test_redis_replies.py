@@ -19,8 +19,8 @@ from typing_extensions import override
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.client.wire import pack
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.state_machine import Command, apply_safely
+from multipaxos.machines.units import Pipelining
 from multipaxos.runtime.redis.commands.request_reader import split_quoted
 
 PATH = Path(__file__).with_name("redis_replies.txt")

@@ -13,19 +13,20 @@ from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.costs import COST_MAX, COST_TOGETHER
 from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.units import TOO_COSTLY
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.requests import (
     SHORT_OF_MEMORY,
-    TOO_COSTLY,
+    TOO_COSTLY_FOR_OLDER,
     TOO_MANY_ABANDONED,
     Requests,
 )
+from multipaxos.runtime.node.trials import WORK_TOGETHER
 from multipaxos.runtime.peers.messenger import PeerMessenger
 from multipaxos.system.memory import Headroom
 
@@ -33,7 +34,7 @@ from multipaxos.system.memory import Headroom
 def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tuple[Requests, Clock]:
     """Return the requests of a cluster of one server, and its clock."""
     config, reactor = built_in_config(1), Clock()
-    replica = compose(strategy_names(master=False, without=(SHORTCUTS,)))(
+    replica = compose(strategy_names(master=False, without=(SHORTCUTS, "upgrade")))(
         membership=config.membership("A"),
         settings=config.settings,
         machine=find_machine("dictionary"),
@@ -53,6 +54,15 @@ def serving(*, is_plain: bool = False, state: DurableState | None = None) -> tup
     requests.driver.start()
     reactor.pump([config.settings.founding_grace_seconds] * 2)
     return requests, reactor
+
+
+def serving_version(version: int) -> tuple[Requests, Clock]:
+    """Return the same for a chain that stays at this *version* of the machine."""
+    state = serving()[0].driver.replica.durable
+    assert state.snapshot.charter is not None
+    rules = Rules(sessions_max=9, machine_version=version, quota_mib=9)
+    snapshot = replace(state.snapshot, charter=replace(state.snapshot.charter, rules=rules))
+    return serving(state=replace(state, snapshot=snapshot))
 
 
 def outcomes_of(requests: Requests, reactor: Clock, *commands: str) -> list[Outcome]:
@@ -95,7 +105,7 @@ def test_costly_requests_take_turns_and_cheap_ones_pass_them(
 ) -> None:
     """So no link holds the results of them all. Each is answered in the end."""
     requests, reactor = serving(is_plain=True)
-    outcomes_of(requests, reactor, f"SET k {'x' * (COST_TOGETHER // 16)}")
+    outcomes_of(requests, reactor, f"SET k {'x' * (WORK_TOGETHER // 8)}")
     propose, offered = requests.driver.replica.propose_updates, []
 
     def count(some: list[tuple[RequestID, Command, int | None]]) -> None:
@@ -114,25 +124,47 @@ def test_costly_commands_of_different_clients_are_neither_coalesced_nor_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """However much each costs: a client cannot divide a single command."""
-    monkeypatch.setattr("multipaxos.runtime.node.requests.COST_MAX", 1000)
+    monkeypatch.setattr("multipaxos.machines.units.WORK_MAX", 1000)
     requests, reactor = serving()
-    outcomes_of(requests, reactor, f"SET k {'x' * 100_000}")
+    outcomes_of(requests, reactor, f"SET k {'x' * 300_000}")
 
     told = outcomes_of(requests, reactor, "APPEND k y", "INCR n", "APPEND k y", "INCR n")
 
     assert told == [
         Chosen(link=link, result=result)
-        for link, result in [(3, 100_001), (2, 1), (4, 100_002), (2, 2)]
+        for link, result in [(3, 300_001), (2, 1), (4, 300_002), (2, 2)]
     ]
 
 
-def test_a_transaction_that_would_stall_the_cluster_is_refused() -> None:
-    """Its commands are short, but each copies a long value."""
-    requests, reactor = serving()
-    outcomes_of(requests, reactor, f"SET k {'x' * 2**21}")
-    transaction = pack_conditional([], [("APPEND", "k", "y")] * (COST_MAX // 2**21))
+@pytest.mark.parametrize(
+    "version, outcome", [(3, TOO_COSTLY_FOR_OLDER), (4, Chosen(link=2, result=TOO_COSTLY))]
+)
+def test_a_transaction_that_would_stall_the_cluster_is_refused(
+    version: int, outcome: Outcome
+) -> None:
+    """Its commands are short, but each copies a long value. Nothing of it remains."""
+    requests, reactor = serving_version(version)
+    outcomes_of(requests, reactor, f"SET k {'é' * 2**20}")
+    transaction = pack_conditional([], [("INCR", "n"), *[("APPEND", "k", "y")] * 1000])
 
-    assert outcomes_of(requests, reactor, " ".join(transaction)) == [TOO_COSTLY]
+    assert outcomes_of(requests, reactor, " ".join(transaction)) == [outcome]
+    assert list(requests.driver.replica.snapshot.value) == ["k"]
+
+
+def test_a_pipeline_is_cut_where_it_has_spent_its_share() -> None:
+    """What its own commands do to a value counts, whether they make it long or short."""
+    requests, reactor = serving()
+    outcomes_of(requests, reactor, f"SET k {'é' * 2**20}")
+    lengths: list[Command] = [("STRLEN", "k")] * 100
+
+    assert requests.affordable(lengths) == 3
+    assert requests.affordable([("DEL", "k"), *lengths]) == 101
+    assert (
+        requests.affordable(
+            [("DEL", "k"), ("SETRANGE", "k", "999999", "é"), *[("APPEND", "k", "y")] * 100]
+        )
+        < 60
+    )
 
 
 def test_long_requests_do_not_pile_up_in_an_outage(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -153,11 +185,7 @@ def test_long_requests_do_not_pile_up_in_an_outage(monkeypatch: pytest.MonkeyPat
 
 def test_a_chain_of_the_second_release_gets_absolute_times_as_durations() -> None:
     """Its older servers know no other form."""
-    state = serving()[0].driver.replica.durable
-    assert state.snapshot.charter is not None
-    rules = Rules(sessions_max=9, machine_version=2, quota_mib=1)
-    snapshot = replace(state.snapshot, charter=replace(state.snapshot.charter, rules=rules))
-    requests, reactor = serving(state=replace(state, snapshot=snapshot))
+    requests, reactor = serving_version(2)
 
     outcomes_of(requests, reactor, "SET k v EXAT 9 NOW 7000")
 

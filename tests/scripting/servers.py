@@ -1,6 +1,7 @@
 """Three servers with client ports and script workers, in one process and in virtual time."""
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -59,7 +60,7 @@ class LocalWorker:
         self._worker = Worker(self, value_bytes_max)
         self._answer: Any = None
         self._index = 0
-        self._stop = Stop.MEMORY
+        self._stop: Stop | None = None
 
     def send(self, message: object) -> None:
         """Take a batch or an answer, as it would arrive."""
@@ -74,7 +75,7 @@ class LocalWorker:
 
     def begin(self, index: int) -> bool:
         """Have time for every task."""
-        self._index, self._stop = index, Stop.MEMORY
+        self._index = self._index if self._stop else index
         return True
 
     def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
@@ -82,14 +83,14 @@ class LocalWorker:
         self._on_report(Fetch(list(keys)))
         return dict(self._answer)
 
-    def list_keys(self) -> Sequence[str] | None:
+    def list_keys(self, *, are_held: bool) -> Sequence[str] | None:
         """Ask the lane for all keys."""
-        self._on_report(ListKeys())
+        self._on_report(ListKeys(are_held))
         return None if self._answer is None else list(self._answer)
 
     def stop(self, reason: Stop) -> NoReturn:
         """Stop the task."""
-        self._stop = reason
+        self._stop = self._stop or reason
         raise MemoryError
 
     def _run(self, batch: Batch) -> None:
@@ -98,12 +99,12 @@ class LocalWorker:
             if any(getattr(step, "digest", None) in slow for step in task.steps):
                 self._on_report(Stopped(index, Stop.SLOW))
                 return
-        try:
+        self._stop, done = None, None
+        with suppress(MemoryError):
             done = self._worker.run(batch)
-        except MemoryError:
-            self._on_report(Stopped(self._index, self._stop))
-        else:
-            self._on_report(done)
+        # A process would have ended at once, whatever the script catches.
+        is_stopped = done is None or self._stop is not None
+        self._on_report(Stopped(self._index, self._stop or Stop.MEMORY) if is_stopped else done)
 
 
 class Server:
@@ -114,7 +115,7 @@ class Server:
 
     def __init__(self, cluster: "Cluster", uid: str, state: DurableState | None = None) -> None:
         """Start the server *uid* of *cluster*, with *state* on its disk."""
-        config, itself = built_in_config(len(UIDS)), self._untyped()
+        config, itself = built_in_config(len(cluster.uids)), self._untyped()
         self.reactor = reactor = cluster.clock
         self.replica = compose(strategy_names(master=cluster.has_master))(
             membership=config.membership(uid),
@@ -128,11 +129,12 @@ class Server:
         self.port = ClientPort(
             itself, clock=reactor, slices=Slices(reactor), scripts=self.scripts, observer=None
         )
+        self.change_log = ChangeLog(self.replica.instance)
         self.requests = Requests(
-            self.replica, reactor, self.port.slices, ChangeLog(0), is_plain=False
+            self.replica, reactor, self.port.slices, self.change_log, is_plain=False
         )
         self.submit, self.forget = self.requests.submit, self.requests.forget
-        self.withdraw, self.cost_of = self.requests.withdraw, self.requests.cost_of
+        self.withdraw, self.affordable = self.requests.withdraw, self.requests.affordable
         self.driver = self.requests.driver = Driver(
             self.replica,
             storage=SimulatedDisk().open(),
@@ -142,6 +144,7 @@ class Server:
             on_answer=self.requests.answer,
             on_halt=pytest.fail,
             on_learned=self.scripts.learn,
+            on_changes=self.change_log.take,
         )
         self.driver.start()
 
@@ -210,15 +213,15 @@ class Client:
 class Cluster:
     """The *servers*, and the network between them. It loses all messages of those *cut off*."""
 
-    def __init__(self, *, has_master: bool = True) -> None:
-        """Start three servers, and wait until they have a chain."""
-        self.has_master = has_master
+    def __init__(self, *, has_master: bool = True, uids: str = UIDS) -> None:
+        """Start the servers, and wait until they have a chain."""
+        self.has_master, self.uids = has_master, uids
         clock: Any = Clock()
         self.clock = clock
         self.cut_off: set[str] = set()
         self.servers: dict[str, Server] = {}
         self._clients: list[Client] = []
-        for uid in UIDS:
+        for uid in uids:
             self.servers[uid] = Server(self, uid)
         self.run_until(lambda: all(each.replica.chain_id for each in self.servers.values()))
         if has_master:

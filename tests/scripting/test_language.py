@@ -59,7 +59,10 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
         ("redis.call('echo', 2^53) .. ' ' .. redis.call('echo', 0.25)", "9007199254740992 0.25"),
         ("redis.call('time')[2] == redis.call('time')[2]", 1),
         ("redis.pcall('incrby', 'k', 'x').err", "ERR value is not an integer or out of range"),
-        ("select(2, pcall(redis.call, 'hset'))", "ERR Unknown Redis command called from script"),
+        (
+            "select(2, pcall(redis.call, 'hset')):sub(1, 52)",
+            "ERR Unknown Redis command called from script: 'HSET'",
+        ),
         ("redis.sha1hex('abc')", "a9993e364706816aba3e25717850c26c9cd0d89d"),
         ("{bit.band(12, 10), bit.lshift(1, 31), bit.tohex(255, -4)}", [8, -(2**31), "00FF"]),
         ("loadstring('return redis.call(\"ping\")')()", "PONG"),

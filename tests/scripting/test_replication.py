@@ -127,7 +127,10 @@ def test_a_script_cannot_list_very_many_keys(
     monkeypatch.setattr(lane, "LISTED_KEYS_MAX", 1)
     client.ask("MSET", "a", 1, "b", 2)
 
-    assert client.eval("return redis.call('dbsize')").startswith("-ERR a script cannot look at all")
+    assert client.eval("redis.call('del', 'a') redis.pcall('keys', '*')").startswith(
+        "-REFUSED a script cannot look at all"
+    )
+    assert client.eval("return redis.call('dbsize')") == 2
 
 
 def test_a_script_that_writes_too_much_writes_nothing(client: Client) -> None:

@@ -5,12 +5,15 @@ from random import Random
 
 import pytest
 
-from multipaxos.instruments.simulation.workloads.commands import NoCommandError, commands_of
+from multipaxos.instruments.simulation.workloads.commands import (
+    STRINGS,
+    NoCommandError,
+    commands_of,
+)
 from multipaxos.machines import find_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
-from multipaxos.machines.strings import COMMANDS as STRINGS
 
 STATES = ("register", "dictionary", "tests.simulation.machines:Bids")
 

@@ -21,7 +21,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import STRATEGIES, compose, names_in, strategy_names
 from multipaxos.instruments.exploration.chain.events import parts_of
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.machines.pipelines import inner
+from multipaxos.machines.units import inner
 from multipaxos.runtime.driver import Driver
 from multipaxos.speed.express import Express
 from multipaxos.speed.transfer import IncomingSnapshot, OutgoingSnapshot

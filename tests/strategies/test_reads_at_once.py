@@ -12,8 +12,9 @@ from multipaxos.chain.effects import Applied, Changes, Outbox
 from multipaxos.chain.history import replay
 from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.machines.pipelines import Pipelining, pack
+from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.units import Pipelining
 from multipaxos.runtime.driver import SLOW_SECONDS, Driver
 from multipaxos.runtime.ports import Worker
 from multipaxos.speed.express import Express

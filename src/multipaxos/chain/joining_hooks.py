@@ -1,12 +1,12 @@
 """The hooks with which a server founds, joins or leaves a chain, and tells chains apart."""
 
-from dataclasses import replace
 from typing import Any
 
 from composable_paxos import Accept, PeerID, Prepare, ProposalID
 from multipaxos.chain.events import Reason, Refusal
 from multipaxos.chain.links import Backup, Founders, Founding, Link
 from multipaxos.chain.messages import (
+    CHARTER_RELEASE,
     QUOTA_RELEASE,
     RELEASE,
     Envelope,
@@ -76,15 +76,19 @@ class JoiningHooks(RequestQueue):
     def first_rules(self) -> Rules:
         """Return the initial rules of a new or upgraded chain: the newest that all servers know."""
         machine, sessions_max = self.newest_machine, self.settings.sessions_max
-        rules = Rules(sessions_max=sessions_max, machine_version=machine.version)
-        if self.founding is None and all(
-            at.release >= QUOTA_RELEASE for at in self.whereabouts.values()
-        ):
-            return replace(rules, quota_mib=QUOTA_MIB_DEFAULT)
+        releases = [at.release for at in self.whereabouts.values()]
+        release = min(releases, default=RELEASE) if self.founding is None else CHARTER_RELEASE
         if machine.is_built_in:
-            return replace(rules, machine_version=min(machine.version, THIRD_VERSION - 1))
-        # Some servers of an old chain may lack the newest version of a custom machine.
-        return rules if self.founding is None else replace(rules, machine_version=1)
+            version = self.version_known_in(release)
+        else:
+            # Some servers of an old chain may lack the newest version of a custom machine.
+            version = machine.version if self.founding is None else 1
+        quota_mib = QUOTA_MIB_DEFAULT if release >= QUOTA_RELEASE else 0
+        return Rules(sessions_max=sessions_max, machine_version=version, quota_mib=quota_mib)
+
+    def version_known_in(self, release: int) -> int:
+        """Return the newest version of a built-in machine that servers of *release* have."""
+        return min(self.newest_machine.version, max(release, THIRD_VERSION - 1))
 
     def begin_life(self) -> None:
         """Stop being memoryless: this server votes, or knows the chain."""

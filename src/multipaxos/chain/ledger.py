@@ -19,7 +19,6 @@ from multipaxos.chain.links import (
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, amend, quota_mib_of
 from multipaxos.machines.pipelines import PIPELINE, TRANSACTION
-from multipaxos.machines.quota import apply_within
 from multipaxos.machines.sizes import TOO_LARGE, characters_of
 from multipaxos.machines.state_machine import (
     Command,
@@ -28,6 +27,7 @@ from multipaxos.machines.state_machine import (
     apply_safely,
     digest_after,
 )
+from multipaxos.machines.units import apply_within
 
 RESULT_CHARACTERS_MAX = 1024
 """A longer text is not remembered as a result: sessions must stay small beside the state."""

@@ -22,6 +22,7 @@ from multipaxos.client.steps import Steps
 from multipaxos.client.wire import Words, has_bytes, in_bytes, refusal_of
 from multipaxos.machines import escapes
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.keyed import COMMANDS, HEAVY
 from multipaxos.machines.pipelines import (
     ALONE,
     NAMES,
@@ -39,12 +40,14 @@ PATIENCE_SECONDS = 0.05
 PATIENCE_SHARE = 0.05
 """The same limit as a share of the call's timeout."""
 
-SOLITARY = NAMES | {MULTIPAXOS, "KEYS", "GETPREFIX", "GETDEL", "GETEX", "GETSET"}
+SOLITARY = (
+    NAMES | HEAVY | {MULTIPAXOS, *(name for name, one in COMMANDS.items() if one.returns_old)}
+)
 """
 The commands that servers refuse to batch, and those that are better sent alone.
 
-KEYS may be slow. The last three, and SET with GET, change the value that they return. If a long
-value shared a request, a retry would learn only that the command ran.
+Some may be slow. Others, and SET with GET, change the value that they return. If a long value
+shared a request, a retry would learn only that the command ran.
 """
 
 Answer: TypeAlias = Outcome | ClientError | None

@@ -44,8 +44,8 @@ from multipaxos.client.wire import (
     was_not_proposed,
 )
 from multipaxos.configuration.password import spellings
+from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.walks import WALKING
 from multipaxos.system.forking import tell_after_fork
 
 A = TypeVar("A")

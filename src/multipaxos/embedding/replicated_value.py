@@ -39,12 +39,12 @@ from multipaxos.runtime.operations.reachability import why_unreachable
 from multipaxos.runtime.operations.security_warnings import why_exposed
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.redis.commands.own_commands import fault_of
+from multipaxos.runtime.redis.commands.own_commands import completed, fault_of
 from multipaxos.runtime.redis.commands.request_reader import limits_for
 from multipaxos.runtime.server import FINISHING_LOOKS, FINISHING_SECONDS_MAX, Server
 from multipaxos.runtime.storage import default_directory
 from multipaxos.runtime.storage.file_system import HeldError
-from multipaxos.system.clock import boot_seconds, wall_milliseconds
+from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import Children, tell_after_fork
 from multipaxos.text_file import user_path
 from multipaxos.trace import FileSink, Sink
@@ -308,7 +308,7 @@ class ReplicatedValue(AsyncMethods):
             texts = _texts_from(command)
         except UnicodeEncodeError:
             return Refused(reason="the value has lone surrogates, which no UTF-8 text can hold")
-        asked = _dated(texts, server) if texts else ()
+        asked = _completed(texts, server) if texts else ()
         fault = _fault(asked, server)
         if fault is not None:
             return Refused(reason=fault)
@@ -482,9 +482,9 @@ def _as_asked(chosen: Chosen, command: Sequence[Argument]) -> Chosen:
     return Chosen(link=chosen.link, result=in_bytes(result) if is_in_bytes else result)
 
 
-def _dated(texts: Command, server: Server) -> Command:
+def _completed(texts: Command, server: Server) -> Command:
     name, *arguments = texts
-    return server.machine.dated((name.upper(), *arguments), wall_milliseconds())
+    return completed((name.upper(), *arguments), server.machine)
 
 
 def _fault(command: Command, server: Server) -> str | None:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.guard import GuardedMachine
-from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, StateMachine
+from multipaxos.machines.units import Pipelining
 from multipaxos.named_class import ClassNotFoundError, import_class, is_class_name
 
 MACHINES: dict[str, type[StateMachine]] = {

@@ -1,18 +1,14 @@
 """
-What the dictionary does for the keys that recipes hold.
+FLUSHDB revokes the keys that recipes hold, instead of deleting them.
 
-A session ties its many keys to one, and renews only that. FLUSHDB revokes a held key instead of
-deleting it: its holder finds that the text has changed, but nobody else can take the key before the
-holder has released it or its lease is over.
+A holder finds that its text has changed, but nobody else can take the key before the holder has
+released it or its lease is over.
 """
 
 import re
+from collections.abc import Iterator
 
-from immutables import Map
-
-from multipaxos.machines.expiry import TIED, Entries, ExpiryCommand, anchor_of, end_of, text_at
-from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.usage import form_of
+from multipaxos.machines.expiry import TIED, Entries, Entry, due
 
 READERS = "#readers/"
 """A reader holds a key that consists of the lock's key, this, and a name that the lock lists."""
@@ -31,34 +27,18 @@ def revoked(text: str) -> str | None:
     return held and f"{text[: held.start(1)]}lost{text[held.end(1) :]}"
 
 
-def flushed(time: int, entries: Entries) -> Entries:
-    """Return what FLUSHDB leaves of *entries*: revoked keys, and the locks of revoked readers."""
-    left = Map[str, object]().mutate()
+def survivors(time: int, entries: Entries) -> Iterator[tuple[str, Entry]]:
+    """Yield what FLUSHDB leaves of *entries*: revoked keys, and the locks of revoked readers."""
     for key, entry in entries.items():
         if type(entry) is tuple and (text := revoked(entry[0])):
-            anchor = anchor_of(entry)
-            end = end_of(entry if anchor is None else entries.get(anchor))
-            if end is not None and time < end < TIED:
-                left[key] = (text, end)
+            end = due(entries.get, entry)
+            end = due(entries.get, entries[end]) if isinstance(end, str) else end
+            if isinstance(end, int) and time < end < TIED:
+                yield key, (text, end)
                 lock, is_reader, _ = key.rpartition(READERS)
-                if is_reader and type(entries.get(lock)) is str:
-                    left[lock] = entries[lock]
-    return left.finish()
-
-
-def _tie(time: int, entries: Entries, arguments: Command) -> tuple[Entries, Result]:
-    key, anchor, text = arguments
-    end = end_of(entries.get(anchor))
-    if key == anchor or end in (None, TIED) or text_at(time, entries.get(key)) != text:
-        return entries, 0
-    return entries.set(key, (text, TIED, anchor)), 1
-
-
-TIE = ExpiryCommand(
-    form_of(
-        "TIE key anchorkey value",
-        returns="1, or 0 if not done",
-        does="if the key has this value, lets it live as long as the expiring *anchorkey*",
-    ),
-    _tie,
-)
+                if (
+                    is_reader
+                    and lock in entries
+                    and (type(entries[lock]) is str or not revoked(entries[lock][0]))
+                ):
+                    yield lock, entries[lock]

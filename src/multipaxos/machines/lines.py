@@ -10,9 +10,10 @@ Both commands read keys that they do not name, and change only those that they n
 
 import re
 
-from multipaxos.machines.expiry import MILLISECOND, TIED, Entries, ExpiryCommand, end_of, text_at
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.expiry import TIED, Entries, Span, text_at
+from multipaxos.machines.keyspace import FOUND_WORK, Keyspace, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
-from multipaxos.machines.usage import form_of
 
 WAITING = "waiting"
 """The text of a ticket. That of an heir goes on with the text for the lock's key."""
@@ -22,10 +23,10 @@ COUNTER = "#token"
 """A lock has a key with this ending if its tokens are not link numbers. It is then never given."""
 
 _HELD = '{"holder"'
-_WORDS = 6
-_USUAL_LEASE = re.compile("[1-9][0-9]{,9}")
 _NAME = re.compile(r"\S+")
 _FREE = re.compile(r'\{"token": \d+, "owner": null, "renewals": \d+\}')
+
+COMMANDS = Table()
 
 
 def bell_key(key: str, heir: str) -> str:
@@ -33,17 +34,9 @@ def bell_key(key: str, heir: str) -> str:
     return f"{key}#bell/{heir.partition(HEIR)[0]}"
 
 
-def is_plainly_valid(command: Command, key_characters_max: int) -> bool:
-    """Tell whether *command* is a LOCK or an UNLOCK that needs no closer look."""
-    if len(command) != _WORDS or sum(map(len, command)) > key_characters_max:
-        return False
-    name, last = command[0], command[-1]
-    return name == "UNLOCK" or (name == "LOCK" and bool(_USUAL_LEASE.fullmatch(last)))
-
-
 def would_wait(entries: Entries, lock: Command) -> bool:
     """Tell whether the command *lock* finds an exclusive holder, whose lease may be over."""
-    return len(lock) == _WORDS and (text_at(0, entries.get(lock[1])) or "").startswith(_HELD)
+    return (text_at(0, entries.get(lock[1])) or "").startswith(_HELD)
 
 
 def rings(before: Entries, after: Entries, command: Command) -> tuple[Change, ...]:
@@ -56,64 +49,57 @@ def rings(before: Entries, after: Entries, command: Command) -> tuple[Change, ..
     return (bell_key(key, heir), heir), (bell_key(key, heir), None)
 
 
-def _lock(time: int, entries: Entries, arguments: Command) -> tuple[Entries, Result]:
-    key, line, ticket, text, milliseconds = arguments
-    end, listing = time + int(milliseconds) * MILLISECOND, _from_first(time, entries, line)
-    held = text_at(time, entries.get(key)) or ""
-    if not listing and _FREE.fullmatch(held) and key + COUNTER not in entries:
-        return entries.set(key, (text, end)), True
+@COMMANDS.writes("LOCK key linekey ticketkey value milliseconds", is_light=True, waits=would_wait)
+def _lock(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Span) -> Result:
+    """
+    Take a free lock that nobody waits for, or else enter its line as an heir.
+
+    An heir learns how many are ahead of it, or None if the lock may not be handed over.
+    """
+    listing, held = _from_first(keys, line), keys.get(key) or ""
+    if not listing and _FREE.fullmatch(held) and keys.entry(key + COUNTER) is None:
+        keys.put(key, text, keys.ending(lease))
+        return True
     if listing.count(" ").bit_count() == 1:  # Whenever the line has doubled.
-        waiting = [name for name in listing.split() if _ticket(time, entries, line, name)]
-        listing = "".join(f"{name} " for name in waiting)
+        listing = "".join(f"{name} " for name in listing.split() if _ticket(keys, line, name))
     ahead = listing.count(" ")
-    will_ring = held.startswith(_HELD) and listing.count(HEIR) == ahead
-    listing += f"{ticket.removeprefix(f'{line}/')} "
-    after = entries.set(line, listing).set(ticket, (WAITING + text, end))
-    return after, ahead if will_ring else None
+    keys.put(line, f"{listing}{ticket.removeprefix(f'{line}/')} ")
+    keys.put(ticket, WAITING + text, keys.ending(lease))
+    return ahead if held.startswith(_HELD) and listing.count(HEIR) == ahead else None
 
 
-def _unlock(time: int, entries: Entries, arguments: Command) -> tuple[Entries, Result]:
-    key, line, own_ticket, text, free = arguments
-    if text_at(time, entries.get(key)) != text:
-        return entries, False
-    if own_ticket in entries:
-        entries = entries.delete(own_ticket)
-    listing = _from_first(time, entries, line)
+@COMMANDS.writes(
+    "UNLOCK key linekey ticketkey value free", is_light=True, is_exempt=True, announces=rings
+)
+def _unlock(keys: Keyspace, key: str, line: str, own_ticket: str, text: str, free: str) -> Result:
+    """Give the lock to the first waiter if that is an heir, or else set it to *free*."""
+    if not keys.holds(key, text):
+        return False
+    keys.delete(own_ticket)
+    listing = _from_first(keys, line)
     first, _, later = listing.partition(" ")
-    end = end_of(entries.get(f"{line}/{first}"))
-    if HEIR in first and end not in (None, TIED) and key + COUNTER not in entries:
-        handed = _ticket(time, entries, line, first).removeprefix(WAITING)
-        return entries.set(line, later).set(key, (handed, end)), True
-    return (entries.set(line, listing) if line in entries else entries).set(key, free), True
+    end = keys.expiry(f"{line}/{first}")[:1]
+    if HEIR in first and end not in ((), (TIED,)) and keys.entry(key + COUNTER) is None:
+        handed = _ticket(keys, line, first).removeprefix(WAITING)
+        keys.put(line, later)
+        keys.put(key, handed, end)
+        return True
+    if keys.entry(line) is not None:
+        keys.put(line, listing)
+    keys.put(key, free)
+    return True
 
 
-def _from_first(time: int, entries: Entries, line: str) -> str:
+def _from_first(keys: Keyspace, line: str) -> str:
     """Return the listing of *line* from the first waiter on that is still there."""
-    listing = text_at(time, entries.get(line)) or ""
+    listing = keys.get(line) or ""
+    keys.spend(work_to_copy(listing))
     for name in _NAME.finditer(listing):
-        if _ticket(time, entries, line, name[0]):
+        if _ticket(keys, line, name[0]):
             return listing[name.start() :]
     return ""
 
 
-def _ticket(time: int, entries: Entries, line: str, name: str) -> str:
-    return text_at(time, entries.get(f"{line}/{name}")) or ""
-
-
-LOCK = ExpiryCommand(
-    form_of(
-        "LOCK key linekey ticketkey value milliseconds",
-        returns="OK; or the number of heirs ahead, or nil if the lock may not be handed over",
-        does="takes a free lock that nobody waits for, or else enters its line as an heir",
-    ),
-    _lock,
-)
-
-UNLOCK = ExpiryCommand(
-    form_of(
-        "UNLOCK key linekey ticketkey value free",
-        returns="OK, or nil if the key has another value",
-        does="gives the lock to the first waiter if that is an heir, or else sets it to *free*",
-    ),
-    _unlock,
-)
+def _ticket(keys: Keyspace, line: str, name: str) -> str:
+    keys.spend(FOUND_WORK + len(line))
+    return keys.get(f"{line}/{name}") or ""

@@ -31,6 +31,16 @@ def matcher(pattern: str) -> Callable[[str], object]:
     return re.compile(f"{first}{jumps}.*{last}", re.DOTALL).fullmatch
 
 
+def work_to_compile(pattern: str) -> int:
+    """Return about how many nanoseconds :func:`matcher` takes; a wide range takes thousands."""
+    return 5000 * len(pattern) + (0 if pattern.isascii() else 5_000_000 * pattern.count("-"))
+
+
+def work_to_match(pattern: str) -> tuple[int, int]:
+    """Return the most nanoseconds that a match takes: for a key, and for each of its characters."""
+    return 2 * len(pattern), 2 * len(pattern.partition("*")[2].rstrip("*"))
+
+
 def _matches_all(_: str) -> bool:
     return True
 

@@ -1,23 +1,27 @@
 """The register: a single value without a key, and further values by key."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import replace
-from typing import ClassVar, Self
+from typing import ClassVar
 
 from immutables import Map
 from typing_extensions import override
 
-from multipaxos.machines.dictionary import Dictionary, SecondDictionary
+from multipaxos.machines import earlier as old
+from multipaxos.machines.declarations import Commands
+from multipaxos.machines.expiry import Entries
+from multipaxos.machines.keyed import COMMANDS, KeyedMachine, forms_of
 from multipaxos.machines.state_machine import (
+    FOURTH_VERSION,
+    THIRD_VERSION,
     Change,
     Command,
     CommandForm,
-    End,
     Result,
     State,
     StateMachine,
 )
-from multipaxos.machines.strings import Texts
+from multipaxos.machines.texts import as_text
 
 
 class FirstRegister(StateMachine):
@@ -58,7 +62,16 @@ class FirstRegister(StateMachine):
                 return state, state
 
 
-class Register(StateMachine):
+def _forms_of(commands: Commands) -> dict[str, CommandForm]:
+    """Return the syntax of *commands*, of which those of the first register may lack the key."""
+    forms = forms_of(commands)
+    for name, bare in FirstRegister.forms.items():
+        usage = forms[name].usage.replace("key", "[key]").replace("expected", "[expected]")
+        forms[name] = replace(forms[name], usage=usage, arguments_min=bare.arguments_min)
+    return forms
+
+
+class Register(KeyedMachine):
     """
     Stores one string, like the first register, and supports all dictionary commands.
 
@@ -67,27 +80,9 @@ class Register(StateMachine):
     """
 
     kind = "register"
-    is_keyed = True
-    keeps_time = True
-    version = Dictionary.version
+    version = FOURTH_VERSION
     is_built_in = True
-    forms: ClassVar = Dictionary.forms | {
-        name: replace(
-            Dictionary.forms[name],
-            usage=usage,
-            arguments_min=FirstRegister.forms[name].arguments_min,
-        )
-        for name, usage in {
-            "SET": Dictionary.forms["SET"].usage.replace("key", "[key]", 1),
-            "GET": "GET [key]",
-            "CAS": "CAS [key] [expected] new",
-        }.items()
-    }
-
-    _by_key = Dictionary()
-    # These depend neither on the time nor on whether a command has a key.
-    dated = _by_key.dated
-    bounded = _by_key.bounded
+    forms: ClassVar = _forms_of(COMMANDS)
 
     @override
     def initial(self) -> State:
@@ -95,74 +90,57 @@ class Register(StateMachine):
         return None
 
     @override
-    def at(self, time: int) -> Self:
-        """Return the register at *time*."""
-        there = object.__new__(type(self))
-        there.__dict__.update(self.__dict__, _by_key=self._by_key.at(time))
-        return there
+    def entries_of(self, state: State) -> Entries:
+        return by_key(state)
 
     @override
-    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
-        """Return the expiry times of keys."""
-        return self._by_key.ends(state, keys) if isinstance(state, Map) else ()
+    def state_of(self, entries: Entries) -> State:
+        alone = entries.get("")
+        return entries if len(entries) > (alone is not None) or isinstance(alone, tuple) else alone
+
+    @override
+    def with_keys(self, commands: Iterable[Command]) -> Iterable[Command]:
+        # Most have a key, and a call for each would cost more than the rest of the work.
+        return [one if len(one) > _BARE.get(one[0], 0) else with_key(one) for one in commands]
 
     @override
     def refusal(self, command: Command) -> str | None:
         """Return what is wrong with the form of *command*."""
-        is_done_by_key = not is_bare(command) and command[0] in Dictionary.forms
-        return self._by_key.refusal(command) if is_done_by_key else super().refusal(command)
-
-    @override
-    def apply(self, state: State, command: Command) -> tuple[State, Result]:
-        """Apply *command* as a register or, if it names a key, as a dictionary."""
-        if not isinstance(state, Map) and is_bare(command):
-            return _ONE.apply(state, command)
-        after, result = self._by_key.apply(by_key(state), with_key(command))
-        return _as_kept(after), result
-
-    @override
-    def apply_all(
-        self, state: State, commands: Iterable[Command]
-    ) -> tuple[State, tuple[Result, ...]]:
-        """Apply *commands* in order."""
-        after, results = self._by_key.apply_all(by_key(state), _with_keys(commands))
-        return _as_kept(after), results
+        return super().refusal(with_key(command))
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
         """Return the keys that *command* names, each once."""
-        return self._by_key.keys(with_key(command))
+        return super().keys(with_key(command))
 
     @override
-    def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
-        """Return the keys that *commands* name, each once; None if they may change any."""
-        return self._by_key.keys_of_all(_with_keys(commands))
-
-    @override
-    def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
+    def differences(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """Return the keys that *command* changed; None stands for the value without a key."""
-        found = self._by_key.changes(by_key(before), by_key(after), with_key(command))
-        return tuple([(key or None, text) for key, text in found])
+        return tuple(
+            [(key or None, new) for key, new in super().differences(before, after, command)]
+        )
 
     @override
     def summary(self, state: State) -> str | None:
         """Return the value, or the number of keys."""
-        return self._by_key.summary(state) if isinstance(state, Map) else state
+        return super().summary(state) if isinstance(state, Map) else state and as_text(state)
 
 
 class SecondRegister(Register):
-    """The register of the second release, with the commands of that release's dictionary."""
+    """The register of the second release."""
 
-    version = SecondDictionary.version
-    earlier = FirstRegister
-    forms: ClassVar = {name: Register.forms[name] for name in SecondDictionary.forms}
-
-    _by_key = SecondDictionary()
+    version, earlier = 2, FirstRegister
+    commands, coding, forms = old.SECOND, old.ESCAPED, _forms_of(old.SECOND)
 
 
-Register.earlier = SecondRegister
+class ThirdRegister(Register):
+    """The register of the third release."""
 
-_ONE = FirstRegister()
+    version, earlier = THIRD_VERSION, SecondRegister
+    commands, coding, forms = old.THIRD, old.ESCAPED, _forms_of(old.THIRD)
+
+
+Register.earlier = ThirdRegister
 
 _BARE = {"SET": 2, "GET": 1, "CAS": 3}
 """The maximum word count of a command without a key."""
@@ -183,18 +161,8 @@ def with_key(command: Command) -> Command:
     return (name, "", *arguments)
 
 
-def _with_keys(commands: Iterable[Command]) -> list[Command]:
-    # Most have a key, and a call for each would cost more than the rest of the work.
-    return [one if len(one) > _BARE.get(one[0], 0) else with_key(one) for one in commands]
-
-
-def by_key(state: State) -> Texts:
+def by_key(state: State) -> Entries:
     """Return the *state* of a register or a dictionary in the dictionary's form."""
     if isinstance(state, Map):
         return state
     return Map() if state is None else Map({"": state})
-
-
-def _as_kept(texts: Texts) -> State:
-    alone = texts.get("")
-    return texts if len(texts) > (alone is not None) or isinstance(alone, tuple) else alone

@@ -52,9 +52,14 @@ EXPIRED = "EXPIRED"
 
 THIRD_VERSION = 3
 """The version of the built-in machines that added fingerprints, and keeps absolute expiry times."""
+FOURTH_VERSION = 4
+"""The version that packs binary values, and bounds the work of a request."""
 
 NOTHING = "\1"
 """Marks a missing entry in a digest."""
+
+DIGESTED_MAX = 2048
+"""Of a longer value, a built-in machine digests only its length and this much from its ends."""
 
 RESULT_DEPTH_MAX = 16
 """The maximum nesting of lists."""
@@ -363,12 +368,23 @@ def digest_after(
     named = machine.keys_of_all(commands)
     keys = tuple(sorted(state)) if named is None else named
     items = list(map(state.get, keys, repeat(NOTHING)))
+    if machine.is_built_in and machine.version >= FOURTH_VERSION:
+        items = [
+            one if type(one) is str and len(one) <= DIGESTED_MAX else _ends(one) for one in items
+        ]
     try:
         text = "\0".join((*keys, *items))
     except TypeError:
         # Unlike a dictionary's values, these are not all strings.
         text = "\2".join((*keys, *map(_text, items)))
     return crc32(text.encode(errors="surrogatepass"), digest)
+
+
+def _ends(entry: State) -> str:
+    """Return a text for *entry*: a short command may name many long values, so most is left out."""
+    value, *expiry = entry if type(entry) is tuple else (entry,)
+    text = str(value)
+    return f"{text[: DIGESTED_MAX // 2]}{text[-DIGESTED_MAX // 2 :]}{len(text)}{expiry}"
 
 
 def _text(state: State) -> str:

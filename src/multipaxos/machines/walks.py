@@ -1,39 +1,17 @@
-"""
-Reads that visit all keys, split into steps so that the server can do other work in between.
-
-They return the same results as the commands do when run at once.
-"""
+"""What a read of all keys needs to work in steps, so that others are served in between."""
 
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from collections.abc import Collection, Generator, Iterable, Iterator
 from itertools import islice
 from typing import TypeAlias, TypeVar
 from zlib import crc32
 
-from multipaxos.machines.dictionary import FirstDictionary
-from multipaxos.machines.expiry import Entries, text_at, with_values
-from multipaxos.machines.patterns import matcher
-from multipaxos.machines.pipelines import READS, commands_of, inner
-from multipaxos.machines.register import Register
-from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG, characters_of
-from multipaxos.machines.state_machine import (
-    Command,
-    Failure,
-    Result,
-    StateMachine,
-    apply_safely,
-)
-from multipaxos.machines.strings import scan_part
+from multipaxos.machines.expiry import Entries
 
 T = TypeVar("T")
 
 Steps: TypeAlias = Generator[None, None, T]
 """A generator that yields after each step, and returns the result."""
-
-WALKING = frozenset({"KEYS", "GETPREFIX", "SCAN", "RANDOMKEY"})
-"""The dictionary's commands that look at all keys."""
-MAY_WALK = WALKING | {READS}
-"""The command names for which :func:`is_walk` may be true."""
 
 KEYS_TOGETHER = 1000
 """The keys visited in one step, which then takes less than a millisecond."""
@@ -45,18 +23,14 @@ GROUP_BITS = 12
 """The number of scan groups, as a power of 2. With a million keys, each group has 250."""
 
 
-def is_walk(machine: StateMachine, command: Command) -> bool:
-    """Tell whether *command* is a read of *machine*, or a pipeline of reads, that takes steps."""
-    return (
-        command[0] in MAY_WALK
-        and isinstance(inner(machine), FirstDictionary | Register)
-        and any(one[0] in WALKING for one in commands_of(command))
-    )
+def within(part: range | None, keys: Iterable[str]) -> Iterable[str]:
+    """
+    Return those *keys* whose checksums are in *part* of a scan; all of them for None.
 
-
-def scans(command: Command) -> bool:
-    """Tell whether the walk *command* needs the keys in scan order."""
-    return any(one[0] == "SCAN" for one in commands_of(command))
+    The order of checksums does not change when keys are added or deleted, so a scan finds every key
+    that exists throughout.
+    """
+    return keys if part is None else [key for key in keys if crc32(key.encode()) in part]
 
 
 class ScanOrder:
@@ -97,92 +71,15 @@ class ScanOrder:
                 self._left = None
             yield
 
-    def between(self, begin: int, end: int) -> Iterator[list[str]]:
-        """Yield the keys with checksums from *begin* up to, but excluding, *end*, in groups."""
+    def between(self, part: range) -> list[list[str]]:
+        """Return the groups that hold all keys in *part* of a scan."""
         shift = 32 - GROUP_BITS
-        for number in range(begin >> shift, (end - 1 >> shift) + 1):
-            group = self._groups[number]
-            is_cut = begin > number << shift or end < number + 1 << shift
-            yield [k for k in group if begin <= crc32(k.encode()) < end] if is_cut else group
+        return self._groups[part.start >> shift : (part.stop - 1 >> shift) + 1]
 
     def _put(self, keys: Iterable[str]) -> None:
         groups, shift = self._groups, 32 - GROUP_BITS
         for key in keys:
             groups[crc32(key.encode()) >> shift].append(key)
-
-
-def walk(  # noqa: PLR0911 - a case for each command
-    machine: StateMachine, state: Entries, command: Command, *, time: int, order: ScanOrder | None
-) -> Steps[Result]:
-    """
-    Return the result of the walk *command* on *state* at *time*.
-
-    If the command :func:`scans`, *order* must have at least all keys of the state.
-    """
-    if command[0] == READS:
-        results: list[Result] = []
-        room = REPLY_CHARACTERS_MAX
-        for one in commands_of(command):
-            if room < 0:
-                return TOO_LONG
-            results.append((yield from walk(machine, state, one, time=time, order=order)))
-            room -= characters_of(results[-1])
-            yield
-        return tuple(results)
-    fault = machine.refusal(command)
-    if fault is not None:
-        return Failure(fault)
-
-    def is_there(key: str) -> bool:
-        return text_at(time, state.get(key)) is not None
-
-    match command:
-        case ("KEYS", pattern):
-            return tuple((yield from _keys(state, matcher(pattern), time)))
-        case ("GETPREFIX", prefix):
-            keys = yield from _keys(state, lambda key: key.startswith(prefix), time)
-            return with_values(time, state, keys)
-        case ("SCAN", *arguments):
-            assert order is not None, "whoever scans has an order"
-            return (yield from _scan(state, tuple(arguments), is_there, order))
-        case ("RANDOMKEY", *draw):
-            key = yield from _any_key(state, int(draw[0]) if draw else 0)
-            return key if key is not None and is_there(key) else None
-        case _:
-            return apply_safely(machine.at(time), state, command)[1]
-
-
-def _keys(state: Entries, matches: Callable[[str], object], time: int) -> Steps[list[str]]:
-    found: list[str] = []
-    left = iter(state.items())
-    while entries := list(islice(left, KEYS_TOGETHER)):
-        keys = [
-            key for key, entry in entries if type(entry) is str or text_at(time, entry) is not None
-        ]
-        found += filter(matches, keys)
-        yield
-    return (yield from in_order(found))
-
-
-def _scan(
-    state: Entries, arguments: Command, is_there: Callable[[str], bool], order: ScanOrder
-) -> Steps[Result]:
-    yield from order.complete()
-    part = scan_part(len(state), arguments)
-    found: list[str] = []
-    for group in order.between(part.begin, part.end):
-        found += [key for key in group if part.matches(key) and is_there(key)]
-        yield
-    return part.next_cursor, tuple((yield from in_order(found)))
-
-
-def _any_key(state: Entries, draw: int) -> Steps[str | None]:
-    left = iter(state)
-    nearest: list[tuple[int, str]] = []
-    while keys := list(islice(left, KEYS_TOGETHER)):
-        nearest = [min([*nearest, *((crc32(key.encode()) ^ draw, key) for key in keys)])]
-        yield
-    return nearest[0][1] if nearest else None
 
 
 def in_order(texts: list[str]) -> Steps[list[str]]:

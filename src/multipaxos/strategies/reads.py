@@ -62,6 +62,12 @@ class LocalReads(BaseReplicatedValue):
             super().release_read(read)
 
     @override
+    def retry_read(self, read: LocalRead) -> None:
+        """Send *read* through the chain, instead of super(): it might outlast every lease."""
+        super().take_update(read.update, origin=read.origin)
+        self.propose_next()
+
+    @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
         if self.lease is None:

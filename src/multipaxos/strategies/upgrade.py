@@ -7,7 +7,7 @@ from typing_extensions import override
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import RequestID, Update
-from multipaxos.chain.messages import CHARTER_RELEASE, QUOTA_RELEASE, Envelope, IAmAt
+from multipaxos.chain.messages import CHARTER_RELEASE, QUOTA_RELEASE, RELEASE, Envelope, IAmAt
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
 from multipaxos.machines.charter import begin_command, first_quota_command, version_command
@@ -19,9 +19,9 @@ class Upgrading(BaseReplicatedValue):
     Brings an old chain up to date, once all its servers run this version.
 
     Each step takes one link. A chain of the first release records its members and rules, which
-    each server took from its own configuration. A built-in state machine switches to its newest
-    version. Last, the chain gets a quota. Older servers would not understand these links, so each
-    waits until the last of them is upgraded.
+    each server took from its own configuration. A built-in state machine switches to the newest
+    version that all have, and the chain gets a quota. Older servers would not understand these
+    links, so each waits until the last of them is upgraded.
 
     *_releases*: the release that each peer has reported since it was last asked. An earlier report
     does not count, because that server may have been downgraded since.
@@ -57,7 +57,10 @@ class Upgrading(BaseReplicatedValue):
     @property
     def _is_outdated(self) -> bool:
         charter = self.snapshot.charter
-        return self.founding is not None and (charter is None or not charter.rules.quota_mib)
+        is_behind = self.newest_machine.is_built_in and self.machine is not self.newest_machine
+        return self.founding is not None and (
+            charter is None or not charter.rules.quota_mib or is_behind
+        )
 
     def _ask(self) -> None:
         self._releases = {}
@@ -80,16 +83,15 @@ class Upgrading(BaseReplicatedValue):
 
     def _next_step(self) -> Command | None:
         """Return the next step; None if some server might not understand it."""
-        charter, newest = self.snapshot.charter, self.newest_machine
+        charter = self.snapshot.charter
+        release = min((self._releases.get(uid, 0) for uid in self.peers), default=RELEASE)
         if charter is None:
-            is_known = self._all_run(CHARTER_RELEASE)
+            is_known = release >= CHARTER_RELEASE
             return begin_command(self.newborn(), self.first_rules()) if is_known else None
         # An expected member applies links too, but is not asked.
-        if len(charter.voters) < len(charter.members) or not self._all_run(QUOTA_RELEASE):
+        if len(charter.voters) < len(charter.members) or release < QUOTA_RELEASE:
             return None
-        if newest.is_built_in and charter.rules.machine_version < newest.version:
-            return version_command(charter, newest.version)
-        return first_quota_command(charter)
-
-    def _all_run(self, release: int) -> bool:
-        return all(self._releases.get(uid, 0) >= release for uid in self.peers)
+        version = self.version_known_in(release)
+        if self.newest_machine.is_built_in and charter.rules.machine_version < version:
+            return version_command(charter, version)
+        return None if charter.rules.quota_mib else first_quota_command(charter)

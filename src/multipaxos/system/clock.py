@@ -36,7 +36,12 @@ boot_seconds: Callable[[], float] = (
 
 def wall_milliseconds() -> int:
     """Return the wall-clock time since 1970. It can jump, even backwards."""
-    return time.time_ns() // 1_000_000
+    return wall_microseconds() // 1000
+
+
+def wall_microseconds() -> int:
+    """Return the same time more exactly."""
+    return time.time_ns() // 1000
 
 
 def clock_name() -> str:

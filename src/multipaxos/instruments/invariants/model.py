@@ -8,8 +8,8 @@ from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapsho
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
-from multipaxos.machines.quota import apply_within
 from multipaxos.machines.state_machine import Command, Result, State, StateMachine, apply_safely
+from multipaxos.machines.units import apply_within
 
 CHECKPOINT_LINKS = 64
 """The number of links between full copies of the sessions; in between, only changes are kept."""

@@ -10,9 +10,11 @@ from multipaxos.chain.effects import Applied, Changes
 from multipaxos.chain.links import Chosen, Outcome, RequestID
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines import pipelines
+from multipaxos.machines.keyed import WALKING, KeyedMachine
 from multipaxos.machines.register import by_key
-from multipaxos.machines.state_machine import Command
-from multipaxos.machines.walks import ScanOrder, Steps, is_walk, scans, walk
+from multipaxos.machines.state_machine import Command, apply_safely
+from multipaxos.machines.units import inner, walk
+from multipaxos.machines.walks import ScanOrder, Steps
 from multipaxos.runtime.loop.reactor import Scheduler, Timeout
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
@@ -20,6 +22,8 @@ from multipaxos.runtime.node.change_log import ChangeLog
 _Read: TypeAlias = tuple[RequestID, Command, int, Callable[[Outcome], None]]
 """A read's id, its command, the link that it must see, and its callback."""
 
+MAY_WALK = WALKING | {pipelines.READS}
+"""The names that a long read can have."""
 LOOK: Command = pipelines.pack((), reads=True)
 """An empty read. Its answer names a link that covers every write acknowledged before it."""
 LOOK_SECONDS = 0.005
@@ -77,7 +81,11 @@ class LongReads:
 
     def takes(self, command: Command) -> bool:
         """Tell whether *command* is a long read."""
-        return is_walk(self._replica.newest_machine, command)
+        return (
+            command[0] in MAY_WALK
+            and isinstance(inner(self._replica.newest_machine), KeyedMachine)
+            and any(one[0] in WALKING for one in pipelines.commands_of(command))
+        )
 
     def begin(
         self, request_id: RequestID, command: Command, on_outcome: Callable[[Outcome], None]
@@ -127,10 +135,14 @@ class LongReads:
     def steps(self, command: Command) -> Steps[Chosen]:
         """Read from the local state as of the first step, however stale it is."""
         replica = self._replica
-        state, link = by_key(replica.snapshot.value), replica.instance - 1
-        time = replica.time_to_read_at()
-        order = self._keep_order(state) if scans(command) else None
-        result = yield from walk(replica.machine, state, command, time=time, order=order)
+        state, link = replica.snapshot.value, replica.instance - 1
+        machine = inner(replica.machine.at(replica.time_to_read_at()))
+        if not isinstance(machine, KeyedMachine):
+            # The first register has no keys, and says so.
+            return Chosen(link=link, result=apply_safely(replica.machine, state, command)[1])
+        scans = any(one[0] == "SCAN" for one in pipelines.commands_of(command))
+        order = self._keep_order(by_key(state)) if scans else None
+        result = yield from walk(machine, state, command, order)
         return Chosen(link=link, result=result)
 
     def close(self) -> None:

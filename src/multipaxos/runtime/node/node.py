@@ -132,7 +132,7 @@ class Node:
             trace=observer if observer.sinks else None,
         )
         self.submit = self.requests.submit
-        self.cost_of = self.requests.cost_of
+        self.affordable = self.requests.affordable
         self.forget = self.requests.forget
         self.withdraw = self.requests.withdraw
         self.driver = self.requests.driver = Driver(

@@ -1,7 +1,7 @@
 """The requests of a server's clients, on their way to the protocol and back."""
 
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from operator import itemgetter
@@ -10,26 +10,19 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.chain.effects import Answer
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.costs import COST_MAX, COST_TOGETHER, COSTLY, FREE_COST, cost_of
-from multipaxos.machines.pipelines import (
-    NAMES,
-    PIPELINE_COMMANDS_MAX,
-    TRANSACTION,
-    commands_of,
-    inner,
-    knows_fingerprints,
-    with_durations,
-    without_bounds,
-)
-from multipaxos.machines.quota import may_grow, padding_of, size_of
+from multipaxos.machines.earlier import with_durations, without_bounds
+from multipaxos.machines.keyed import HEAVY
+from multipaxos.machines.pipelines import NAMES, knows_fingerprints
+from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.walks import MAY_WALK
+from multipaxos.machines.units import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.coalescing import Coalescer, results_of
-from multipaxos.runtime.node.long_reads import LongReads
+from multipaxos.runtime.node.long_reads import MAY_WALK, LongReads
+from multipaxos.runtime.node.trials import FREE_WORK, WORK_TOGETHER, is_light, try_out
 from multipaxos.system.memory import Headroom, memory_bytes
 from multipaxos.trace import TraceObserver
 
@@ -48,17 +41,13 @@ LONG_CHARACTERS = 64 * 1024
 ABANDONED_CHARACTERS_MAX = 64 * 2**20
 """The limit on long requests that stay queued after their clients gave up, as in an outage."""
 
-_MAY_COST = COSTLY | NAMES
-
 ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
 SHORT_OF_MEMORY = Refused(
     reason="this server's memory has no room for a larger state: delete keys, or give it more"
 )
 TOO_MANY_ABANDONED = Refused(reason="busy: too many long requests wait already")
-TOO_COSTLY = Refused(
-    reason=f"these commands would copy more than {COST_MAX // 2**30} GiB, or visit too many keys, "
-    "while all other clients wait: send fewer at a time"
-)
+TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_COSTLY.text.removeprefix("REFUSED "))
+"""An earlier version of the machine would not refuse such a request itself."""
 
 
 class Requests:
@@ -209,18 +198,19 @@ class Requests:
         if room <= 0:
             # When memory is short, a deletion must not be refused with another client's write.
             return [dict([item]) for item in commands.items()]
-        if COSTLY.isdisjoint(map(itemgetter(0), commands.values())):
+        if HEAVY.isdisjoint(map(itemgetter(0), commands.values())):
             return [commands]
         costly = [key for key, command in commands.items() if not self._is_cheap(command)]
         return [*({key: commands.pop(key)} for key in costly), commands]
 
-    def cost_of(self, command: Command) -> int:
-        """Return what *command* would cost now; for a user's own machine, nobody knows."""
-        replica = self._replica
-        return cost_of(command, replica.snapshot.value) if replica.newest_machine.is_built_in else 0
+    def affordable(self, commands: Sequence[Command]) -> int:
+        """Return how many of the first *commands* may share a request; at least one."""
+        if HEAVY.isdisjoint(map(itemgetter(0), commands)):
+            return len(commands)
+        return max(1, try_out(self._replica, commands, WORK_TOGETHER).finished)
 
     def _is_cheap(self, command: Command) -> bool:
-        return command[0] not in _MAY_COST or self.cost_of(command) <= FREE_COST
+        return is_light(command) or bool(try_out(self._replica, [command], FREE_WORK).finished)
 
     def _in_turn(self, requests: list[_Request]) -> list[_Request]:
         """
@@ -235,15 +225,17 @@ class Requests:
                 ready.append(request)
             else:
                 self._costly[request[0]] = request
-        room = COST_TOGETHER - sum(self._costs.values()) if self._costly else 0
+        room = WORK_TOGETHER - sum(self._costs.values()) if self._costly else 0
         while self._costly and room > 0:
             request = request_id, command, _ = self._costly.pop(next(iter(self._costly)))
-            cost = self.cost_of(command)
-            if cost > COST_MAX and _is_transaction(command):
-                self.answer(Answer(request_id=request_id, outcome=TOO_COSTLY))
+            is_unbounded = command[0] in NAMES and not is_bounded(self._replica.machine)
+            work_max = work_allowed(command) if is_unbounded else WORK_TOGETHER
+            trial = try_out(self._replica, [command], work_max)
+            if is_unbounded and not trial.finished:
+                self.answer(Answer(request_id=request_id, outcome=TOO_COSTLY_FOR_OLDER))
             else:
-                self._costs[request_id] = cost
-                room -= cost
+                self._costs[request_id] = trial.spent
+                room -= trial.spent
                 ready.append(request)
         return ready
 
@@ -254,15 +246,17 @@ class Requests:
 
     def _that_fit(self, requests: Iterable[_Request], room: int) -> Iterator[_Request]:
         """Yield *requests*, but refuse writes once the state has no *room* left in memory."""
-        machine = self._replica.newest_machine
         for request in requests:
             request_id, command, _ = request
-            padding = padding_of(command)
-            # Of another machine's commands, nobody knows which make room.
-            if padding >= room and machine.is_built_in and may_grow(machine, command):
+            # No unit of work builds more than two bytes.
+            is_tight = room <= 0 or not (is_light(command) or room > 2 * work_allowed(command))
+            growth = (
+                try_out(self._replica, [command], work_allowed(command)).growth if is_tight else 0
+            )
+            if growth > max(0, room):
                 self.answer(Answer(request_id=request_id, outcome=SHORT_OF_MEMORY))
             else:
-                room -= padding
+                room -= max(0, growth)
                 yield request
 
     def _understood(self, requests: list[_Request]) -> list[_Request]:
@@ -355,8 +349,3 @@ class Requests:
         # Nobody waits if the client went away.
         for on_outcome in self._waiting.pop(request_id, ()):
             on_outcome(outcome)
-
-
-def _is_transaction(command: Command) -> bool:
-    """Tell whether a client has bundled the commands in *command*, and so can send fewer."""
-    return len(commands_of(command)) > (1 if command[0] == TRANSACTION else PIPELINE_COMMANDS_MAX)

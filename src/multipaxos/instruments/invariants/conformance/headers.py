@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 
 from multipaxos.instruments.invariants.conformance.source import BadTracesError, Source
 from multipaxos.machines import MACHINES
-from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
+from multipaxos.machines.units import Pipelining
 
 
 def machine_of(sources: Sequence[Source], given: StateMachine | None) -> StateMachine:

@@ -24,9 +24,9 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     Status,
 )
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.pipelines import Pipelining
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
+from multipaxos.machines.units import Pipelining
 
 COMMANDS = {
     "read": "GET",

@@ -6,9 +6,10 @@ from typing import Final, Literal, TypeAlias
 
 from multipaxos.instruments.invariants.linearizability.operation import UNTOLD, Operation, Status
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.pipelines import READS, inner
+from multipaxos.machines.pipelines import READS
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, StateMachine
+from multipaxos.machines.units import inner
 
 
 class Put(Enum):

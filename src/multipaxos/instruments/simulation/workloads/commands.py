@@ -9,12 +9,14 @@ from typing import ClassVar
 
 from typing_extensions import override
 
+from multipaxos.machines import listing, strings
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.pipelines import inner
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.strings import COMMANDS as STRINGS
+from multipaxos.machines.units import inner
 
+STRINGS = [name for name in strings.COMMANDS | listing.COMMANDS if not name.endswith("SETEX")]
+"""The commands that need no time."""
 RECENT = 3
 """The number of recent writes to draw from when guessing the current value."""
 
@@ -57,7 +59,7 @@ def commands_of(machine: StateMachine, rng: Random) -> Commands:
     match machine:
         case FirstRegister() | Register() if machine.forms in (FirstRegister.forms, Register.forms):
             return RegisterCommands(machine, rng)
-        case FirstDictionary() if machine.forms in (FirstDictionary.forms, Dictionary.forms):
+        case Dictionary() if machine.forms in (FirstDictionary.forms, Dictionary.forms):
             return DictionaryCommands(machine, rng)
         case _:
             return AnyCommands(machine, rng)

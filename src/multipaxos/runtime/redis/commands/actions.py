@@ -5,16 +5,17 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeAlias
 
 from multipaxos.chain.links import RequestID
+from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.resp import Encoding
 from multipaxos.runtime.redis.commands.script_messages import Call, Compile
 
-TELLING_STATUS = frozenset({"TYPE"})
+TELLING_STATUS = frozenset(name for name, declared in COMMANDS.items() if declared.is_status)
 """Commands that reply with a simple string, like ``OK``, instead of a bulk string."""
 
-DRAWN = frozenset({"RANDOMKEY"})
+DRAWN = frozenset(name for name, one in COMMANDS.items() if one.syntax.supplied == "draw")
 """Commands that need a random number, which must be the same on all servers."""
 
 

@@ -8,12 +8,11 @@ Connection and server commands follow Redis. The state machine defines its own c
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
-from multipaxos.machines.costs import COST_TOGETHER, COSTLY
+from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.machines.texts import text_of
-from multipaxos.machines.walks import WALKING
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     TELLING_STATUS,
@@ -86,29 +85,28 @@ class Intake(RequestReader):
         try:
             request = self.next_request()
         except TooLargeError as error:
-            return Say(reply=resp.error(f"REFUSED {error}"))
+            refusal = Say(reply=resp.error(f"REFUSED {error}"))
+            return refusal if self.session.queued is None else queue(refusal, self.session)
         except RequestError as error:
             return Quit(reply=resp.error(f"ERR {error}"))
         if request is None:
             return None
         return interpret(request, session=self.session, rules=self.rules)
 
-    def gather(self, first: Propose, cost_of: Callable[[Command], int]) -> list[Propose]:
+    def gather(
+        self, first: Propose, affordable: Callable[[Sequence[Command]], int]
+    ) -> list[Propose]:
         """
         Return *first* and the following commands that can go through the chain with it.
 
-        These are pipelined commands without an id of their own. A read that scans all keys goes
-        alone, so that it delays nothing else. Fewer go together if their *cost_of* is high.
+        These are pipelined commands without an id of their own, as many as are *affordable*. A read
+        that scans all keys goes alone, so that it delays nothing else.
         """
         gathered = [first]
         if first.command[0] in WALKING:
             return gathered
-        room, cost = PIPELINE_CHARACTERS_MAX - _characters(first), 0
+        room = PIPELINE_CHARACTERS_MAX - _characters(first)
         while first.encoding is not None and len(gathered) < PIPELINE_COMMANDS_MAX and room > 0:
-            if gathered[-1].command[0] in COSTLY:
-                cost += cost_of(gathered[-1].command)
-                if cost >= COST_TOGETHER:
-                    break
             action = self.next_action()
             if (
                 not isinstance(action, Propose)
@@ -119,7 +117,9 @@ class Intake(RequestReader):
                 break
             gathered.append(action)
             room -= _characters(action)
-        return gathered
+        count = affordable([each.command for each in gathered])
+        self.put_back(gathered[count:])
+        return gathered[:count]
 
     def gather_scripts(self, first: Evaluate) -> list[Evaluate]:
         """Return *first* and the calls of scripts that follow it. Those put back go one by one."""

@@ -19,12 +19,12 @@ from multipaxos.machines.pipelines import (
     READS,
     TOGETHER,
     TRANSACTION,
-    Pipelining,
     knows_transactions,
 )
 from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, text_of
+from multipaxos.machines.units import TOO_COSTLY, Pipelining, inner
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -72,13 +72,18 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
         return _checked(transaction, Pipelining(rules.machine), rules)
     if known not in rules.machine.forms:
         raise unknown_command(name, arguments)
-    if known in DRAWN and not arguments:
-        arguments = [b"%d" % secrets.randbits(32)]
     return _checked((known, *values(arguments, rules.value_bytes_max)), rules.machine, rules)
 
 
+def completed(command: Command, machine: StateMachine) -> Command:
+    """Return *command* with what the server that is asked adds: the time, or a random number."""
+    if command[0] in DRAWN and len(command) == 1:
+        return (*command, str(secrets.randbits(32)))
+    return machine.dated(command, wall_milliseconds())
+
+
 def _checked(command: Command, machine: StateMachine, rules: Rules) -> Command:
-    command = machine.dated(command, wall_milliseconds())
+    command = completed(command, machine)
     fault = machine.refusal(command)
     if fault is not None:
         raise RefusedError(fault)
@@ -260,7 +265,7 @@ def shared_pipeline(arguments: Sequence[bytes], rules: Rules) -> Command:
         raise RefusedError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
     if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
         commands = [_as_sent(command, is_packed=is_packed) for command in commands]
-    machine, now = pipelines.inner(rules.machine), wall_milliseconds()
+    machine, now = inner(rules.machine), wall_milliseconds()
     checked = [_shareable(command, machine, now) for command in commands]
     is_any_known = any(command is not LEFT_OUT for command in checked)
     if not is_any_known or (LEFT_OUT in checked and machine.refusal(LEFT_OUT) != ALONE.text):
@@ -272,6 +277,9 @@ def shared_pipeline(arguments: Sequence[bytes], rules: Rules) -> Command:
 
 def within_bounds(command: Command, result: Result) -> Result:
     """Return the *result* of *command*, cut to the size limit if it is a batch of reads."""
+    if result == TOO_COSTLY and command[0] != TRANSACTION:
+        # Nothing was done, and each command alone is within the bounds.
+        return (ALONE,) * len(pipelines.commands_of(command))
     if command[0] != READS or not isinstance(result, tuple):
         return result
     room, kept = BATCH_CHARACTERS_MAX, []

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 
 from multipaxos.machines.pipelines import knows_transactions
-from multipaxos.machines.strings import NO_INTEGER, integer
+from multipaxos.machines.syntax import NO_INTEGER, integer
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,

@@ -6,6 +6,7 @@ from typing import Any, TypeAlias
 from msgspec import Struct
 
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.workspace import Effects
 
 SECONDS_MAX = 2
 """A script is stopped when it has run for this long."""
@@ -31,6 +32,9 @@ class Stop(IntEnum):
     MEMORY = 12
     DATA = 13
     CRASH = 14
+    COMMAND = 16
+    """One of its commands was refused."""
+    KEYS = 17
 
 
 class Message(Struct, array_like=True, tag=True):
@@ -77,16 +81,18 @@ class Task(Message):
 
 class Batch(Message):
     """
-    *tasks* to run in order, on one state at one *time* of the chain.
+    *tasks* to run in order, on a state with *key_count* keys at one *time* of the chain.
 
     *sources* has their scripts by digest, *entries* those of the state that they are likely to
-    read, and *version* is that of the chain's state machine.
+    read, and *version* is that of the chain's state machine. It was then *wall_microseconds*.
     """
 
     tasks: list[Task]
     sources: dict[str, bytes]
     entries: dict[str, Any]
+    key_count: int
     time: int
+    wall_microseconds: int
     version: int
 
 
@@ -100,7 +106,9 @@ class Fetch(Message):
 
 
 class ListKeys(Message):
-    """Asks for all keys. The answer is a list, or None if there are too many."""
+    """Asks for all keys, or those that *are_held*. The answer is None if there are too many."""
+
+    are_held: bool
 
 
 class Done(Message):
@@ -108,14 +116,11 @@ class Done(Message):
     The first tasks of a batch have run.
 
     *replies* has a reply to each step of each; it has None for a task whose conditions failed.
-    They hold only if the *writes* are applied while the *conditions* hold. *keys* are those that
-    the tasks touched, or None if they looked at all keys.
     """
 
     replies: list[list[bytes] | None]
-    conditions: list[Command]
-    writes: list[Command]
-    keys: list[str] | None
+    effects: Effects
+    """The replies hold only if these are applied."""
 
 
 class Stopped(Message):

@@ -10,8 +10,8 @@ from contextlib import suppress
 from typing_extensions import override
 
 from multipaxos.machines import find_machine
-from multipaxos.machines.pipelines import inner
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.units import inner
 from multipaxos.runtime.peers.frames import FrameReader
 from multipaxos.runtime.redis.commands.actions import Rules
 from multipaxos.runtime.redis.commands.request_reader import PIECE_BYTES

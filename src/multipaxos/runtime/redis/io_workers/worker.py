@@ -7,15 +7,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
+from multipaxos.machines.keyed import COMMANDS, HEAVY
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.walks import MAY_WALK
 from multipaxos.runtime.redis.commands.actions import Rules
 from multipaxos.runtime.redis.commands.interpreter import plain_command
 from multipaxos.runtime.redis.commands.request_reader import ALONE_BYTES, read_alone
 
 SOCKETS_TOGETHER = 128
 """A worker reads this many sockets in one turn, so that votes and timers do not wait for long."""
-LEFT_TO_OWNER = MAY_WALK | {"GETRANGE", "FINGERPRINT"}
+LEFT_TO_OWNER = frozenset(name for name in HEAVY if COMMANDS[name].reads)
 """Reads that may cost much, so that a whole turn's must not be answered at once."""
 
 

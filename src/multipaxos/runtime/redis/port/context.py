@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Mapping, Sized
 from typing import Any, TypeAlias
 
 from multipaxos.chain.links import Outcome, RequestID
-from multipaxos.machines.pipelines import inner
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.units import inner
 from multipaxos.machines.walks import Steps
 from multipaxos.runtime.loop.reactor import Scheduler
 from multipaxos.runtime.loop.slices import Slices

@@ -3,9 +3,8 @@
 from collections.abc import Callable
 
 from multipaxos.chain.links import Chosen
-from multipaxos.machines.walks import MAY_WALK
 from multipaxos.runtime.node.change_log import ChangesMissingError
-from multipaxos.runtime.node.long_reads import LOOK
+from multipaxos.runtime.node.long_reads import LOOK, MAY_WALK
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     Action,
@@ -141,7 +140,9 @@ class Dispatcher:
             # The next request depends on this result, so do not read ahead.
             propose_beside_watch(self._client, first)
         elif len(self._intake):
-            self._proposals.submit_together(self._intake.gather(first, self._port.service.cost_of))
+            self._proposals.submit_together(
+                self._intake.gather(first, self._port.service.affordable)
+            )
         else:
             self._proposals.submit_together([first])
 

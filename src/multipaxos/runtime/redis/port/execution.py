@@ -22,6 +22,7 @@ from multipaxos.runtime.redis.port.context import PortContext
 from multipaxos.runtime.redis.port.evaluation import error_of, job_of
 from multipaxos.runtime.redis.port.proposals import replies_to
 from multipaxos.runtime.redis.port.replies import not_done, reply_at_once
+from multipaxos.system.clock import wall_milliseconds
 
 # ------------------------------------------------------------------------------------- watched keys
 
@@ -89,7 +90,9 @@ def execute(client: Client, transaction: Execute) -> None:
     session, port, actions = client.intake.session, client.port, transaction.actions
     client.intake.become(session.without_transaction())
     port.requests += len(actions)
-    commands = [action.command for action in actions if isinstance(action, Propose)]
+    # Time stands still in a transaction, and that time is now.
+    dated, now = port.rules.machine.dated, wall_milliseconds()
+    commands = [dated(action.command, now) for action in actions if isinstance(action, Propose)]
 
     def reply_with(result: Result) -> resp.Reply | resp.Pieces:
         if isinstance(result, tuple):

@@ -7,5 +7,5 @@ fails, the script runs again. So Lua is no part of the state machine.
 
 In the server, read ``scripts.py``, ``lane.py`` and ``turns.py``; ``process.py`` talks to the worker
 in the terms of ``commands/script_messages.py``. In the worker, read ``__main__.py``, ``worker.py``
-and ``workspace.py``; ``sandbox.py`` and the Lua files are all that a script can see.
+and ``machines/workspace.py``; ``sandbox.py`` and the Lua files are all that a script can see.
 """

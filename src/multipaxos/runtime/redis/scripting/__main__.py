@@ -99,9 +99,9 @@ class Child:
         entries: Mapping[str, Any] = self._ask(Fetch(list(keys)))
         return entries
 
-    def list_keys(self) -> Sequence[str] | None:
-        """Return all keys, or None if there are too many."""
-        keys: Sequence[str] | None = self._ask(ListKeys())
+    def list_keys(self, *, are_held: bool) -> Sequence[str] | None:
+        """Return all keys, or those that *are_held*; None if there are too many."""
+        keys: Sequence[str] | None = self._ask(ListKeys(are_held))
         return keys
 
     def stop(self, reason: Stop) -> NoReturn:

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from enum import IntEnum
 from functools import partial
 from typing import Protocol, TypeAlias, TypeGuard
 
@@ -11,7 +12,8 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.expiry import Entries, Entry, text_at
 from multipaxos.machines.register import by_key
 from multipaxos.machines.sizes import TOO_LARGE
-from multipaxos.machines.state_machine import Failure
+from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.machines.workspace import is_unchanged, keys_in
 from multipaxos.runtime.node.long_reads import LOOK
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.redis.commands.script_messages import (
@@ -31,7 +33,8 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Task,
 )
 from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, SourceCache
-from multipaxos.runtime.redis.scripting.submitter import Submitter
+from multipaxos.runtime.redis.scripting.submitter import Submitter, note
+from multipaxos.system.clock import wall_microseconds
 
 JOBS_TOGETHER = 128
 BYTES_TOGETHER = 2**20
@@ -47,12 +50,26 @@ STOPPED = {
     Stop.MEMORY: f"the script needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory",
     Stop.DATA: f"the script reads, writes and returns more than {DATA_BYTES_MAX // 2**20} MiB",
     Stop.CRASH: "the script crashed the Lua interpreter",
+    Stop.COMMAND: "a value, or the reply to a command of the script, is too large",
+    Stop.KEYS: f"a script cannot look at all keys while there are more than {LISTED_KEYS_MAX}, or "
+    f"they have more than {LISTED_CHARACTERS_MAX} characters",
 }
 CONTESTED = "other clients kept changing the script's keys while it ran"
 NO_WORKER = "the server's script worker has failed; see the log"
 NOT_UPGRADED = "scripts cannot run until all servers are upgraded"
 
 _NOT_COMPILED = f"-{NOT_COMPILED}".encode()
+_TIME = note("multipaxos:time", "")
+
+
+class Current(IntEnum):
+    """What is known to be no older at this server than a job's request."""
+
+    NOTHING = 0
+    STATE = 1
+    """A read has shown it."""
+    TIME = 2
+    """A link has shown it, and the state too."""
 
 
 @dataclass(slots=True, eq=False)
@@ -62,8 +79,7 @@ class Job:
 
     *on_outcome* is None once nobody waits. If the outcome is Chosen, *replies* has a reply to each
     step, or is None if a watched key has changed; its result is None, or a Failure in their place.
-    If *is_current* is true, the job may read this server's state without asking whether it is
-    stale.
+    The job may rely on what is *current* without asking whether it is stale.
     """
 
     task: Task
@@ -75,7 +91,7 @@ class Job:
     replies: list[bytes] | None = None
     conflicts: int = 0
     is_alone: bool = False
-    is_current: bool = False
+    current: Current = Current.NOTHING
 
     def finish(self, outcome: Outcome) -> None:
         """Tell the *outcome*, if anybody waits for it."""
@@ -107,14 +123,16 @@ class Attempt:
     """
     *jobs* that run together, on the *entries* that the server had before link *instance*.
 
-    *lacks_sources* is true if a digest is unknown. Once *has_run* is true, *touched* has the keys
-    that it used, or is None if it looked at all keys.
+    Its *time* is the master's if the server *has_lease*. *lacks_sources* is true if a digest is
+    unknown. Once *has_run* is true, *touched* has the keys that it used, or is None for all.
     """
 
     jobs: list[Job]
     entries: Entries
     instance: int
+    has_lease: bool
     lacks_sources: bool = False
+    time: int = 0
     has_run: bool = False
     touched: list[str] | None = field(default_factory=list)
 
@@ -129,7 +147,8 @@ class Lane:
 
     Invariant (Linearizable, I11): a batch that writes takes effect in its link, where its
     conditions show that it would have read the same. One that only reads has seen what this server
-    held after a linearizable read, which began when all its jobs were waiting.
+    held after a linearizable read, which began when all its jobs were waiting. One that depends on
+    the time has read it from a master's lease, or after a link that was proposed as late.
     """
 
     conflicts_max = 4
@@ -188,27 +207,32 @@ class Lane:
         while self._waiting and len(jobs) < JOBS_TOGETHER:
             job = self._waiting[0]
             room -= job.size
-            if room <= 0 or job.is_alone or (jobs[0].is_current and not job.is_current):
+            if room <= 0 or job.is_alone or job.current < jobs[0].current:
                 break
             jobs.append(self._waiting.popleft())
         return jobs
 
     def _begin(self, jobs: list[Job]) -> None:
-        replica = self._server.replica
-        attempt = self._attempt = Attempt(jobs, by_key(replica.snapshot.value), replica.instance)
+        replica, driver = self._server.replica, self._server.driver
+        has_lease = replica.lease is not None and driver.seconds_left(replica.lease) > 0
+        attempt = Attempt(jobs, by_key(replica.snapshot.value), replica.instance, has_lease)
+        self._attempt = attempt
         if replica.memoryless or not pipelines.knows_transactions(replica.machine):
             self._await_chain(attempt)
             return
         sources = self._sources_of(attempt)
         named = dict.fromkeys(key for job in jobs for key in job.keys)
         entries = _some_entries(attempt.entries, named)
-        tasks, time = [job.task for job in jobs], replica.time_to_read_at()
+        time, wall = replica.time_to_read_at(), wall_microseconds()
+        count, version = len(attempt.entries), replica.machine.version
+        attempt.time = time
         try:
             self._worker = self._worker or self._start_worker(self._receive)
         except OSError as error:
             self._lose_worker(f"cannot start a script worker: {error.strerror}.")
         else:
-            self._worker.send(Batch(tasks, sources, entries, time, replica.machine.version))
+            tasks = [job.task for job in jobs]
+            self._worker.send(Batch(tasks, sources, entries, count, time, wall, version))
 
     def _sources_of(self, attempt: Attempt) -> dict[str, bytes]:
         sources: dict[str, bytes] = {}
@@ -225,11 +249,24 @@ class Lane:
 
     def _await_chain(self, attempt: Attempt) -> None:
         """Handle jobs at a server that does not know its chain yet, or has an old one."""
-        if attempt.jobs[0].is_current:
+        if attempt.jobs[0].current:
             self._end(attempt.jobs, Refused(reason=NOT_UPGRADED))
         else:
-            attempt.has_run, attempt.touched = True, None
-            self._submitter.submit(LOOK, partial(self._confirmed, attempt))
+            self._ask(attempt, LOOK, Current.STATE)
+
+    def _ask(self, attempt: Attempt, question: Command, then: Current) -> None:
+        """Run the jobs of *attempt* again once an answer has shown what is current."""
+        attempt.has_run, asking = True, [*attempt.jobs, *self._waiting]
+
+        def answered(outcome: Outcome) -> None:
+            if not isinstance(outcome, Chosen):
+                self._end(attempt.jobs, outcome)
+                return
+            for job in asking:
+                job.current = max(job.current, then)
+            self._retry(attempt.jobs)
+
+        self._submitter.submit(question, answered)
 
     def _receive(self, report: Report | None) -> None:
         if report is None:
@@ -241,8 +278,8 @@ class Lane:
         match report:
             case Fetch(keys=keys):
                 worker.send(_some_entries(attempt.entries, keys))
-            case ListKeys():
-                worker.send(_all_keys(attempt.entries))
+            case ListKeys(are_held=are_held):
+                worker.send(_all_keys(attempt, are_held=are_held))
             case Stopped(index=index, reason=reason):
                 self._on_stop(attempt.jobs.pop(min(index, len(attempt.jobs) - 1)), reason)
                 self._has_run(attempt)
@@ -262,13 +299,18 @@ class Lane:
     def _submit(self, attempt: Attempt, done: Done) -> None:
         self._put_back(attempt.jobs[len(done.replies) :])
         del attempt.jobs[len(done.replies) :]
-        attempt.has_run, attempt.touched = True, done.keys
+        effects, current = done.effects, attempt.jobs[0].current
+        needs_link = effects.counts_from_time or (effects.reads_time and not attempt.has_lease)
+        if needs_link and current < Current.TIME:
+            self._ask(attempt, _TIME, Current.TIME)
+            return
+        attempt.has_run, attempt.touched = True, effects.keys
         for job, replies in zip(attempt.jobs, done.replies, strict=True):
             job.replies = replies
             self._remember_sources(job)
-        is_final = not done.writes and all(job.is_current for job in attempt.jobs)
-        if done.writes:
-            transaction = pipelines.pack_conditional(done.conditions, done.writes)
+        is_final = not effects.writes and current >= Current.STATE
+        if effects.writes:
+            transaction = pipelines.pack_conditional(effects.conditions, effects.writes)
             self._submitter.submit(transaction, partial(self._decided, attempt))
         elif not is_final:
             self._submitter.submit(LOOK, partial(self._confirmed, attempt))
@@ -290,16 +332,11 @@ class Lane:
         now, time = by_key(replica.snapshot.value), replica.time_to_read_at()
         if not isinstance(outcome, Chosen):
             self._end(attempt.jobs, outcome)
-        elif (
-            attempt.touched is not None
-            and not attempt.lacks_sources
-            # An entry with an expiry may have outlived it in between, without being removed yet.
-            and all(_live(time, now.get(key)) == before.get(key) for key in attempt.touched)
-        ):
+        elif not attempt.lacks_sources and is_unchanged(attempt.touched, before, now, time):
             self._end(attempt.jobs, Chosen(link=outcome.link, result=None))
         else:
             for job in attempt.jobs:
-                job.is_current = True
+                job.current = max(job.current, Current.STATE)
             self._retry(attempt.jobs)
 
     def _decided(self, attempt: Attempt, outcome: Outcome) -> None:
@@ -345,14 +382,12 @@ def _is_applied(outcome: Outcome) -> TypeGuard[Chosen]:
     )
 
 
-def _live(time: int, entry: Entry) -> Entry:
-    return None if text_at(time, entry) is None else entry
-
-
-def _all_keys(entries: Entries) -> list[str] | None:
-    """Return the keys; None if they are too many or too long."""
-    is_few = len(entries) <= LISTED_KEYS_MAX and sum(map(len, entries)) <= LISTED_CHARACTERS_MAX
-    return list(entries) if is_few else None
+def _all_keys(attempt: Attempt, *, are_held: bool) -> list[str] | None:
+    """Return all keys, or those that *are_held*; None if they are too many or too long."""
+    if len(attempt.entries) > LISTED_KEYS_MAX and not are_held:
+        return None
+    keys = keys_in(attempt.entries, attempt.time, are_held=are_held)
+    return keys if sum(map(len, keys)) <= LISTED_CHARACTERS_MAX else None
 
 
 def _some_entries(entries: Entries, keys: Iterable[str]) -> dict[str, Entry]:

@@ -1,18 +1,24 @@
 """Runs a batch of tasks, one after the other, and reports their effects."""
 
-import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
+from typing import Any, NoReturn, Protocol
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.state_machine import Failure, Result
+from multipaxos.machines.earlier import with_durations
+from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.pipelines import knows_fingerprints, pack_conditional
+from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import text_of
+from multipaxos.machines.units import run
+from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import TELLING_STATUS, RefusedError, Rules
-from multipaxos.runtime.redis.commands.command_table import shown
+from multipaxos.runtime.redis.commands.command_table import NOT_THERE, shown
 from multipaxos.runtime.redis.commands.interpreter import TABLE, plain_command
 from multipaxos.runtime.redis.commands.own_commands import machine_command
 from multipaxos.runtime.redis.commands.script_messages import (
+    DATA_BYTES_MAX,
     Apply,
     Batch,
     Call,
@@ -23,7 +29,6 @@ from multipaxos.runtime.redis.commands.script_messages import (
 )
 from multipaxos.runtime.redis.commands.script_sources import NO_WRITES, flags_of
 from multipaxos.runtime.redis.scripting.sandbox import Sandbox, Status
-from multipaxos.runtime.redis.scripting.workspace import Server, Workspace
 
 BATCH_BYTES = 2**20
 """Once a batch counts this much, its other tasks wait for the next."""
@@ -31,50 +36,82 @@ REMEMBERED_BYTES_MAX = 1024
 """A longer command is parsed again each time."""
 
 NO_SCRIPT = resp.error("NOSCRIPT No matching script. Please use EVAL.")
-UNKNOWN = Failure("ERR Unknown Redis command called from script")
 WRONG_NUMBER = Failure("ERR Wrong number of args calling Redis command from script")
 NOT_ALLOWED = Failure("ERR This Redis command is not allowed from script")
 READ_ONLY = Failure("ERR Write commands are not allowed from read-only scripts.")
 
 
+class Server(Protocol):
+    """The server, as its worker sees it. It holds the state on which the batch runs."""
+
+    def fetch(self, keys: Sequence[str]) -> Mapping[str, Any]:
+        """Return the entries of the first *keys*, and of at least one."""
+
+    def list_keys(self, *, are_held: bool) -> Sequence[str] | None:
+        """Return all keys, or those that *are_held*; None if there are too many."""
+
+    def begin(self, index: int) -> bool:
+        """Start the timers for the task at *index*; return False if it should wait instead."""
+
+    def stop(self, reason: Stop) -> NoReturn:
+        """End the process, in a way that no script can catch."""
+
+
 class Worker:
     """
-    Serves the batches of one *server*.
+    Serves the batches of one *server*, and is the source of their workspaces.
 
-    State: the *sandbox*; the *workspace* of the current batch; and for the current script, whether
-    it is read-only and when it began.
+    State: the *sandbox*; the current batch's *workspace* and time of day; the *bytes* that it
+    counts, and the limit for its current task; and whether the current script is read-only.
     """
 
     def __init__(self, server: Server, value_bytes_max: int) -> None:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
-        self._server = server
+        self._server, self.fetch = server, server.fetch
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
         # Scripts on a hot key call the same commands again and again.
         self._parse = lru_cache(partial(plain_command, rules=self._rules))
         self._sandbox = Sandbox(self._perform)
         self._workspace: Workspace
         self._is_read_only = False
-        self._began_ns = 0
+        self._wall_microseconds = self._bytes = self._bytes_max = 0
 
     def run(self, batch: Batch) -> Done:
         """Run the first tasks of *batch*, and at least one."""
-        workspace = self._workspace = Workspace(batch, self._server)
+        machine = self._rules.machine.of_version(batch.version).at(batch.time)
+        assert isinstance(machine, KeyedMachine), "only the built-in machines have scripts"
+        self._workspace = Workspace(machine, self, batch.entries, batch.key_count)
+        self._wall_microseconds, self._bytes = batch.wall_microseconds, 0
         replies = []
         for index, task in enumerate(batch.tasks):
-            if workspace.bytes > BATCH_BYTES or not self._server.begin(index):
+            if self._bytes > BATCH_BYTES or not self._server.begin(index):
                 break
+            self._bytes_max = self._bytes + DATA_BYTES_MAX
             replies.append(self._run_task(task, batch.sources))
-            workspace.end_task(sum(map(len, replies[-1] or ())))
-        return Done(replies, workspace.conditions(), workspace.writes(), workspace.keys)
+            self.count(sum(map(len, replies[-1] or ())))
+            self._workspace.count_writes()
+        return Done(replies, self._workspace.effects())
+
+    def list_keys(self, *, are_held: bool) -> Sequence[str]:
+        """Return all keys, or those that *are_held*; stop the task if there are too many."""
+        keys = self._server.list_keys(are_held=are_held)
+        return self._server.stop(Stop.KEYS) if keys is None else keys
+
+    def count(self, size: int) -> None:
+        """Count *size* bytes, and stop the task if it has too many."""
+        self._bytes += size
+        if self._bytes > self._bytes_max:
+            self._server.stop(Stop.DATA)
 
     def _run_task(self, task: Task, sources: Mapping[str, bytes]) -> list[bytes] | None:
-        if task.conditions and not self._workspace.holds(task.conditions):
+        keys, check = self._workspace, pack_conditional(task.conditions, ())
+        if task.conditions and run(keys.machine, keys, check) is None:
             return None
         return [self._run_step(step, sources, task.resp) for step in task.steps]
 
     def _run_step(self, step: ScriptStep, sources: Mapping[str, bytes], version: int) -> bytes:
         if isinstance(step, Apply):
-            result = self._workspace.apply(step.command)
+            result = self._workspace.apply(self._dated(step.command))
             is_status = step.command[0] in TELLING_STATUS
             return (resp.StatusEncoding if is_status else resp.Encoding)(version).result(result)
         source = sources.get(step.digest)
@@ -86,7 +123,6 @@ class Worker:
         if not isinstance(step, Call):
             return resp.bulk(step.digest)
         self._is_read_only = step.is_read_only or NO_WRITES in flags_of(source)
-        self._began_ns = time.time_ns()
         keys, arguments = step.arguments[: step.key_count], step.arguments[step.key_count :]
         return self._sandbox.run(step.digest, keys, arguments, version)
 
@@ -111,15 +147,23 @@ class Worker:
             if not form.fits(len(words) - 1):
                 return WRONG_NUMBER
             try:
-                command = machine_command(words[0], words[1:], self._rules)
+                command = self._dated(machine_command(words[0], words[1:], self._rules))
             except RefusedError as error:
-                return Failure(str(error))
-        if command[0] not in self._workspace.machine.forms:
-            return UNKNOWN
+                return self._unless_refused(Failure(str(error)))
         if self._is_read_only and not self._rules.machine.is_read(command):
             return READ_ONLY
-        result = self._workspace.apply(command)
+        result = self._unless_refused(self._workspace.apply(command))
         return Status(result) if command[0] in TELLING_STATUS else result
+
+    def _dated(self, command: Command) -> Command:
+        command = self._rules.machine.dated(command, self._wall_microseconds // 1000)
+        return command if knows_fingerprints(self._workspace.machine) else with_durations(command)
+
+    def _unless_refused(self, result: Result) -> Result:
+        """Return *result*, unless it is REFUSED: that promises that nothing of a script remains."""
+        if isinstance(result, Failure) and result.text.startswith("REFUSED"):
+            self._server.stop(Stop.COMMAND)
+        return result
 
     def _result_without_state(self, name: str, arguments: list[bytes]) -> Result:
         match name, arguments:
@@ -131,8 +175,9 @@ class Worker:
                 return number == b"0" or Failure("ERR DB index is out of range")
             case "TIME", []:
                 # Time stands still while a script runs.
-                return tuple(map(str, divmod(self._began_ns // 1000, 10**6)))
+                return tuple(map(str, divmod(self._wall_microseconds, 10**6)))
             case "PING" | "ECHO" | "SELECT" | "TIME", _:
                 return WRONG_NUMBER
             case _:
-                return NOT_ALLOWED if name in TABLE else UNKNOWN
+                unknown = f"ERR Unknown Redis command called from script: '{name}' {NOT_THERE}"
+                return NOT_ALLOWED if name in TABLE else Failure(unknown)

@@ -1,0 +1,123 @@
+"""
+A command is declared once: its usage line, and one function that works on the keyspace.
+
+All else is derived from that: the parser, the keys that watchers and the storage look at, what a
+script depends on, the quota, the cost, and the manual. The function gets the keyspace and the
+parsed arguments. It changes only the keys that its usage names, and fails only before it writes.
+A function that yields is a *walk*: it visits all keys, and may be paused at each ``yield``.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from inspect import isgeneratorfunction
+from typing import Any, TypeAlias, TypeVar
+
+from multipaxos.machines.expiry import Entries
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.state_machine import Change, Command, CommandForm, Failure, Result
+from multipaxos.machines.syntax import KINDS, FailedError, Kind, Syntax
+from multipaxos.machines.walks import Steps
+
+F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
+
+
+@dataclass(slots=True, kw_only=True)
+class Declaration:
+    """
+    A command: its *usage* and its *function*, and whether it only *reads*.
+
+    *kinds* converts further arguments by name, and *check* replaces the parser of the options: see
+    :class:`Syntax`. The other fields may be left as they are, and then cost nothing but speed,
+    unless the command is one of the few that they describe:
+
+    - *is_light*: it neither copies a value nor visits all keys, so a server need not try it first.
+    - *returns_old*: it returns a value that it replaces. A retry cannot ask for a long one again.
+    - *tells_time*: its result depends on the time.
+    - *is_status*: its result is a word like ``OK``, which Redis sends as a simple string.
+    - *is_exempt*: it ends or passes on a hold, so the quota never refuses it.
+    - *waits*: tells whether its client has to wait for another's write anyway.
+    - *announces*: returns what watchers are told beside its changes.
+    """
+
+    usage: str
+    function: Callable[..., Any]
+    reads: bool
+    kinds: Mapping[str, Kind] = field(default_factory=dict)
+    check: Callable[[Command], None] | None = None
+    is_light: bool = False
+    returns_old: bool = False
+    tells_time: bool = False
+    is_status: bool = False
+    is_exempt: bool = False
+    waits: Callable[[Entries, Command], bool] | None = None
+    announces: Callable[[Entries, Entries, Command], tuple[Change, ...]] | None = None
+
+    syntax: Syntax = field(init=False)
+    form: CommandForm = field(init=False)
+    walks: bool = field(init=False)
+    clears: bool = field(init=False)
+    """Whether it changes keys without naming them."""
+
+    def __post_init__(self) -> None:
+        """Derive the rest."""
+        self.syntax = Syntax(self.usage, {**KINDS, **self.kinds}, self.check)
+        self.form = self.syntax.form(reads=self.reads, tells_time=self.tells_time)
+        self.walks = isgeneratorfunction(self.function)
+        self.clears = not self.reads and self.form.first_key is None
+
+    def run(self, keys: Keyspace, command: Command) -> Result:
+        """Run *command* on *keys* at once, and return its result."""
+        if self.walks:
+            return finished(self.steps(keys, command))
+        growth = keys.growth
+        try:
+            result: Result = self.function(keys, *self.syntax.parse(command))
+        except FailedError as error:
+            return Failure(str(error))
+        if self.is_exempt:
+            keys.exempt += max(0, keys.growth - growth)
+        return result
+
+    def steps(self, keys: Keyspace, command: Command) -> Steps[Result]:
+        """Run *command* on *keys* in steps, and return its result."""
+        if not self.walks:
+            return self.run(keys, command)
+        try:
+            result: Result = yield from self.function(keys, *self.syntax.parse(command))
+        except FailedError as error:
+            return Failure(str(error))
+        return result
+
+
+Commands: TypeAlias = Mapping[str, Declaration]
+"""Declarations by name."""
+
+
+class Table(dict[str, Declaration]):
+    """Collects the declarations of a module. One function may have several usage lines."""
+
+    def reads(self, *usages: str, **fields: Any) -> Callable[[F], F]:
+        """Declare a function that changes nothing; *fields* are those of :class:`Declaration`."""
+        return self._declaring(usages, reads=True, **fields)
+
+    def writes(self, *usages: str, **fields: Any) -> Callable[[F], F]:
+        """Declare a function that may change keys; *fields* are those of :class:`Declaration`."""
+        return self._declaring(usages, reads=False, **fields)
+
+    def _declaring(self, usages: tuple[str, ...], **fields: Any) -> Callable[[F], F]:
+        def declare(function: F) -> F:
+            for usage in usages:
+                self[usage.split()[0]] = Declaration(usage=usage, function=function, **fields)
+            return function
+
+        return declare
+
+
+def finished(steps: Steps[Result]) -> Result:
+    """Take all *steps* at once, and return their result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as stop:
+        result: Result = stop.value
+        return result

@@ -1,0 +1,245 @@
+"""A state machine made of declared commands. The dictionary and the register are such."""
+
+from collections.abc import Iterable, Sequence
+from typing import ClassVar, Self
+
+from immutables import Map
+from typing_extensions import override
+
+from multipaxos.machines import earlier, escapes, lifetimes, lines, listing, strings
+from multipaxos.machines.declarations import Commands
+from multipaxos.machines.expiry import Entries, due, text_at
+from multipaxos.machines.keyspace import Coding, Keyspace
+from multipaxos.machines.state_machine import (
+    FOURTH_VERSION,
+    Change,
+    Command,
+    CommandForm,
+    End,
+    Failure,
+    Result,
+    State,
+    StateMachine,
+)
+from multipaxos.machines.syntax import NO_TIME_OF_DAY, NOW, FailedError, integer
+from multipaxos.machines.texts import value_of
+
+COMMANDS: Commands = {
+    **strings.COMMANDS,
+    **lifetimes.COMMANDS,
+    **listing.COMMANDS,
+    **lines.COMMANDS,
+    # Programs of the second release may still propose it. From a Redis client, it goes to Lua.
+    "EVALSHA": earlier.THIRD["EVALSHA"],
+}
+"""Today's commands."""
+
+WALKING = frozenset(name for name, declared in COMMANDS.items() if declared.walks)
+"""Those that visit all keys."""
+HEAVY = frozenset(name for name, declared in COMMANDS.items() if not declared.is_light)
+"""Those whose work may grow with the state."""
+ANNOUNCING = frozenset(name for name, declared in COMMANDS.items() if declared.announces)
+
+
+def forms_of(commands: Commands) -> dict[str, CommandForm]:
+    """Return the syntax of *commands*."""
+    return {name: declared.form for name, declared in commands.items()}
+
+
+class KeyedMachine(StateMachine):
+    """
+    Runs its *commands* on a keyspace, whose values are in its *coding*.
+
+    An instance represents the machine at one *time* of the chain.
+    """
+
+    is_keyed = True
+    keeps_time = True
+    commands: ClassVar[Commands] = COMMANDS
+    coding: ClassVar = Coding()
+
+    time = 0
+
+    @override
+    def __init_subclass__(cls) -> None:
+        """Let a user's subclass go on as in the last release: its version knows nothing of ours."""
+        super().__init_subclass__()
+        if not cls.__module__.startswith(__package__) and cls.commands in (COMMANDS, earlier.THIRD):
+            new = {name: one for name, one in COMMANDS.items() if cls.forms.get(name) is one.form}
+            cls.commands, cls.coding = new | earlier.OF_SUBCLASSES, earlier.ESCAPED
+
+    # -- what a register changes -------------------------------------------------------------------
+
+    def entries_of(self, state: State) -> Entries:
+        """Return the entries of *state*."""
+        entries: Entries = state
+        return entries
+
+    def state_of(self, entries: Entries) -> State:
+        """Return the state that has these *entries*."""
+        return entries
+
+    def with_keys(self, commands: Iterable[Command]) -> Iterable[Command]:
+        """Return *commands* as they are declared."""
+        return commands
+
+    # -- before a command is proposed --------------------------------------------------------------
+
+    @override
+    def refusal(self, command: Command) -> str | None:
+        """Return what is wrong with the form of *command*, its options included."""
+        declared = self.commands.get(command[0])
+        if declared is None:
+            return super().refusal(command)
+        try:
+            declared.syntax.parse(command)
+        except FailedError as error:
+            return str(error)
+        return None
+
+    @override
+    def dated(self, command: Command, wall_milliseconds: int) -> Command:
+        """Return *command* with the time of day if it needs that, in place of an earlier one."""
+        declared = self.commands.get(command[0])
+        if declared is None:
+            return command
+        syntax, now = declared.syntax, str(wall_milliseconds)
+        if syntax.supplied == "now" and declared.form.fits(len(command) - 1):
+            return (*command[: 1 + len(syntax.needed)], now)
+        undated, _ = syntax.undated(command)
+        is_absolute = syntax.takes_moment and self.refusal(undated) == NO_TIME_OF_DAY
+        return (*undated, NOW, now) if is_absolute else command
+
+    @override
+    def bounded(self, command: Command, bytes_max: int) -> Command:
+        """Return *command*; one that can grow a value gets a limit of at most *bytes_max*."""
+        declared = self.commands.get(command[0])
+        if declared is None or declared.syntax.supplied != "bytes_max":
+            return command
+        words = 1 + len(declared.syntax.needed)
+        is_over = len(command) == words + 1 and (integer(command[-1]) or 0) > bytes_max
+        return (*command[:words], str(bytes_max)) if is_over or len(command) == words else command
+
+    @override
+    def can_wait(self, state: State, command: Command) -> bool:
+        """Tell whether the client of *command* waits for a held lock anyway."""
+        declared = self.commands.get(command[0])
+        if declared is None or declared.waits is None or not self.is_built_in:
+            return False
+        return declared.form.fits(len(command) - 1) and declared.waits(
+            self.entries_of(state), command
+        )
+
+    # -- applying ----------------------------------------------------------------------------------
+
+    @override
+    def at(self, time: int) -> Self:
+        """Return the machine at *time*."""
+        there = object.__new__(type(self))
+        there.__dict__.update(self.__dict__, time=time)
+        return there
+
+    def keyspace_of(self, state: State) -> Keyspace:
+        """Return a keyspace in which commands can change a copy of *state*."""
+        return Keyspace(self.entries_of(state), self.time, self.coding)
+
+    def state_after(self, state: State, keys: Keyspace) -> State:
+        """Return what has become of *state* in *keys*."""
+        entries = keys.finish()
+        return state if entries is None else self.state_of(entries)
+
+    def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
+        """Run *commands* in *keys*, and return their results. Every way in ends here."""
+        table = self.commands
+        return [
+            table[command[0]].run(keys, command)
+            if command[0] in table
+            else Failure(f"ERR unknown command '{command[0]}'")
+            for command in self.with_keys(commands)
+        ]
+
+    @override
+    def apply(self, state: State, command: Command) -> tuple[State, Result]:
+        """Apply *command*."""
+        keys = self.keyspace_of(state)
+        (result,) = self.results_in(keys, (command,))
+        return self.state_after(state, keys), result
+
+    @override
+    def apply_all(
+        self, state: State, commands: Iterable[Command]
+    ) -> tuple[State, tuple[Result, ...]]:
+        """Apply *commands* in one keyspace, unless a subclass has its own way to apply them."""
+        if type(self).apply is not KeyedMachine.apply:
+            return super().apply_all(state, commands)
+        keys = self.keyspace_of(state)
+        results = self.results_in(keys, commands)
+        return self.state_after(state, keys), tuple(results)
+
+    @override
+    def upgraded(self, state: State) -> State:
+        """Convert *state* to this version: the fourth packs binary values."""
+        if self.version != FOURTH_VERSION or self.coding is not KeyedMachine.coding:
+            return state
+        entries = self.entries_of(state)
+        packed = {
+            key: (value, *entry[1:]) if type(entry) is tuple else value
+            for key, entry in entries.items()
+            if (not (text := text_at(0, entry) or "").isascii() or "\0" in text)
+            and (value := value_of(escapes.bytes_of(text))) != text
+        }
+        return self.state_of(entries.update(packed)) if packed else state
+
+    # -- what has changed --------------------------------------------------------------------------
+
+    @override
+    def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
+        """Return the keys that *commands* name, each once; None if they may change any."""
+        keys: dict[str, None] = {}
+        for command in self.with_keys(commands):
+            declared = self.commands.get(command[0])
+            if declared is not None and len(command) == declared.syntax.plain_words:
+                keys[command[1]] = None
+            elif declared is not None and declared.clears:
+                return None
+            else:
+                keys.update(dict.fromkeys(self.keys(command)))
+        return tuple(keys)
+
+    @override
+    def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
+        """Return the keys that *command* changed with their new values, and what it announces."""
+        found = self.differences(before, after, command)
+        return found + self.announcements(before, after, command) if found else found
+
+    def differences(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
+        """Return those keys of *command* whose values differ, each with its value *after*."""
+        before, after = self.entries_of(before), self.entries_of(after)
+        declared = self.commands.get(command[0])
+        keys = sorted(before) if declared is not None and declared.clears else self.keys(command)
+        values = [(key, text_at(0, before.get(key)), text_at(0, after.get(key))) for key in keys]
+        return tuple([(key, new) for key, old, new in values if old != new])
+
+    def announcements(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
+        """Return what watchers are told of *command* beside its changes."""
+        declared = self.commands.get(command[0])
+        if declared is None or declared.announces is None or self.refusal(command) is not None:
+            return ()
+        return declared.announces(self.entries_of(before), self.entries_of(after), command)
+
+    @override
+    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
+        """Return the expiry times of keys."""
+        if not isinstance(state, Map):
+            return ()
+        entries = state.items() if keys is None else ((key, state.get(key)) for key in keys)
+        return [
+            (end, key)
+            for key, entry in entries
+            if type(entry) is tuple and (end := due(state.get, entry)) is not None
+        ]
+
+    @override
+    def summary(self, state: State) -> str | None:
+        """Return how many keys there are."""
+        return f"{len(state)} {'key' if len(state) == 1 else 'keys'}"

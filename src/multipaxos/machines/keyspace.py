@@ -1,0 +1,265 @@
+"""The keyspace: all that a command sees of the state."""
+
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from math import inf
+from typing import Any, NamedTuple, TypeAlias
+
+from immutables import Map
+
+from multipaxos.machines import texts
+from multipaxos.machines.expiry import (
+    TIED,
+    Entries,
+    Entry,
+    Expiry,
+    Span,
+    due,
+    expiry_of,
+    stamp_of,
+    text_at,
+)
+from multipaxos.machines.holds import survivors
+from multipaxos.machines.patterns import matcher, work_to_compile, work_to_match
+from multipaxos.machines.quota import growth_of, note_growth, size_of
+from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
+from multipaxos.machines.syntax import FailedError
+from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, within
+
+KEY_WORK = 300
+"""The work of visiting a key. A unit of work takes about a nanosecond ..."""
+FOUND_WORK = 900
+"""... this much more, if the key is found and must be sorted ..."""
+WIDE_WORK = 6
+"""... and this much to convert a character of a text that is not ASCII."""
+
+Spared: TypeAlias = Callable[[int, Entries], Iterable[tuple[str, Entry]]]
+"""Returns what is left of the entries when all keys are deleted at some time."""
+
+
+class TooCostlyError(Exception):
+    """The commands need more work than they may spend. Their keyspace must be dropped."""
+
+
+class Coding(NamedTuple):
+    """How a version of the machine holds bytes as values: see :mod:`multipaxos.machines.texts`."""
+
+    bytes_of: Callable[[str], bytes] = texts.bytes_of
+    value_of: Callable[[bytes], str] = texts.value_of
+    as_value: Callable[[str], str] = texts.as_value
+    length_of: Callable[[str], int] = texts.length_of
+    size_of: Callable[[str], int] = size_of_value
+
+
+class Keyspace:
+    """
+    A private copy of the entries at one *time* of the chain. Expired keys are missing in it.
+
+    It records the work that was *spent*, and the state's *growth* in bytes: the highest so far is
+    its *peak*, and the *exempt* part does not count against the quota. All servers record the same,
+    so they refuse the same commands.
+
+    State, beside that: the entries, and their copy once one has changed; the value that was
+    measured last, with the most that its size can be; and the *order* of the keys, if there is one.
+    """
+
+    spent = growth = peak = exempt = 0
+    work_max: float = inf
+    order: ScanOrder | None = None
+    _changed: Any = None
+    _measured = "", 0
+
+    def __init__(self, entries: Entries, time: int, coding: Coding) -> None:
+        """Begin with *entries*, which are never changed."""
+        self.time = time
+        self.coding = coding
+        self._before = entries
+        self._entries: Any = entries
+
+    def spend(self, work: int) -> None:
+        """Record *work*; raise TooCostlyError once there is more than *work_max* in all."""
+        self.spent += work
+        if self.spent > self.work_max:
+            raise TooCostlyError
+
+    def finish(self) -> Entries | None:
+        """Return the entries as they are now; None if they have not changed."""
+        if self._changed is None:
+            return None
+        after = self._all()
+        note_growth(self._before, after, self.growth)
+        return after
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def get(self, key: str) -> str | None:
+        """Return the value of *key*, to pass on as it is; None if it is missing."""
+        entry = self.entry(key)
+        return text_at(self.time, entry) if type(entry) is tuple else entry  # type: ignore[return-value]
+
+    def holds(self, key: str, value: str) -> bool:
+        """Tell whether *key* has the same bytes as *value*."""
+        return self.get(key) == self.coding.as_value(value)
+
+    def length(self, key: str) -> int:
+        """Return how many bytes the value of *key* has."""
+        text = self.get(key) or ""
+        self.spend(0 if text.isascii() else WIDE_WORK * len(text))
+        return self.coding.length_of(text)
+
+    def read(self, key: str, begin: int = 0, end: int | None = None) -> bytes:
+        """Return the bytes of the value of *key*, or those from *begin* up to *end*."""
+        text = self.get(key) or ""
+        if text.isascii() and not texts.is_packed(text):
+            text, begin, end = text[begin:end], 0, None
+        self.spend(work_to_copy(text))
+        return self.coding.bytes_of(text)[begin:end]
+
+    def value_of(self, data: bytes) -> str:
+        """Return the value that stands for *data*."""
+        value = self.coding.value_of(data)
+        self.spend(work_to_copy(value))
+        return value
+
+    def expiry(self, key: str) -> Expiry:
+        """Return the expiry of *key*; nothing if it has none or is missing."""
+        entry = self.entry(key)
+        return expiry_of(entry) if type(entry) is tuple and self.time < entry[1] else ()
+
+    def left(self, expiry: Expiry) -> int | None:
+        """Return the microseconds until *expiry*; None if it has no end of its own."""
+        return expiry[0] - self.time if expiry and expiry[0] != TIED else None
+
+    def stamp(self, key: str) -> str | None:
+        """Return the stamp of *key*, if it has one."""
+        return None if self.get(key) is None else stamp_of(self.entry(key))
+
+    def count(self) -> int:
+        """Return how many keys there are. As in Redis, expired ones count until removed."""
+        return len(self._entries)
+
+    def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
+        """Yield the keys that match *pattern* and are in *part* of a scan, a few at a time."""
+        self.spend(work_to_compile(pattern))
+        matches, (per_key, per_character) = matcher(pattern), work_to_match(pattern)
+        for some in self._groups(part, max(1, KEYS_TOGETHER // (1 + per_character // 8))):
+            self.spend((KEY_WORK + per_key) * len(some) + per_character * sum(map(len, some)))
+            found = [key for key in within(part, some) if matches(key) and self._is_live(key)]
+            self.spend(FOUND_WORK * len(found))
+            yield found
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    def ending(self, span: Span | None) -> Expiry:
+        """Return the expiry that is *span* from now; nothing for None."""
+        if span is None:
+            return ()
+        end = self.time + span.microseconds
+        return (end,) if span.moment is None else (end, span.moment)
+
+    def put(self, key: str, value: str, expiry: Expiry = ()) -> None:
+        """Give *key* this *value* and *expiry*; one that has passed deletes the key."""
+        if not value.isascii() or "\0" in value:
+            self.spend(0 if value.isascii() else WIDE_WORK * len(value))
+            value = self.coding.as_value(value)
+        self._store(key, (value, *expiry) if expiry else value)
+
+    def write(self, key: str, data: bytes, *, added: int, size_max: int | None) -> None:
+        """
+        Give *key* the value *data*, which has *added* new bytes, and keep its expiry.
+
+        Raises FailedError if the value would be larger than *size_max*.
+        """
+        value = self.value_of(data)
+        if size_max is not None and ESCAPE_BYTES_MAX * len(value) + len('""') > size_max:
+            # To measure takes much longer than to copy, so a series of changes is measured once.
+            last, size = self._measured
+            size += ESCAPE_BYTES_MAX * added
+            if not (last and last is self.get(key) and value.isascii() and size <= size_max):
+                self.spend(0 if texts.is_packed(value) else len(data))
+                size = self.coding.size_of(value)
+            if size > size_max:
+                raise FailedError(
+                    f"ERR the text would be too large: it would take {size} bytes in a message, "
+                    f"and {size_max} is the most"
+                )
+            self._measured = value, size
+        expiry = self.expiry(key)
+        self._store(key, (value, *expiry) if expiry else value)
+
+    def expire(self, key: str, expiry: Expiry) -> None:
+        """Give the existing *key* this *expiry*, and keep its value."""
+        value = self.get(key)
+        self._store(key, (value, *expiry) if expiry else value)
+
+    def put_stamp(self, key: str, stamp: str) -> None:
+        """Give the existing *key* a *stamp*, which lasts until it is written."""
+        self._store(key, (self.get(key), *(self.expiry(key) or (TIED,)), (stamp,)))
+
+    def delete(self, key: str) -> bool:
+        """Delete *key*; return whether it existed."""
+        existed = self.get(key) is not None
+        self._store(key, None)
+        return existed
+
+    def remove_due(self, keys: Iterable[str]) -> int:
+        """Remove those *keys* that have expired, or whose anchor is gone; return how many."""
+        ends = {key: due(self.entry, self.entry(key)) for key in keys}
+        gone = [key for key, end in ends.items() if isinstance(end, int) and end <= self.time]
+        for key in gone:
+            self._store(key, None)
+        return len(gone)
+
+    def clear(self, spared: Spared = survivors) -> None:
+        """Delete all keys, except those that are *spared*: by default, held locks are revoked."""
+        left = dict(spared(self.time, self._all()))
+        self.spend(sum(KEY_WORK + FOUND_WORK + len(text_at(0, one) or "") for one in left.values()))
+        self.growth = -size_of(self._before)
+        self._entries = self._changed = Map[str, Any]().mutate()
+        for key, entry in left.items():
+            self._store(key, entry)
+
+    # -- the entries themselves --------------------------------------------------------------------
+
+    def entry(self, key: str) -> Entry:
+        """Return what is stored for *key*, even if it has expired."""
+        entry: Entry = self._entries.get(key)
+        return entry
+
+    def _store(self, key: str, entry: Entry) -> None:
+        old = self._entries.get(key)
+        if type(entry) is tuple and entry[1] <= self.time:
+            entry = None
+        if entry is None and old is None:
+            return
+        if self._entries is not self._changed:
+            self._entries = self._changed = self._entries.mutate()
+        if entry is None:
+            del self._entries[key]
+        else:
+            self._entries[key] = entry
+        self.growth += growth_of(key, old, entry)
+        self.peak = max(self.peak, self.growth)
+
+    def _all(self) -> Entries:
+        if self._entries is self._changed:
+            self._entries = self._changed.finish()
+        entries: Entries = self._entries
+        return entries
+
+    def _is_live(self, key: str) -> bool:
+        return text_at(self.time, self._entries.get(key)) is not None
+
+    def _groups(self, part: range | None, together: int) -> Iterator[tuple[str, ...]]:
+        groups: Iterable[Iterable[str]] = [self._all()]
+        if part is not None and self.order is not None:
+            yield from (() for _ in self.order.complete())
+            groups = self.order.between(part)
+        for group in map(iter, groups):
+            while some := tuple(islice(group, together)):
+                yield some
+
+
+def work_to_copy(text: str) -> int:
+    """Return the work of turning *text* into bytes, or back."""
+    return len(text) // 4 if text.isascii() else WIDE_WORK * len(text)

@@ -1,0 +1,145 @@
+"""The commands about how long a key lives, and those that tell whether it has changed."""
+
+from functools import partial
+
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.expiry import MILLISECOND, NO_END, NO_KEY, SECOND, TIED, Span
+from multipaxos.machines.fingerprints import fingerprint
+from multipaxos.machines.keyspace import KEY_WORK, Keyspace, work_to_copy
+from multipaxos.machines.state_machine import EXPIRED, Command, Result
+from multipaxos.machines.strings import WHEN
+from multipaxos.machines.syntax import KINDS, FailedError, Time, short
+
+FINGERPRINTED_CHARACTERS_MAX = 128 * 2**20
+"""The limit on the values of one FINGERPRINT. A server does nothing else while it digests them."""
+TOO_MUCH_TO_WATCH = (
+    f"REFUSED these keys hold more than {FINGERPRINTED_CHARACTERS_MAX} characters: watch fewer"
+)
+STAMP_CHARACTERS_MAX = 32
+
+COMMANDS = Table()
+reads, writes = COMMANDS.reads, COMMANDS.writes
+
+# ------------------------------------------------------------------------------------------- expiry
+
+
+def _check_conditions(command: Command) -> None:
+    for word in command[3:]:
+        if word.upper() not in ("NX", "XX", "GT", "LT"):
+            raise FailedError(f"ERR Unsupported option {word}")
+    wanted = {*map(str.upper, command[3:])}
+    if "NX" in wanted and len(wanted) > 1:
+        raise FailedError("ERR NX and XX, GT or LT options at the same time are not compatible")
+    if wanted == {"GT", "LT"}:
+        raise FailedError("ERR GT and LT options at the same time are not compatible")
+
+
+@writes(
+    "EXPIRE key seconds [NX | XX] [GT | LT]",
+    "PEXPIRE key milliseconds [NX | XX] [GT | LT]",
+    "EXPIREAT key unix-seconds [NX | XX] [GT | LT]",
+    "PEXPIREAT key unix-milliseconds [NX | XX] [GT | LT]",
+    kinds={
+        name: kind._replace(may_be_negative=True)
+        for name, kind in KINDS.items()
+        if isinstance(kind, Time)
+    },
+    check=_check_conditions,
+    is_light=True,
+)
+def _expire(keys: Keyspace, key: str, span: Span, *conditions: str) -> Result:
+    wanted, old = {*map(str.upper, conditions)}, keys.expiry(key)
+    # A key without an end of its own counts as living longer than any other.
+    left = keys.left(old) if wanted & {"GT", "LT"} else None
+    if (
+        keys.get(key) is None
+        or ("NX" if old else "XX") in wanted
+        or ("GT" in wanted and (left is None or span.microseconds <= left))
+        or ("LT" in wanted and left is not None and span.microseconds >= left)
+    ):
+        return 0
+    keys.expire(key, keys.ending(span))
+    return 1
+
+
+@writes(f"GETEX key [{WHEN} | PERSIST]", is_light=True, returns_old=True)
+def _get_and_expire(keys: Keyspace, key: str, lifetime: Span | str | None = None) -> Result:
+    value = keys.get(key)
+    if value is not None and lifetime is not None:
+        keys.expire(key, () if isinstance(lifetime, str) else keys.ending(lifetime))
+    return value
+
+
+@writes("PERSIST key", is_light=True)
+def _persist(keys: Keyspace, key: str) -> Result:
+    if not keys.expiry(key):
+        return 0
+    keys.expire(key, ())
+    return 1
+
+
+@writes("TIE key anchorkey value", is_light=True)
+def _tie(keys: Keyspace, key: str, anchor: str, value: str) -> Result:
+    """Let *key*, if it has this *value*, live as long as the expiring *anchor*."""
+    if key == anchor or keys.expiry(anchor)[:1] in ((), (TIED,)) or not keys.holds(key, value):
+        return 0
+    keys.expire(key, (TIED, anchor))
+    return 1
+
+
+def _time_left(unit: int, keys: Keyspace, key: str, now: Span | None = None) -> Result:
+    """Return the time to live in this *unit*; with the time of day, the Unix time of its end."""
+    match keys.expiry(key):
+        case (_, int(moment)) if now is not None:
+            microseconds = moment * MILLISECOND
+        case expiry if (left := keys.left(expiry)) is not None:
+            microseconds = left + (0 if now is None else now.microseconds)
+        case _:
+            return NO_KEY if keys.get(key) is None else NO_END
+    # Round to the nearest, as Redis does.
+    return (microseconds + unit // 2) // unit
+
+
+_telling = partial(reads, kinds={"now": Time(MILLISECOND)}, is_light=True, tells_time=True)
+_telling("TTL key", "EXPIRETIME key [now]")(partial(_time_left, SECOND))
+_telling("PTTL key", "PEXPIRETIME key [now]")(partial(_time_left, MILLISECOND))
+
+
+@writes(f"{EXPIRED} key [key ...]", is_light=True)
+def _remove(keys: Keyspace, *names: str) -> Result:
+    """Remove the keys that have expired. Servers issue this themselves."""
+    return keys.remove_due(names)
+
+
+# ------------------------------------------------------------------------------------------ changes
+
+
+@reads("FINGERPRINT key [key ...]")
+def _fingerprints(keys: Keyspace, *names: str) -> Result:
+    """Return a digest of each key's value and expiry. WATCH and scripts compare them."""
+    values = [*map(keys.get, names)]
+    if sum(map(len, filter(None, values))) > FINGERPRINTED_CHARACTERS_MAX:
+        raise FailedError(TOO_MUCH_TO_WATCH)
+    keys.spend(sum(KEY_WORK + len(one) + work_to_copy(one) for one in filter(None, values)))
+    return tuple(
+        None if value is None else fingerprint((value, *expiry) if expiry else value)
+        for value, expiry in zip(values, map(keys.expiry, names), strict=True)
+    )
+
+
+@writes(
+    "STAMP key stamp",
+    kinds={"stamp": short("stamp", STAMP_CHARACTERS_MAX)},
+    is_light=True,
+    is_exempt=True,
+)
+def _stamp(keys: Keyspace, key: str, stamp: str) -> Result:
+    """Give *key* a *stamp* unless it has one, and return the one that it has. A write drops it."""
+    if keys.get(key) is not None and keys.stamp(key) is None:
+        keys.put_stamp(key, stamp)
+    return keys.stamp(key)
+
+
+@reads("GETSTAMP key", is_light=True)
+def _get_stamp(keys: Keyspace, key: str) -> Result:
+    return keys.stamp(key)

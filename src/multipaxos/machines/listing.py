@@ -1,0 +1,103 @@
+"""The commands that concern all keys."""
+
+from collections.abc import Iterable
+from zlib import crc32
+
+from multipaxos.machines.declarations import Table
+from multipaxos.machines.keyspace import Keyspace
+from multipaxos.machines.patterns import literal
+from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
+from multipaxos.machines.state_machine import Result
+from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, SYNTAX, FailedError, whole
+from multipaxos.machines.walks import KEYS_TOGETHER, Steps, in_order
+
+SCAN_COUNT = 10
+"""The approximate number of keys that a SCAN returns by default."""
+SCAN_STEPS_MAX = 64
+"""The maximum number of calls in a full SCAN, each of which visits all keys."""
+CURSORS = 2**32
+"""A cursor is the checksum of a key, at which a SCAN continues."""
+
+COMMANDS = Table()
+reads, writes = COMMANDS.reads, COMMANDS.writes
+
+
+def _sorted(groups: Iterable[list[str]]) -> Steps[tuple[str, ...]]:
+    found: list[str] = []
+    for some in groups:
+        found += some
+        yield
+    return tuple((yield from in_order(found)))
+
+
+@reads("KEYS pattern")
+def _keys(keys: Keyspace, pattern: str) -> Steps[Result]:
+    return (yield from _sorted(keys.matching(pattern)))
+
+
+@reads("GETPREFIX prefix")
+def _get_prefix(keys: Keyspace, prefix: str) -> Steps[Result]:
+    """Return the keys that begin with *prefix* in order, each followed by its value."""
+    names = yield from _sorted(keys.matching(f"{literal(prefix[: KEY_CHARACTERS_MAX + 1])}*"))
+    found: list[str] = []
+    room = REPLY_CHARACTERS_MAX
+    for begin in range(0, len(names), KEYS_TOGETHER):
+        some = names[begin : begin + KEYS_TOGETHER]
+        pairs = [part for key in some for part in (key, keys.get(key) or "")]
+        found += pairs
+        room -= sum(map(len, pairs))
+        yield
+    return tuple(found) if room >= 0 else TOO_LONG
+
+
+def _cursor(word: str) -> int:
+    is_number = word.isascii() and word.isdigit() and len(word) <= len(str(CURSORS))
+    if not is_number or int(word) >= CURSORS:
+        raise FailedError("ERR invalid cursor")
+    return int(word)
+
+
+def _count(word: str) -> int:
+    if whole(word) < 1:
+        raise FailedError(SYNTAX)
+    return int(word)
+
+
+@reads(
+    "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]",
+    kinds={"cursor": _cursor, "count": _count},
+)
+def _scan(
+    keys: Keyspace,
+    cursor: int,
+    pattern: str | None = None,
+    count: int | None = None,
+    kind: str | None = None,
+) -> Steps[Result]:
+    calls = min(SCAN_STEPS_MAX, max(1, keys.count() // (count or SCAN_COUNT)))
+    part = range(cursor, min(CURSORS, cursor + CURSORS // calls))
+    are_wanted = kind is None or kind.lower() == "string"
+    groups = keys.matching("*" if pattern is None else pattern, part) if are_wanted else ()
+    return str(part.stop % CURSORS), (yield from _sorted(groups))
+
+
+@reads("RANDOMKEY [draw]")
+def _any_key(keys: Keyspace, draw: int = 0) -> Steps[Result]:
+    """Pick a key by the random number that a server has drawn, so that all pick the same."""
+    nearest: list[tuple[int, str]] = []
+    for some in keys.matching("*"):
+        nearest += [(crc32(key.encode()) ^ draw, key) for key in some]
+        nearest = [min(nearest)] if nearest else []
+        yield
+    return nearest[0][1] if nearest else None
+
+
+@reads("DBSIZE", is_light=True)
+def _size(keys: Keyspace) -> Result:
+    return keys.count()
+
+
+@writes("FLUSHDB [ASYNC | SYNC]", "FLUSHALL [ASYNC | SYNC]", is_light=True)
+def _clear(keys: Keyspace, _: str | None = None) -> Result:
+    keys.clear()
+    return True

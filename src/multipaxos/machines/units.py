@@ -1,0 +1,401 @@
+"""
+The one way to run a request: a command, a pipeline, a transaction, or the effects of scripts.
+
+A request runs as a *unit*, in one keyspace and at one time. If it is too costly or exceeds the
+quota, the keyspace is dropped, so nothing of it remains.
+"""
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, filterfalse
+from math import inf
+from operator import itemgetter
+
+from typing_extensions import override
+
+from multipaxos.machines import earlier
+from multipaxos.machines.fingerprints import fingerprint
+from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
+from multipaxos.machines.keyspace import KEY_WORK, Keyspace, TooCostlyError
+from multipaxos.machines.pipelines import (
+    AT,
+    EXPECT,
+    MALFORMED,
+    NAMES,
+    PIPELINE,
+    PIPELINE_COMMANDS_MAX,
+    READS,
+    TRANSACTION,
+    WATCHED,
+    commands_of,
+    conditions_of,
+    each_in,
+    knows_fingerprints,
+    knows_transactions,
+    read_of,
+    unpack,
+)
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, over_quota, size_of
+from multipaxos.machines.sizes import REPLY_CHARACTERS_MAX, TOO_LARGE, TOO_LONG, characters_of
+from multipaxos.machines.state_machine import (
+    FOURTH_VERSION,
+    Change,
+    Command,
+    End,
+    Failure,
+    Result,
+    State,
+    StateMachine,
+    apply_safely,
+)
+from multipaxos.machines.walks import ScanOrder, Steps
+
+WORK_MAX = 200_000_000
+"""What a request may spend, in about nanoseconds. All servers do nothing else meanwhile."""
+SHORT_CHARACTERS = 64 * 1024
+"""A longer request may spend more in proportion ..."""
+WORK_OF_LONGEST = 80 * WORK_MAX
+"""... up to this."""
+MEASURED_TOGETHER = 16
+"""A transaction with more commands than a pipeline measures its results after each so many."""
+
+TOO_COSTLY = Failure(
+    "REFUSED these commands would copy too much, or visit too many keys, while all other clients "
+    "wait: send fewer together"
+)
+NO_READS = Failure("ERR a pipeline of reads holds something else")
+
+_TIME = re.compile("[0-9]{1,18}")
+_newest_keys: list[tuple[object, tuple[str, ...] | None]] = [(None, None)]
+"""The last commands whose keys were asked for, and those: digest, expiry and watches all ask."""
+
+
+def inner(machine: StateMachine) -> StateMachine:
+    """Return the machine whose commands *machine* pipelines, or itself if it pipelines none."""
+    return machine.machine if isinstance(machine, Pipelining) else machine
+
+
+def is_bounded(machine: StateMachine) -> bool:
+    """Tell whether *machine* bounds the work of a request, and takes the condition AT."""
+    return machine.is_built_in and machine.version >= FOURTH_VERSION
+
+
+# ------------------------------------------------------------------------------------ in a keyspace
+
+
+def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
+    """Run *command*, or a valid pipeline, in *keys*. Raises TooCostlyError."""
+    if command[0] not in NAMES:
+        return machine.results_in(keys, (command,))[0]
+    if not all(_holds(machine, keys, condition) for condition in conditions_of(command)):
+        return None
+    keys.time = _time_of(command, keys.time)
+    return _results(machine, command, lambda commands: machine.results_in(keys, commands))
+
+
+def _holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
+    """Tell whether a transaction's *condition* holds in *keys*."""
+    if condition[0] == EXPECT:
+        (result,) = machine.results_in(keys, (read_of(condition),))
+        keys.spend(2 * KEY_WORK * len(result) if type(result) is tuple else 0)
+        keys.spend(2 * characters_of(result))
+        return fingerprint(result) == condition[1]
+    if condition[0] == WATCHED:
+        _, key, *value = condition
+        return keys.holds(key, *value) if value else keys.get(key) is None
+    return True
+
+
+def _results(
+    machine: StateMachine,
+    pipeline: Command,
+    perform: Callable[[Iterable[Command]], Sequence[Result]],
+) -> Result:
+    """Have the commands of *pipeline* performed; once the results are too long, skip all reads."""
+    commands = commands_of(pipeline)
+    if pipeline[0] == READS and not all(map(machine.is_read, commands)):
+        return (NO_READS,) * len(commands)
+    if len(commands) <= PIPELINE_COMMANDS_MAX:
+        return tuple(perform(commands))
+    results: list[Result] = []
+    room = REPLY_CHARACTERS_MAX
+    for begin in range(0, len(commands), MEASURED_TOGETHER):
+        some = commands[begin : begin + MEASURED_TOGETHER]
+        if room < 0:
+            perform(filterfalse(machine.is_read, some))
+        else:
+            results += (found := tuple(perform(some)))
+            room -= characters_of(found)
+    if room < 0:
+        return TOO_LONG if pipeline[0] == READS else TOO_LARGE
+    return tuple(results)
+
+
+def work_allowed(command: Command) -> int:
+    """Return what the pipeline *command* may spend."""
+    return min(WORK_OF_LONGEST, WORK_MAX * max(1, sum(map(len, command)) // SHORT_CHARACTERS))
+
+
+def walk(
+    machine: KeyedMachine, state: State, read: Command, order: ScanOrder | None
+) -> Steps[Result]:
+    """Run a *read*, or a pipeline of reads, in steps. A scan uses the *order* of all keys."""
+    keys, results, room = machine.keyspace_of(state), list[Result](), REPLY_CHARACTERS_MAX
+    keys.order = order
+    for command in commands_of(read):
+        if room < 0:
+            return TOO_LONG
+        declared = machine.commands.get(command[0])
+        if declared is not None and declared.walks:
+            results.append((yield from declared.steps(keys, command)))
+        else:
+            results.append(run(machine, keys, command))
+        room -= characters_of(results[-1])
+        yield
+    return tuple(results) if read[0] == READS else results[0]
+
+
+# --------------------------------------------------------------------------------------- on a state
+
+
+def _apply_unit(
+    machine: KeyedMachine, state: State, command: Command
+) -> tuple[State, Result, Keyspace]:
+    keys = machine.keyspace_of(state)
+    # A single command is bounded by the limits on values.
+    if command[0] in NAMES and is_bounded(machine):
+        keys.work_max = work_allowed(command)
+    try:
+        result = run(machine, keys, command)
+    except TooCostlyError:
+        return state, TOO_COSTLY, keys
+    return machine.state_after(state, keys), result, keys
+
+
+def apply_within(
+    quota_mib: int, machine: StateMachine, state: State, command: Command
+) -> tuple[State, Result, tuple[Command, ...]]:
+    """
+    Apply *command*, unless that makes *state* grow beyond *quota_mib*; 0 means no limit.
+
+    Return the state after it, its result, and those of its commands that were applied. A
+    transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
+    """
+    size, keyed = size_of(state), inner(machine)
+    room = max(0, quota_mib * MIB - size) if quota_mib else inf
+    if is_bounded(machine) and isinstance(keyed, KeyedMachine) and _can_run(machine, command):
+        after, result, keys = _apply_unit(keyed, state, command)
+        # A pipeline must fit at every step. A register's only value counts more as an entry.
+        is_stepwise = (
+            command[0] == PIPELINE and after is not state and keys.peak + ENTRY_BYTES > room
+        )
+        fits = not is_stepwise and size_of(after) - size - keys.exempt <= room
+    elif quota_mib and earlier.exceeds_by_padding(command, room):
+        after, result, fits = None, None, False
+    else:
+        after, result = apply_safely(machine, state, command)
+        fits = after is state or size_of(after) - size <= room
+    if fits:
+        return after, result, () if after is state else (command,)
+    steps = machine.steps(command)
+    if steps == (command,):
+        return state, over_quota(quota_mib), ()
+    results: list[Result] = []
+    applied: list[Command] = []
+    for step in steps:
+        state, result, done = apply_within(quota_mib, machine, state, step)
+        results.append(result)
+        applied += done
+    return state, tuple(results), tuple(applied)
+
+
+def _can_run(machine: StateMachine, command: Command) -> bool:
+    """Tell whether *command* is a valid pipeline, or none: a single one is checked as it runs."""
+    return command[0] not in NAMES or machine.refusal(command) is None
+
+
+def _announced(machine: KeyedMachine, state: State, transaction: Command) -> Iterator[Change]:
+    """Yield what the commands of *transaction* announce. Only its single steps show that."""
+    commands = commands_of(transaction)
+    if not ANNOUNCING.isdisjoint(map(itemgetter(0), commands)):
+        machine = machine.at(_time_of(transaction, machine.time))
+        for command in commands:
+            before, (state, _) = state, machine.apply(state, command)
+            yield from machine.announcements(before, state, command)
+
+
+def _time_of(pipeline: Command, otherwise: int) -> int:
+    return next((int(one[1]) for one in conditions_of(pipeline) if one[0] == AT), otherwise)
+
+
+class Pipelining(StateMachine):
+    """
+    Adds pipelines to *machine*.
+
+    A pipeline's result is the tuple of its commands' results. A failed command does not stop the
+    others, and no other client's command runs between them. A transaction returns None if one of
+    its conditions fails; only built-in machines support transactions.
+    """
+
+    def __init__(self, machine: StateMachine) -> None:
+        """Execute pipelines of the commands of *machine*."""
+        self.machine = machine
+        self.kind = machine.kind  # type: ignore[misc]
+        self.forms = machine.forms  # type: ignore[misc]
+        self.is_keyed = machine.is_keyed  # type: ignore[misc]
+        self.version = machine.version  # type: ignore[misc]
+        self.is_built_in = machine.is_built_in  # type: ignore[misc]
+        self._names = NAMES if knows_transactions(machine) else NAMES - {TRANSACTION}
+        self.keeps_time = machine.keeps_time  # type: ignore[misc]
+
+    @override
+    def initial(self) -> State:
+        """Return the state before the first link."""
+        return self.machine.initial()
+
+    @override
+    def upgraded(self, state: State) -> State:
+        """Convert *state* to this version."""
+        return self.machine.upgraded(state)
+
+    @override
+    def of_version(self, version: int) -> StateMachine:
+        """Return the machine in that *version*, with pipelines."""
+        return self if version == self.version else Pipelining(self.machine.of_version(version))
+
+    @override
+    def at(self, time: int) -> StateMachine:
+        """Return the machine as it is at *time*, with pipelines."""
+        if not self.keeps_time:
+            return self
+        there = object.__new__(type(self))
+        there.__dict__.update(self.__dict__, machine=self.machine.at(time))
+        return there
+
+    @override
+    def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
+        """Return the expiry times of entries."""
+        return self.machine.ends(state, keys)
+
+    @override
+    def dated(self, command: Command, wall_milliseconds: int) -> Command:
+        """Return *command*, or each of a transaction, with the time of day where it needs that."""
+        if command[0] not in self._names:
+            return self.machine.dated(command, wall_milliseconds)
+        return each_in(command, lambda one: self.machine.dated(one, wall_milliseconds))
+
+    @override
+    def refusal(self, command: Command) -> str | None:
+        """Return what is wrong with *command*; of a pipeline, check only its packing."""
+        if command[0] not in self._names:
+            return self.machine.refusal(command)
+        try:
+            commands = unpack(command)
+        except ValueError:
+            return MALFORMED
+        if command[0] != TRANSACTION:
+            return None if commands else MALFORMED
+        if not all(map(self._is_condition, conditions_of(command))):
+            return MALFORMED
+        return next(filter(None, map(self.machine.refusal, commands_of(command))), None)
+
+    def _is_condition(self, condition: Command) -> bool:
+        if condition[0] == WATCHED:
+            return len(condition) in (2, 3)
+        if condition[0] == AT:
+            is_time = len(condition) == len((AT, "time")) and _TIME.fullmatch(condition[1])
+            return bool(is_time) and is_bounded(self.machine)
+        read = read_of(condition)
+        return (
+            knows_fingerprints(self.machine)
+            and bool(read)
+            and self.machine.is_read(read)
+            and self.machine.refusal(read) is None
+        )
+
+    @override
+    def apply(self, state: State, command: Command) -> tuple[State, Result]:
+        """Apply *command*, or each command of a pipeline."""
+        if command[0] not in self._names:
+            return self.machine.apply(state, command)
+        if isinstance(self.machine, KeyedMachine):
+            return _apply_unit(self.machine, state, command)[:2]
+
+        def perform(commands: Iterable[Command]) -> Sequence[Result]:
+            nonlocal state
+            state, results = self.machine.apply_all(state, commands)
+            return results
+
+        result = _results(self.machine, command, perform)
+        return state, result
+
+    @override
+    def apply_all(
+        self, state: State, commands: Iterable[Command]
+    ) -> tuple[State, tuple[Result, ...]]:
+        """Apply *commands*, using the fast path of *machine* if none is a pipeline."""
+        commands = tuple(commands)
+        if self._names.isdisjoint(map(itemgetter(0), commands)):
+            return self.machine.apply_all(state, commands)
+        return super().apply_all(state, commands)
+
+    @override
+    def bounded(self, command: Command, bytes_max: int) -> Command:
+        """Return *command*, or each of a transaction, with the bound that *machine* gives it."""
+        if command[0] not in self._names:
+            return self.machine.bounded(command, bytes_max)
+        return each_in(command, lambda one: self.machine.bounded(one, bytes_max))
+
+    @override
+    def is_read(self, command: Command) -> bool:
+        """Tell whether *command* leaves every state as it is."""
+        return command[0] == READS or self.machine.is_read(command)
+
+    @override
+    def can_wait(self, state: State, command: Command) -> bool:
+        """Tell whether *command* can wait for another write; a pipeline cannot."""
+        return command[0] not in self._names and self.machine.can_wait(state, command)
+
+    @override
+    def keys(self, command: Command) -> tuple[str, ...]:
+        """Return the keys that *command* names, each once."""
+        if command[0] not in self._names:
+            return self.machine.keys(command)
+        named = self.machine.keys_of_all(commands_of(command))
+        if named is None or command[0] != TRANSACTION:
+            return named or ()
+        read = self.machine.keys_of_all(filter(None, map(read_of, conditions_of(command))))
+        return tuple(dict.fromkeys((*named, *(read or ()))))
+
+    @override
+    def keys_of_all(self, commands: Iterable[Command]) -> tuple[str, ...] | None:
+        """Return the keys that *commands* name, each once; None if they may change any."""
+        asked = type(self.machine), tuple(commands)
+        known, keys = _newest_keys[0]
+        if asked != known:
+            keys = self.machine.keys_of_all(chain.from_iterable(map(commands_of, asked[1])))
+            _newest_keys[0] = asked, keys
+        return keys
+
+    @override
+    def steps(self, command: Command) -> tuple[Command, ...]:
+        """Return the commands of a pipeline; those of a transaction are one step."""
+        return commands_of(command) if command[0] == PIPELINE else (command,)
+
+    @override
+    def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
+        """Return what *command* changed; a key that a pipeline changed twice appears once."""
+        if command[0] not in self._names:
+            return self.machine.changes(before, after, command)
+        machine, commands = self.machine, commands_of(command)
+        # Commands without keys differ only by name, so a thousand FLUSHDBs cost as much as one.
+        distinct = {(one[0], machine.keys(one) and one): one for one in commands}.values()
+        keyed = machine if isinstance(machine, KeyedMachine) and is_bounded(machine) else None
+        compare = machine.changes if keyed is None else keyed.differences
+        merged = dict(chain.from_iterable(compare(before, after, one) for one in distinct))
+        return *merged.items(), *(() if keyed is None else _announced(keyed, before, command))
+
+    @override
+    def summary(self, state: State) -> str | None:
+        """Return *state* in short."""
+        return self.machine.summary(state)

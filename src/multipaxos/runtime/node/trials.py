@@ -1,0 +1,54 @@
+"""
+Trials: a server runs a request on its own state and drops the outcome, to learn what it spends.
+
+That decides only when a request is proposed, and whether at all, so servers need not agree on it.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from operator import itemgetter
+from typing import NamedTuple
+
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.keyed import HEAVY, KeyedMachine
+from multipaxos.machines.keyspace import TooCostlyError
+from multipaxos.machines.pipelines import EXPECT, NAMES, commands_of, unpack
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.units import inner, run
+
+FREE_WORK = 100_000
+"""A request that spends no more than this never waits for others."""
+WORK_TOGETHER = 20_000_000
+"""What a server's requests under way may spend, unless one alone spends more."""
+
+_MAY_SPEND = HEAVY | {EXPECT}
+
+
+def is_light(command: Command) -> bool:
+    """Tell whether the work of *command*, or of a pipeline, does not grow with the state."""
+    if command[0] not in NAMES or commands_of(command) == (command,):
+        return command[0] not in HEAVY
+    return _MAY_SPEND.isdisjoint(map(itemgetter(0), unpack(command)))
+
+
+class Trial(NamedTuple):
+    """How many commands were *finished*, the work that was *spent*, and the state's *growth*."""
+
+    finished: int
+    spent: int = 0
+    growth: int = 0
+
+
+def try_out(replica: BaseReplicatedValue, commands: Sequence[Command], work_max: int) -> Trial:
+    """Run *commands* until they have spent *work_max*. Of a user's machine, nothing is learned."""
+    machine = inner(replica.machine.at(replica.time_to_read_at()))
+    if not isinstance(machine, KeyedMachine):
+        return Trial(len(commands))
+    keys, finished = machine.keyspace_of(replica.snapshot.value), 0
+    keys.work_max = work_max
+    with suppress(TooCostlyError):
+        for command in commands:
+            if command[0] not in NAMES or replica.machine.refusal(command) is None:
+                run(machine, keys, command)
+            finished += 1
+    return Trial(finished, keys.spent, keys.growth - keys.exempt)

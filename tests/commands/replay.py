@@ -1,0 +1,57 @@
+"""
+Replays the links in a file, and prints what each led to. It runs with the code of any release.
+
+``python replay.py LINKS`` with an earlier release's Python writes what a later one must match.
+"""
+
+import json
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any
+from zlib import crc32
+
+from multipaxos.chain.ledger import apply_link
+from multipaxos.chain.links import RequestID, Snapshot, Update, Updates
+from multipaxos.machines import find_machine
+from multipaxos.machines.charter import Charter, Rules
+from multipaxos.machines.quota import size_of
+from multipaxos.machines.state_machine import Failure, changes_of
+from multipaxos.machines.values import thaw
+
+
+def plain(result: Any) -> Any:
+    """Return *result* as JSON. Only the first word of an error is promised."""
+    if isinstance(result, Failure):
+        return {"error": result.text.split()[0]}
+    return list(map(plain, result)) if isinstance(result, tuple) else result
+
+
+def replay(lines: Iterable[str]) -> Iterator[str]:
+    """Yield a checksum for each link: of its digest, size, state, result and changes."""
+    newest, snapshot = find_machine("dictionary"), Snapshot(value=None)
+    for number, line in enumerate(map(json.loads, lines)):
+        if isinstance(line, dict):
+            newest = find_machine(line["machine"])
+            rules = Rules(
+                sessions_max=9, machine_version=line["version"], quota_mib=line["quota_mib"]
+            )
+            snapshot = Snapshot(
+                value=newest.initial(), charter=Charter(members=(), rules=rules, since=0)
+            )
+            continue
+        passed, *command = line
+        update = Update(request_id=RequestID("c", number), command=tuple(command), since=number)
+        link = Updates(updates=(update,), passed=passed)
+        effect = apply_link(snapshot, number, link, machine=newest, sessions_max=9)
+        after, outcome = effect.snapshot, effect.outcomes[0][1]
+        machine = newest.of_version(after.charter.rules.machine_version).at(after.time)  # type: ignore[union-attr]
+        changes = changes_of(effect.applied, snapshot.value, machine)
+        state = crc32(json.dumps(thaw(after.value), sort_keys=True).encode())
+        seen = [after.digest, size_of(after.value), state, plain(outcome.result), changes]  # type: ignore[union-attr]
+        yield f"{crc32(json.dumps(seen).encode()):08x}"
+        snapshot = after
+
+
+if __name__ == "__main__":
+    sys.stdout.writelines(f"{one}\n" for one in replay(Path(sys.argv[1]).read_text().splitlines()))

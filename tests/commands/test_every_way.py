@@ -1,0 +1,236 @@
+"""A command means one thing, by whatever way it comes. The declarations generate these tests."""
+
+import time
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Any, NamedTuple
+
+import pytest
+from immutables import Map
+from tests.commands.drawing import FREE, HELD, Drawing, Words
+from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
+from tests.scripting import servers
+
+from multipaxos.chain.ledger import apply_link
+from multipaxos.machines import units
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.expiry import SECOND, TIED
+from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.quota import ENTRY_BYTES, MIB, size_of
+from multipaxos.machines.state_machine import Failure
+from multipaxos.machines.texts import text_of
+from multipaxos.runtime.redis.commands.interpreter import TABLE
+
+SERVED = {name: one for name, one in COMMANDS.items() if name not in TABLE}
+WAYS = ONE_BY_ONE | AT_ONCE
+ROOM = 1200
+"""The bytes that the quota leaves for the drawn keys."""
+BALLAST: Words = (b"SET", b"~", b"x" * (MIB - ROOM - ENTRY_BYTES - 1))
+PAUSE_SECONDS = 0.7
+SETTINGS: list[list[Words]] = [
+    [(b"SET", b"a", FREE), (b"LOCK", b"a", b"q", b"q/x:1", HELD, b"9000")],
+    [
+        (b"SET", b"a", HELD, b"PX", b"5000"),
+        (b"LOCK", b"a", b"q", b"q/y:2", b"1", b"9000"),
+        (b"UNLOCK", b"a", b"q", b"q/x:1", HELD, FREE),
+    ],
+    [
+        (b"SET", b"b", b"1", b"PX", b"3000"),
+        (b"SET", b"a#readers/r", HELD),
+        (b"TIE", b"a#readers/r", b"b", HELD),
+    ],
+]
+"""Locks and ties that random commands would seldom make."""
+
+
+class Seen(NamedTuple):
+    """What a group of commands led to."""
+
+    replies: list[Any]
+    entries: Any
+    size: int
+    changes: list[tuple[bytes, bytes | None]]
+    before: dict[bytes, bytes]
+
+
+@pytest.fixture(autouse=True)
+def _instant_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a script take no time, so that all ways happen at the same times."""
+    monkeypatch.setattr(servers, "HOP_SECONDS", 0)
+
+
+def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
+    """Return a nearly full store, whose time of day begins at *day* and follows its clock."""
+    store = Store()
+    began, seconds = store.cluster.clock.seconds(), store.cluster.clock.seconds
+    monkeypatch.setattr(time, "time_ns", lambda: (day + round(1000 * (seconds() - began))) * 10**6)
+    store.send([BALLAST])
+    return store
+
+
+def pause(store: Store) -> None:
+    """Let some time pass, and end that with a link, which puts back the ballast if it is gone."""
+    store.cluster.run(PAUSE_SECONDS)
+    store.send([(b"DEL", b"~~") if b"~" in store.values else BALLAST])
+
+
+def play(store: Store, way: Way, commands: Sequence[Words]) -> Seen:
+    """Let some time pass, and send *commands* in this *way*."""
+    pause(store)
+    before, store.changes = store.values, []
+    replies = way(store, commands)
+    value = store.server.replica.snapshot.value
+    return Seen(replies, value, size_of(value), store.changes[:], before)
+
+
+def drawn(seed: int, drawing: Drawing) -> Iterator[list[Words]]:
+    """Yield groups of commands. Over a few seeds, each command has its turn."""
+    rng, names = drawing.rng, list(SERVED)
+    for name in names[seed % 4 :: 4] * 2:
+        drawing.now += round(1000 * PAUSE_SECONDS)
+        group = [*rng.choice([*SETTINGS, [], []]), drawing.command(name)]
+        group += [drawing.command() for _ in range(rng.randrange(5))]
+        # As in Redis, a wrong number of arguments aborts a transaction.
+        yield [one for one in group if not has_wrong_number(one)] or [(b"DBSIZE",)]
+
+
+def has_wrong_number(command: Words) -> bool:
+    """Tell whether *command* has too many arguments, or too few."""
+    fault = Dictionary().refusal(tuple(map(text_of, command))) or ""
+    return fault.startswith(("ERR wrong number", "ERR unknown"))
+
+
+def is_over_quota(reply: Any) -> bool:
+    """Tell whether *reply* is that error."""
+    return isinstance(reply, str) and reply.startswith("OOM")
+
+
+def within_the_quota(store: Store, groups: Iterator[list[Words]]) -> Iterator[list[Words]]:
+    """Yield *groups*, each cut before a command that exceeds the quota, or else after it."""
+    for group in groups:
+        pause(store)
+        for place, command in enumerate(group):
+            if is_over_quota(store.send([command])[0]):
+                group = group[: place or 1]  # noqa: PLW2901
+                break
+        yield group
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_all_ways_give_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The same replies, entries, size and notifications; and so does a replay of the links."""
+    drawing = Drawing(Random(seed), SERVED)
+    day = drawing.now
+    groups = [*within_the_quota(started(monkeypatch, day), drawn(seed, drawing))]
+    seen: dict[str, list[Seen]] = {}
+
+    for name, way in WAYS.items():
+        store = started(monkeypatch, day)
+        seen[name] = [play(store, way, group) for group in groups]
+        assert replayed(store) == store.server.replica.snapshot, name
+
+    for place, group in enumerate(groups):
+        alone = seen["alone"][place]
+        for name in WAYS:
+            found = seen[name][place]
+            assert found[:3] == alone[:3], (name, group)
+            if name in ONE_BY_ONE:
+                assert found.changes == alone.changes, (name, group)
+            else:
+                assert sorted(found.changes, key=str) == at_once(alone), (name, group)
+
+
+def at_once(seen: Seen) -> list[tuple[bytes, bytes | None]]:
+    """Return what watchers get of commands that run as one: the last values, and every bell."""
+    bells = [change for change in seen.changes if b"#bell/" in change[0]]
+    last = dict(change for change in seen.changes if change not in bells).items()
+    return sorted([*bells, *(one for one in last if seen.before.get(one[0]) != one[1])], key=str)
+
+
+def replayed(store: Store) -> Any:
+    """Return the snapshot that the links of *store* lead to, as after a restart."""
+    (first, snapshot), machine = store.began, store.server.machine
+    for number, link in enumerate(store.links, first):
+        snapshot = apply_link(snapshot, number, link, machine=machine, sessions_max=1).snapshot
+    return snapshot
+
+
+# ---------------------------------------------------------------------------------- a refused unit
+
+TOO_MUCH: dict[str, list[Words]] = {
+    "OOM": [(b"MSET", b"~", BALLAST[-1], b"new", b"x" * 2 * ROOM)],
+    "REFUSED too large": [(b"SET", b"new", b"x" * 3_000_000)],
+    "REFUSED too costly": [
+        (b"APPEND", b"~", b"x"),
+        (b"RENAME", b"~", b"z"),
+        (b"RENAME", b"z", b"~"),
+    ]
+    * 3,
+}
+
+
+@pytest.mark.parametrize("way", AT_ONCE)
+@pytest.mark.parametrize("cause", TOO_MUCH)
+def test_a_refused_unit_leaves_nothing(
+    way: str, cause: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whatever its other commands did before the one that was too much."""
+    drawing = Drawing(Random(cause), {name: one for name, one in SERVED.items() if not one.clears})
+    store = started(monkeypatch, drawing.now)
+    monkeypatch.setattr(units, "WORK_MAX", MIB if "costly" in cause else units.WORK_MAX)
+
+    for _ in range(3):
+        group = [(b"INCR", b"n"), *(drawing.command() for _ in range(4)), *TOO_MUCH[cause]]
+        store.send(SETTINGS[1])
+        before, store.changes = store.server.replica.snapshot.value, []
+
+        replies = WAYS[way](store, [one for one in group if not has_wrong_number(one)])
+
+        assert replies[0].startswith((cause.split(maxsplit=1)[0], "EXECABORT")), group
+        assert (store.server.replica.snapshot.value, store.changes) == (before, [])
+
+
+def test_a_script_that_makes_too_large_a_value_leaves_nothing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Even if it catches the error."""
+    store = started(monkeypatch, 0)
+    script = b"redis.call('incr', 'n') return redis.pcall('set', 'new', ('x'):rep(3e6))"
+
+    reply, count = store.send([(b"EVAL", script, b"0"), (b"GET", b"n")])
+
+    assert (reply.split()[0], count) == ("REFUSED", None)
+
+
+# ------------------------------------------------------------------------------ what is declared
+
+LONG = "é" * 20_000
+STATES = [
+    Map({"a": "1", "b": ("1", 9 * SECOND), "c": ("1", TIED, "b"), "q": ("gone", 1)}),
+    Map({"a": (HELD.decode(), 9 * SECOND), "q": "y:2 ", "q/y:2": ("waiting1", 9 * SECOND)}),
+    Map({"a": FREE.decode(), "b": ("text", TIED, ("stamp",)), "c": ("1", 9 * SECOND, 10**12)}),
+    Map({"a": LONG, "b": (LONG, 9 * SECOND), "c": LONG} | {str(n): "" for n in range(500)}),
+]
+
+
+@pytest.mark.parametrize("name", SERVED)
+def test_a_command_does_what_is_declared(name: str) -> None:
+    """It changes only its keys, and none if it reads or fails. Its record and fields are true."""
+    declared, drawing = SERVED[name], Drawing(Random(name), SERVED)
+    machine, later = Dictionary().at(SECOND), Dictionary().at(3 * SECOND)
+
+    for state in STATES * 25:
+        command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
+        size, keys = size_of(state), machine.keyspace_of(state)
+
+        result = units.run(machine, keys, command)
+
+        after = machine.state_after(state, keys)
+        changed = {key for key in {*state, *after} if state.get(key) != after.get(key)}
+        assert declared.clears or changed <= {*machine.keys(command)}, command
+        assert not (changed and (declared.reads or isinstance(result, Failure))), command
+        assert size + keys.growth == size_of(Map(dict(after))), command
+        # A lock's line is copied, but only the library writes it: a few bytes for each waiter.
+        has_line = "linekey" in declared.syntax.needed
+        assert keys.spent < len(LONG) or has_line or not declared.is_light, command
+        assert declared.tells_time or not declared.reads or result == later.apply(state, command)[1]

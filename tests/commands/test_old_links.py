@@ -1,0 +1,74 @@
+"""Old links lead to what they led to then, and a chain moves on to today's version."""
+
+from pathlib import Path
+from typing import ClassVar
+
+import pytest
+from immutables import Map
+from tests.commands.replay import replay
+from tests.scripting.servers import Cluster
+
+from multipaxos.machines.dictionary import Dictionary, SecondDictionary, ThirdDictionary
+from multipaxos.machines.escapes import text_of
+from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import CommandForm, Failure
+from multipaxos.machines.texts import PACKED, value_of
+
+OLD = Path(__file__).with_name("old_links")
+
+
+def test_old_links_replay_as_they_did_in_their_release() -> None:
+    """Random links of versions 1 to 3, of which the code of release 0.3.0 wrote the outcomes."""
+    lines = (OLD / "links.jsonl").read_text().splitlines()
+    links = [line for line in lines if line.startswith("[")]
+
+    for link, now, then in zip(
+        links, replay(lines), (OLD / "0.3.0.txt").read_text().split(), strict=True
+    ):
+        assert now == then, link
+
+
+@pytest.mark.parametrize("data", [b"\xff", b"a\0", PACKED.encode() + b"QQ=="])
+def test_the_fourth_version_packs_the_binary_values_that_it_finds(data: bytes) -> None:
+    """Their bytes, their expiry and their keys stay."""
+    old, new = text_of(data), value_of(data)
+
+    assert Dictionary().upgraded(Map({old: old, "b": (old, 5), "c": "é"})) == Map(
+        {old: new, "b": (new, 5), "c": "é"}
+    )
+    assert Register().upgraded(old) == new
+    assert ThirdDictionary().upgraded(Map(a=old)) == Map(a=old)
+
+
+def test_a_chain_moves_on_only_when_every_member_has_answered() -> None:
+    """Until then, a new command is unknown on all servers alike."""
+    cluster = Cluster()
+    cluster.cut_off = {"C"}
+    cluster.set_rules(machine_version=3)
+    client = cluster.connect()
+    client.ask("SET", "a", "\0")
+    assert client.ask("COPY", "a", "b") == "-ERR unknown command 'COPY'"
+
+    cluster.cut_off = set()
+    cluster.run_until(
+        lambda: all(one.replica.machine.version == 4 for one in cluster.servers.values())
+    )
+
+    assert client.ask_all(["COPY", "a", "b"], ["CAS", "b", "\0", "c"]) == [1, "OK"]
+
+
+def test_a_subclass_of_a_user_goes_on_as_before() -> None:
+    """Its own version says nothing of ours, so its old links must not change their meaning."""
+
+    class Own(Dictionary):
+        forms: ClassVar = {**Dictionary.forms, "COPY": CommandForm(usage="COPY")}
+
+    class Older(SecondDictionary):
+        pass
+
+    binary = text_of(b"\xff")
+
+    assert Own().apply(Map(), ("SET", "k", binary))[0] == Map(k=binary)
+    assert Own().refusal(("COPY",)) is None
+    assert Own().apply(Map(k="v"), ("GETSTAMP", "k"))[1] is None
+    assert isinstance(Older().apply(Map(), ("GETPREFIX", "k"))[1], Failure)

@@ -1,0 +1,155 @@
+"""The ways in which commands reach a server, on one server in virtual time."""
+
+from collections.abc import Callable, Sequence
+from json import loads
+from types import SimpleNamespace
+from typing import Any
+
+import hiredis
+from tests.commands.drawing import Words
+from tests.runtime.clients import Transport
+from tests.scripting.servers import Cluster
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from multipaxos.chain.links import Chosen, Refused
+from multipaxos.embedding import ReplicatedValue
+from multipaxos.machines.expiry import text_at
+from multipaxos.machines.register import by_key
+from multipaxos.machines.state_machine import Failure
+from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.values import result_from_plain
+
+CALL_ALL = b"""
+local replies, place = {}, 1
+while place <= #ARGV do
+  local last = place + ARGV[place]
+  replies[#replies + 1] = redis.pcall(unpack(ARGV, place + 1, last))
+  place = last + 1
+end
+return replies
+"""
+"""Runs commands, each of which follows its number of words."""
+
+
+def script_of(commands: Sequence[Words]) -> Words:
+    """Return the script that runs *commands*, and returns their replies."""
+    words = [word for command in commands for word in (b"%d" % len(command), *command)]
+    return (b"EVAL", CALL_ALL, b"0", *words)
+
+
+def encoded(commands: Sequence[Words]) -> bytes:
+    """Return *commands* in Redis' protocol."""
+    return b"".join(map(hiredis.pack_command, commands))
+
+
+def plain(reply: Any) -> Any:
+    """Return a reply or a result as bytes, numbers and lists; an error is a str."""
+    match reply:
+        case list() | tuple():
+            return list(map(plain, reply))
+        case Exception() | Failure():
+            return reply.text if isinstance(reply, Failure) else str(reply)
+        case bool():
+            return b"OK" if reply else None
+        case int() if abs(reply) > 2**53:
+            return b"more than Lua's numbers hold"
+        case _:
+            return bytes_of(reply) if isinstance(reply, str) else reply
+
+
+class Store:
+    """A server with a quota of 1 MiB, a connection to it, and the *changes* that it reports."""
+
+    def __init__(self) -> None:
+        """Start the server."""
+        self.cluster = Cluster(has_master=False, uids="A")
+        self.cluster.set_rules(quota_mib=1)
+        self.server = server = self.cluster.servers["A"]
+        self.changes: list[tuple[bytes, bytes | None]] = []
+        self.links: list[Any] = []
+        self.began = server.replica.instance, server.replica.snapshot
+        server.change_log.listen(self, self._note)
+        learn = server.driver.on_learned
+        server.driver.on_learned = lambda link: (self.links.append(link), learn(link))[1]
+        self._transport, self._reader, self._sequence = Transport(), hiredis.Reader(), 0
+        self._connection: Any = server.port.buildProtocol(None)
+        self._connection.makeConnection(self._transport)
+
+    @property
+    def values(self) -> dict[bytes, bytes]:
+        """What is stored for each key."""
+        entries = by_key(self.server.replica.snapshot.value)
+        return {bytes_of(key): bytes_of(text_at(0, one) or "") for key, one in entries.items()}
+
+    def send(self, commands: Sequence[Words]) -> list[Any]:
+        """Send *commands* at once, and return their replies."""
+        replies: list[Any] = []
+
+        def has_all() -> bool:
+            self._reader.feed(self._transport.take())
+            while (reply := self._reader.gets()) is not False:
+                replies.append(reply)
+            return len(replies) == len(commands)
+
+        self._connection.dataReceived(encoded(commands))
+        self.cluster.run_until(has_all)
+        return [*map(plain, replies)]
+
+    def propose(self, command: Words) -> Any:
+        """Send *command* with an id, as the Python client does."""
+        self._sequence += 1
+        (reply,) = self.send(
+            [(b"MULTIPAXOS", b"PROPOSE", b"c", b"%d" % self._sequence, b"0", *command)]
+        )
+        return reply if isinstance(reply, str) else plain(result_from_plain(loads(reply[1])))
+
+    def embedded(self, command: Words) -> Any:
+        """Execute *command* as the program does in which the server runs."""
+        clock, server, told = self.cluster.clock, self.server, list[Any]()
+        server.clock = clock  # type: ignore[attr-defined]
+        loop = SimpleNamespace(promise=_Promise, later=clock.callLater, check_thread=lambda: None)
+        value: Any = object.__new__(ReplicatedValue)
+        vars(value).update(server=server, _event_loop=loop, _open={}, _free_names=[])
+        vars(value).update(timeout_seconds=1.0, options=SimpleNamespace(uid="A"))
+        ensureDeferred(value.execute(*command)).addBoth(told.append)
+        self.cluster.run_until(lambda: bool(told))
+        assert isinstance(told[0], Chosen | Refused), told
+        return told[0].reason if isinstance(told[0], Refused) else plain(told[0].result)
+
+    def _note(self, news: Any) -> None:
+        self.changes += [(bytes_of(key or ""), plain(value)) for key, value in news.changes]
+
+
+class _Promise(Deferred[Any]):
+    def keep(self, value: object) -> None:
+        self.callback(value)
+
+
+Way = Callable[[Any, Sequence[Words]], list[Any]]
+"""Sends some commands to anything that has ``send``, and returns their replies."""
+
+
+def _each(reply: Any, commands: Sequence[Words]) -> list[Any]:
+    """Return the replies of a unit; if it was refused as a whole, each has that error."""
+    return reply if isinstance(reply, list) else [reply] * len(commands)
+
+
+def _beside_a_script(store: Any, commands: Sequence[Words]) -> list[Any]:
+    first, others = commands[:1], commands[1:]
+    reply = store.send([(b"MULTI",), script_of(first), *others, (b"EXEC",)])[-1]
+    return _each(reply[0] + reply[1:] if isinstance(reply, list) else reply, commands)
+
+
+ONE_BY_ONE: dict[str, Way] = {
+    "alone": lambda store, commands: [store.send([one])[0] for one in commands],
+    "pipeline": lambda store, commands: store.send(commands),
+    "with an id": lambda store, commands: [*map(store.propose, commands)],
+    "embedded": lambda store, commands: [*map(store.embedded, commands)],
+}
+AT_ONCE: dict[str, Way] = {
+    "transaction": lambda store, all_: _each(
+        store.send([(b"MULTI",), *all_, (b"EXEC",)])[-1], all_
+    ),
+    "script": lambda store, commands: _each(store.send([script_of(commands)])[0], commands),
+    "beside a script": _beside_a_script,
+}
