@@ -39,7 +39,7 @@ def script_of(commands: Sequence[Words]) -> Words:
 
 def encoded(commands: Sequence[Words]) -> bytes:
     """Return *commands* in Redis' protocol."""
-    return b"".join(map(hiredis.pack_command, commands))
+    return b"".join(hiredis.pack_command(one) for one in commands)  # type: ignore[arg-type]
 
 
 def plain(reply: Any) -> Any:
@@ -69,11 +69,11 @@ class Store:
         self.links: list[Any] = []
         self.began = server.replica.instance, server.replica.snapshot
         server.change_log.listen(self, self._note)
-        learn = server.driver.on_learned
-        server.driver.on_learned = lambda link: (self.links.append(link), learn(link))[1]
+        server.driver.on_learned = self._learn
         self._transport, self._reader, self._sequence = Transport(), hiredis.Reader(), 0
-        self._connection: Any = server.port.buildProtocol(None)
-        self._connection.makeConnection(self._transport)
+        connection: Any = server.port.buildProtocol(None)
+        connection.makeConnection(self._transport)
+        self._connection = connection
 
     @property
     def values(self) -> dict[bytes, bytes]:
@@ -115,6 +115,10 @@ class Store:
         self.cluster.run_until(lambda: bool(told))
         assert isinstance(told[0], Chosen | Refused), told
         return told[0].reason if isinstance(told[0], Refused) else plain(told[0].result)
+
+    def _learn(self, link: Any) -> None:
+        self.links.append(link)
+        self.server.scripts.learn(link)
 
     def _note(self, news: Any) -> None:
         self.changes += [(bytes_of(key or ""), plain(value)) for key, value in news.changes]

@@ -99,12 +99,12 @@ class LocalWorker:
             if any(getattr(step, "digest", None) in slow for step in task.steps):
                 self._on_report(Stopped(index, Stop.SLOW))
                 return
-        self._stop, done = None, None
+        done = None
         with suppress(MemoryError):
             done = self._worker.run(batch)
         # A process would have ended at once, whatever the script catches.
-        is_stopped = done is None or self._stop is not None
-        self._on_report(Stopped(self._index, self._stop or Stop.MEMORY) if is_stopped else done)
+        stop, self._stop = self._stop, None
+        self._on_report(done if done and not stop else Stopped(self._index, stop or Stop.MEMORY))
 
 
 class Server:

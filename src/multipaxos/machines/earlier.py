@@ -46,6 +46,9 @@ ESCAPED = _coding(escapes.bytes_of, escapes.text_of)
 
 THIRD = _table(f"{_IN_SECOND} FINGERPRINT GETPREFIX LOCK UNLOCK TIE", _TODAY)
 THIRD["UNLOCK"] = replace(THIRD["UNLOCK"], is_exempt=False)
+for _name in ("SET", "GETEX", "EXPIREAT"):
+    _kind = THIRD[_name].syntax.kinds["unix-seconds"]._replace(may_overflow=True)  # type: ignore[union-attr]
+    THIRD[_name] = replace(THIRD[_name], kinds={"unix-seconds": _kind})
 
 
 def _now_in_range(word: str) -> Span:

@@ -57,18 +57,23 @@ class Time(NamedTuple):
     unit: int
     is_absolute: bool = False
     may_be_negative: bool = False
+    may_overflow: bool = False
 
     def span(self, word: str, name: str, now: int | None) -> Span:
         """Return the time until *word*, an argument of the command *name*."""
         number = whole(word)
-        is_too_long = not self.is_absolute and abs(number) * self.unit > TIME_MAX
+        moment = number * self.unit // MILLISECOND
+        if self.is_absolute:
+            is_too_long = not (self.may_overflow or -INTEGER_MAX - 1 <= moment <= INTEGER_MAX)
+        else:
+            is_too_long = abs(number) * self.unit > TIME_MAX
         if is_too_long or (number < 1 and not self.may_be_negative):
             raise FailedError(f"ERR invalid expire time in '{name.lower()}' command")
         if not self.is_absolute:
             return Span(number * self.unit)
         if now is None:
             raise FailedError(NO_TIME_OF_DAY)
-        moment = min(number * self.unit // MILLISECOND, INTEGER_MAX)
+        moment = min(moment, INTEGER_MAX)
         return Span(min(moment - now, TIME_MAX // MILLISECOND) * MILLISECOND, moment)
 
 
