@@ -27,11 +27,13 @@ from multipaxos.composition import (
     STRATEGIES,
     TIMERS,
     messages_of,
+    strategy_names,
     timers_of,
 )
 from multipaxos.configuration.keys import KEYS
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.bugs import numbers_of
+from multipaxos.instruments.exploration.chain.case import explored_strategies
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.speed.express import Express
@@ -254,6 +256,23 @@ def settings() -> str:
     return f"{table}Accepted, but without effect: {_names(retired)}.\n\n"
 
 
+def unexplored() -> str:
+    """List the default strategies that the explorer leaves out."""
+
+    def left_out(*, master: bool, has_bug: bool = False) -> str:
+        explored = explored_strategies(master=master, has_bug=has_bug)
+        return _names(name for name in strategy_names(master=master) if name not in explored)
+
+    return _table(
+        ("servers", "left out unless `--with` names them"),
+        [
+            ("with a master", left_out(master=True)),
+            ("with a master, and a bug or another strategy", left_out(master=True, has_bug=True)),
+            ("without a master", left_out(master=False)),
+        ],
+    )
+
+
 def strategies() -> str:
     """List the strategies, outermost first, with their timers and their own messages."""
     assert set(Timer) - {Timer.VOUCH} <= TIMERS.keys()
@@ -429,6 +448,7 @@ GENERATED: Mapping[str, Callable[[], str]] = {
         strategies,
         strings,
         tools,
+        unexplored,
     )
 }
 """What writes each part, by the part's name."""

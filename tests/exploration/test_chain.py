@@ -165,8 +165,8 @@ def test_a_smaller_stack_is_safe(
         pytest.param(
             "pipelining",
             {"master": 1, "elected": 1, "links": 3, "writes": 0, "swaps": 1, "firings": 0},
-            11_388,
-            45_992,
+            13_944,
+            71_064,
             19,
             id="a window of two",
         ),

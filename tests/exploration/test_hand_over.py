@@ -13,4 +13,4 @@ def test_a_hand_over_never_leaves_two_masters() -> None:
     assert found.complete
     assert found.violation is None
     assert not found.missing
-    assert (found.states, found.transitions, found.depth) == (21_664, 100_416, 20)
+    assert (found.states, found.transitions, found.depth) == (21_976, 116_856, 20)

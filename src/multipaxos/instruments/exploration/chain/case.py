@@ -11,6 +11,7 @@ from multipaxos.instruments.exploration.chain.model import Action, ChainModel, S
 from multipaxos.instruments.exploration.chain.replay import ChainReplay
 from multipaxos.instruments.exploration.result import Case, Exploration
 from multipaxos.machines.register import Register
+from multipaxos.speed.express import Express
 from multipaxos.speed.pipelining import Pipelining
 from multipaxos.trace import TraceEvent
 
@@ -104,6 +105,18 @@ def chain_case(
     )
 
 
+def explored_strategies(
+    *, master: bool, without: Sequence[str] = (), extra: Sequence[str] = (), has_bug: bool = False
+) -> list[str]:
+    """Return the strategies of an explored server: with the fast path wherever it would be used."""
+    whole = strategy_names(master=master, without=without, extra=extra)
+    needless = {*NEEDLESS_IN_EXPLORATION} - {*extra}
+    if not has_bug and {*extra} <= {*strategy_names(master=True)}:
+        needless.discard(Express.strategy.name)
+    needless -= {needed for name in whole if name not in needless for needed in needs_of(name)}
+    return [name for name in whole if name not in needless]
+
+
 def _with_open_window(right: type[Pipelining], links: int) -> type[Pipelining]:
     """Return *right* with a window that is always open, and ends at the last of the *links*."""
 
@@ -149,12 +162,12 @@ class _Builder:
 
     def model(self) -> ChainModel:
         hiding = () if self.bug is None else self.bug.unexplored
-        whole = strategy_names(
-            master=self.bounds.master, without=(*hiding, *self.without), extra=self.extra
+        strategies = explored_strategies(
+            master=self.bounds.master,
+            without=(*hiding, *self.without),
+            extra=self.extra,
+            has_bug=self.bug is not None,
         )
-        needless = {*NEEDLESS_IN_EXPLORATION} - {*self.extra}
-        needless -= {needed for name in whole if name not in needless for needed in needs_of(name)}
-        strategies = [name for name in whole if name not in needless]
         name = None if self.bug is None else self.bug.name
         replica_class = compose_with(strategies, name)
         if issubclass(replica_class, Pipelining):

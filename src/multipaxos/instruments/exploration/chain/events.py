@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
-from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.effects import LocalRead, Outbox, Timer
 from multipaxos.chain.ledger import charter_of
-from multipaxos.chain.links import DurableState, RequestID, Snapshot
+from multipaxos.chain.links import Chosen, DurableState, RequestID, Snapshot, Update
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
@@ -20,6 +20,7 @@ from multipaxos.instruments.exploration.chain.clock import (
 )
 from multipaxos.instruments.exploration.chain.process import Chance, Process, copy_of
 from multipaxos.machines.state_machine import Command
+from multipaxos.speed.express import Express
 
 CLUSTER = "explored"
 
@@ -161,8 +162,8 @@ class EventPlayer:
                 self._perform(played, lambda: replica.receive(envelope))
             case Fire(timer):
                 self._fire(played, timer)
-            case Call(request_id, command, since):
-                self._perform(played, lambda: replica.propose_update(request_id, command, since))
+            case Call():
+                self._perform(played, lambda: _submit(replica, event))
             case Look(runs):
                 self._look(played, runs=runs)
             case HandOver():
@@ -218,6 +219,20 @@ class EventPlayer:
         played.outboxes.append((played.process.disk, outbox))
         played.process = played.process.after(outbox)
         played.changes.extend(change_of(*change) for change in outbox.timers.items())
+
+
+def _submit(replica: BaseReplicatedValue, call: Call) -> None:
+    """Do what ``Driver.submit`` does. Its look at the clock is a step of its own here."""
+    request_id, lease = call.request_id, replica.lease
+    is_busy = isinstance(replica, Express) and replica.paxos.asked_to_accept
+    found = cast("Express", replica).read_at_once({request_id: call.command}) if is_busy else {}
+    if lease is None or not found:
+        replica.propose_update(request_id, call.command, call.since)
+        return
+    replica._waiting.add(request_id)  # noqa: SLF001 - so that it is answered like any local read
+    update = Update(request_id=request_id, command=call.command, since=replica.instance)
+    outcome = Chosen(link=replica.instance - 1, result=found[request_id])
+    replica.read_locally(LocalRead(update=update, origin=replica.uid, outcome=outcome, lease=lease))
 
 
 def parts_of(outbox: Outbox) -> tuple[Outbox, ...]:

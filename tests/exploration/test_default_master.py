@@ -1,0 +1,73 @@
+"""The master that real servers run, with its fast path, in every order of events."""
+
+from collections.abc import Mapping
+from unittest.mock import patch
+
+import pytest
+
+from multipaxos.composition import names_in, strategy_names
+from multipaxos.instruments.exploration.chain.case import chain_case
+from multipaxos.instruments.exploration.engine import explore
+from multipaxos.speed.express import Express
+
+LED = {"master": 1, "elected": 1, "firings": 0, "writes": 0, "swaps": 1}
+STEPS = ("_propose", "_vote", "_count")
+
+
+@pytest.mark.parametrize(
+    "bounds, state, states",
+    [
+        pytest.param({"links": 3}, "register", 8_000, id="a write and a renewal"),
+        pytest.param({"reads": 1}, "dictionary", 6_936, id="a read beside it"),
+        pytest.param({"crashes": 1}, "register", 12_956, id="a crash"),
+        pytest.param({"servers": 3, "proposers": 1}, "register", 71_384, id="three servers"),
+    ],
+)
+def test_the_default_master_is_safe(
+    bounds: Mapping[str, int], state: str, states: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each step of the fast path is taken in some run."""
+    taken: set[str] = set()
+    for name in STEPS:
+        step = getattr(Express, name)
+
+        def note(*arguments: object, name: str = name, step: object = step) -> None:
+            taken.add(name)
+            step(*arguments)  # type: ignore[operator]
+
+        monkeypatch.setattr(Express, name, note)
+
+    found = explore(chain_case(LED | bounds, state=state).model)
+
+    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert taken == {*STEPS}
+    assert found.states == states
+
+
+def test_a_read_between_events_is_safe_beside_a_renewal() -> None:
+    """The lease may run out between the read and the look at the clock."""
+    bounds = LED | {"swaps": 0, "reads": 1, "firings": 1, "proposers": 1}
+
+    with patch.object(Express, "avoids", autospec=True, side_effect=Express.avoids) as avoids:
+        found = explore(chain_case(bounds, state="dictionary").model)
+
+    assert (found.complete, found.violation, found.missing) == (True, None, ())
+    assert any(call.args[2] == frozenset() for call in avoids.call_args_list)
+
+
+def test_with_pipelining_nothing_is_left_out() -> None:
+    """That exploration is among those of added strategies."""
+    model = chain_case(LED, extra=("pipelining",)).model
+
+    explored = names_in(model.servers[0].stage.replica_class)  # type: ignore[attr-defined]
+
+    assert explored == strategy_names(master=True)
+
+
+def test_a_mistake_in_the_fast_path_is_found() -> None:
+    """Here a follower sends its vote without saving it."""
+    with patch.object(Express, "_save_vote", lambda _: None):
+        found = explore(chain_case(LED).model)
+
+    assert found.violation is not None
+    assert found.violation.name == "I8 SavedBeforeSent"
