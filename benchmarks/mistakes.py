@@ -85,7 +85,8 @@ def take_own_echo(right: Method, alarm: OldCopyAlarm, stamp: Stamp) -> object:
 def count_ahead(right: Method, alarm: OldCopyAlarm, envelope: Envelope) -> Envelope:
     """Stamp a message with the save that is still to come."""
     stamp = alarm.stamp and alarm.stamp._replace(saves=alarm.stamp.saves + 1)
-    return replace(right(alarm, envelope), stamp=stamp)
+    stamped: Envelope = right(alarm, envelope)
+    return replace(stamped, stamp=stamp)
 
 
 def ignore_the_winner(right: Method, server: Express, envelope: Envelope, accept: Accept) -> object:

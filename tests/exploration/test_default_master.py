@@ -37,7 +37,7 @@ def test_the_default_master_is_safe(
 
         monkeypatch.setattr(Express, name, note)
 
-    found = explore(chain_case(LED | bounds, state=state).model)
+    found = explore(chain_case({**LED, **bounds}, state=state).model)
 
     assert (found.complete, found.violation, found.missing) == (True, None, ())
     assert taken == {*STEPS}

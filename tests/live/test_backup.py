@@ -150,7 +150,7 @@ def test_restored_files_of_a_single_server_are_noticed(
         cluster.kill("C")
         for copy in copies:
             # With the option, even the lock file's objection does not count.
-            if not (is_told and copy.suffix == ".lock"):
+            if not (is_told and Path(copy).suffix == ".lock"):
                 shutil.copy(copy, cluster.state_directory)
 
         cluster.start("C", options=[*options, *["--restored"] * is_told])

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from random import Random
+from typing import Any
 
 import pytest
 from tests.runtime.sockets import Server, from_a, to_a
@@ -33,7 +34,7 @@ STACKS = pytest.mark.parametrize(
 STAMP = Stamp("4f1c", "a3e0", 812)
 
 
-def running(strategies: tuple[str, ...], seed: int = 0, **options: object) -> SimulatedCluster:
+def running(strategies: tuple[str, ...], seed: int = 0, **options: Any) -> SimulatedCluster:
     """Return a cluster that has had the time to elect a master."""
     cluster = SimulatedCluster(founded=True, seed=seed, strategies=strategies, **options)
     cluster.start()
@@ -178,6 +179,19 @@ def test_the_protocol_waits_only_for_a_silent_peer_and_only_a_moment() -> None:
     write(cluster, "B")
 
 
+def test_a_lost_question_is_repeated_in_time() -> None:
+    """The protocol still waits when the wires are back."""
+    cluster = running(PLAIN)
+    rolled_back(cluster)
+    cluster.partition("B", "AC")
+    cluster.start("B")
+    cluster.heal()
+
+    cluster.run_for(cluster.settings.rejoin_seconds / 2)
+
+    assert birth(cluster) != "birth-of-B"
+
+
 def test_a_late_answer_ends_the_life_of_a_master_and_its_lease() -> None:
     """The only witness was cut off at the start. It is asked again once it is heard."""
     cluster = running(PLAIN, equipment={"B": Equipment(compose(MASTER), Settings())})
@@ -207,7 +221,7 @@ def test_a_peer_remembers_only_the_last_runs() -> None:
         cluster.run_for(0.1)
 
     sent = (e.fields["message"] for e in cluster.trace.events if e.kind == "sent")
-    assert max(len(m["stamps"]) for m in sent if m["type"] == "IAmAt") == RUNS_KEPT  # type: ignore[index]
+    assert max(len(m["stamps"]) for m in sent if m["type"] == "IAmAt") == RUNS_KEPT
 
 
 @pytest.mark.parametrize("stamp", [None, STAMP, STAMP._replace(saves=0)])

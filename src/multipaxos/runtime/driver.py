@@ -43,6 +43,9 @@ If a background save takes longer, the whole server waits for it.
 That bounds the backlog, and a server whose disk hangs does not look healthy.
 """
 
+ASKS = 4
+"""How often a silent peer is asked about the disk before the protocol starts without its answer."""
+
 SUSPECTING = frozenset(
     {
         *(Timer.RETRANSMIT, Timer.FORWARD, Timer.CATCH_UP),
@@ -183,16 +186,12 @@ class Driver:
     def start(self) -> None:
         """Start the protocol; first give the peers a moment to expose an old copy of the disk."""
         alarm, charter = self.alarm, self.replica.snapshot.charter
-        if alarm is not None and alarm.awaits_answers:
-            if charter is not None:
-                self.on_charter(charter)
-            now = self.clock.seconds()
-            for uid in self.replica.peers:
-                self._send(alarm.question(uid, now))
-            if alarm.wait_seconds:
-                self._cancel_late_start = self.clock.call_later(alarm.wait_seconds, self._begin)
-                return
-        self._begin()
+        if alarm is None or not alarm.awaits_answers:
+            self._begin()
+            return
+        if charter is not None:
+            self.on_charter(charter)
+        self._ask(alarm, ASKS)
 
     def submit(self, request_id: RequestID, command: Command, since: int | None = None) -> None:
         """
@@ -422,11 +421,21 @@ class Driver:
 
     # -- an old copy of the disk -------------------------------------------------------------------
 
+    def _ask(self, alarm: OldCopyAlarm, asks_left: int) -> None:
+        now = self.clock.seconds()
+        self._send([alarm.question(uid, now) for uid in self.replica.peers if alarm.awaits(uid)])
+        if alarm.wait_seconds:
+            go_on = partial(self._ask, alarm, asks_left - 1) if asks_left > 1 else self._begin
+            self._cancel_late_start = self.clock.call_later(alarm.wait_seconds / ASKS, go_on)
+        else:
+            self._begin()
+
     def _listen(self, alarm: OldCopyAlarm, envelopes: Sequence[Envelope]) -> None:
         for envelope in envelopes:
             alarm.hear(envelope)
-            if alarm.awaits(envelope.sender):
-                self._send(alarm.question(envelope.sender, self.clock.seconds()))
+            uid = envelope.sender
+            if alarm.awaits(uid) and alarm.is_due(uid, now := self.clock.seconds()):
+                self._send([alarm.question(uid, now)])
         if self.is_starting:
             if not alarm.awaits_answers:
                 self._begin()

@@ -35,13 +35,19 @@ class OldCopyAlarm:
     """
 
     def __init__(
-        self, replica: BaseReplicatedValue, *, run: str, saves: int, is_restored: bool = False
+        self,
+        replica: BaseReplicatedValue,
+        *,
+        run: str,
+        saves: int,
+        wait_seconds: float,
+        is_restored: bool = False,
     ) -> None:
         self._replica = replica
         self._run = run
         self._saves = saves
         self._link = replica.instance
-        self.wait_seconds = replica.settings.rejoin_seconds
+        self.wait_seconds = wait_seconds
         self.stamp = None if replica.memoryless else Stamp(replica.birth, run, saves)
         self.suspect = None if is_restored else self.stamp
         self.witness = replica.uid if is_restored and self.stamp else None
@@ -97,13 +103,15 @@ class OldCopyAlarm:
         """Tell whether the disk is still suspect, and *uid* has yet to answer."""
         return self.suspect is not None and self._asked_at.get(uid) != inf
 
-    def question(self, uid: PeerID, now: float) -> list[Envelope]:
-        """Return the question for *uid*, unless it was asked a moment ago."""
-        replica = self._replica
-        if now < self._asked_at.get(uid, -inf) + replica.settings.rejoin_seconds:
-            return []
+    def is_due(self, uid: PeerID, now: float) -> bool:
+        """Tell whether it is time to ask *uid* again."""
+        return now >= self._asked_at.get(uid, -inf) + self._replica.settings.rejoin_seconds
+
+    def question(self, uid: PeerID, now: float) -> Envelope:
+        """Return the question for *uid*, and note that it is asked *now*."""
         self._asked_at[uid] = now
-        return [replica.envelope_to(uid, WhereAreYou(birth=replica.birth, release=RELEASE))]
+        question = WhereAreYou(birth=self._replica.birth, release=RELEASE)
+        return self._replica.envelope_to(uid, question)
 
     def _exposes(self, stamp: Stamp) -> bool:
         own = self.suspect

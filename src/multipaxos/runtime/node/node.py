@@ -38,6 +38,7 @@ from multipaxos.runtime.peers.messenger import (
     PeerMessenger,
 )
 from multipaxos.runtime.peers.readiness import Position, why_not_ready
+from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
 from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.speed.express import Express
 from multipaxos.strategies.hand_over import HandingOver
@@ -157,6 +158,9 @@ class Node:
                 replica,
                 run=os.urandom(6).hex(),
                 saves=storage.saves,
+                # A peer that could not connect pauses before it tries again.
+                wait_seconds=self.config.settings.rejoin_seconds
+                + RETRY_SECONDS_MAX * (options.transport == "tcp"),
                 is_restored=options.is_restored,
             ),
         )

@@ -11,6 +11,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Answer, Outbox
 from multipaxos.chain.links import tag_of
 from multipaxos.chain.messages import SHARED, Envelope, WhereAreYou
+from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
 from multipaxos.instruments.invariants.cluster import ChosenLink
@@ -189,11 +190,6 @@ class Processes(ClusterAssembly):
         if replica.founding is not None:
             server.backup = None
         replica.backup = replica.backup or server.backup
-        alarm = OldCopyAlarm(replica, run=f"run-{server.starts}", saves=storage.saves)
-        if self.is_founded and server.starts == 1 and not (disk.life or self.addresses.are_real):
-            alarm.suspect = None  # The run begins in the middle: nobody has just started.
-        if self.is_manual:
-            alarm.wait_seconds = 0.0  # Time stands still, and the script decides what comes first.
         if self.audit is not None:
             self.audit.watch_learner(replica)
         self.invariants.quorums.choose(server.uid, replica.choose_quorums)
@@ -208,11 +204,24 @@ class Processes(ClusterAssembly):
             on_charter=self.addresses.connect(replica, server.ask_where),
             stopwatch=lambda: disk.busy_seconds,
             worker=server.worker,
-            alarm=alarm,
+            alarm=self._alarm_of(server, replica),
         )
         if disk.cut or disk.fails:
             server.note_outboxes()
         server.gate.run(server.driver.start)
+
+    def _alarm_of(self, server: SimulatedServer, replica: BaseReplicatedValue) -> OldCopyAlarm:
+        alarm = OldCopyAlarm(
+            replica,
+            run=f"run-{server.starts}",
+            saves=server.disk.file_saves,
+            # In a script time stands still, and its author decides what comes first.
+            wait_seconds=0.0 if self.is_manual else replica.settings.rejoin_seconds,
+        )
+        is_first = self.is_founded and server.starts == 1 and not server.disk.life
+        if is_first and not self.addresses.are_real:
+            alarm.suspect = None  # The run begins in the middle: nobody has just started.
+        return alarm
 
     def _observer_of(self, server: SimulatedServer) -> ServerObserver:
         """Return the observer of a new process, whose checkers are those of the chain it saves."""
