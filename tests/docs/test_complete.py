@@ -223,7 +223,7 @@ def test_every_invariant_that_the_code_names_is_described() -> None:
         assert set(asserted) | set(stated) <= named, path
 
     assert numbered[0] == "I1 Agreement"
-    assert len(numbered) == 13
+    assert len(numbered) == 14
 
 
 def test_every_defect_of_the_ancestor_is_tested() -> None:
@@ -277,10 +277,16 @@ def test_the_manual_s_first_page_lists_every_page() -> None:
     listed = set(re.findall(r"^\| \[[^]]+\]\(([^)]+)\)", read("docs/README.md"), re.MULTILINE))
     pages = {str(path.relative_to(ROOT / "docs")) for path in (ROOT / "docs").rglob("*.md")}
 
-    assert listed == pages - {"README.md"} | {"../ARCHITECTURE.md", "../example/README.md"}
+    assert listed == pages - {"README.md"} | {
+        "../ARCHITECTURE.md",
+        "../example/README.md",
+        "../spec/README.md",
+    }
 
 
-@pytest.mark.parametrize("document", [*documents(), "benchmarks/README.md", "example/README.md"])
+@pytest.mark.parametrize(
+    "document", [*documents(), "benchmarks/README.md", "example/README.md", "spec/README.md"]
+)
 def test_links_lead_somewhere(document: str) -> None:
     """A link to a file or to a heading finds it, in the repository and on the site."""
     for target in re.findall(r"\]\(([^)\s]+)\)", read(document)):

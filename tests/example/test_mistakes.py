@@ -8,8 +8,10 @@ from tests.example import scenarios
 from tests.example.failures import SEEDS, failures
 from tests.example.loading import Edit, load
 from tests.example.model import EXPLORATIONS, ExampleModel
+from tests.example.steps import HeldRun
 
 from multipaxos.instruments.exploration.engine import explore
+from multipaxos.instruments.invariants.violation import InvariantViolation
 
 Check = Callable[[Any], None]
 
@@ -186,3 +188,26 @@ def test_a_planted_mistake_is_found(name: str) -> None:
     edit, is_found_by = MISTAKES[name]
 
     is_found_by(load(edit))
+
+
+BREACHES = {
+    "votes count in any instance": "was-asked",
+    "a restart forgets votes": "keep-promise",
+    "a restart reuses numbers": "new-number",
+    "a quorum of too few": "promise-quorum",
+    "any candidate skips phase 1": "own-office",
+    "number 1 is used again": "number-one-once",
+    "the lease counts from learning": "lease-runs",
+    "the lease has no margin": "lease-runs",
+    "an old bid starts a lease": "lease-runs",
+    "a rival does not wait": "wait-out-lease",
+}
+
+
+@pytest.mark.parametrize("name, rule", BREACHES.items())
+def test_a_planted_mistake_breaks_a_rule_of_the_specification(name: str, rule: str) -> None:
+    """It shows within two runs, long before it does harm."""
+    runs = (HeldRun(load(MISTAKES[name][0]), seed, master=True) for seed in range(2))
+
+    with pytest.raises(InvariantViolation, match=f'against the rule "{rule}"'):
+        list(map(HeldRun.play, runs))

@@ -5,16 +5,16 @@ from tests.example.failures import SEEDS
 from tests.example.loading import load
 from tests.example.model import EXPLORATIONS, ExampleModel
 from tests.example.scenarios import SCENARIOS
+from tests.example.steps import HeldRun
 
-from multipaxos.instruments.example.random_runs import RandomRun
 from multipaxos.instruments.exploration.engine import explore
 
 
 @pytest.mark.parametrize("master", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_random_run_keeps_all_invariants(seed: int, master: bool) -> None:
+def test_a_random_run_keeps_all_rules_and_invariants(seed: int, master: bool) -> None:
     """One value for each link, never two masters, no value lost, and progress after the faults."""
-    cluster = RandomRun(load(), seed, master=master).play()
+    cluster = HeldRun(load(), seed, master=master).play()
 
     assert cluster.links
 

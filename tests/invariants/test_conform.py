@@ -328,14 +328,29 @@ def test_overlapping_leases_break_i10(tmp_path: Path, files: Files) -> None:
     assert "A and C each trust a lease at one instant" in said
 
 
-def test_a_stale_read_breaks_i11(tmp_path: Path, files: Files) -> None:
-    """A read tells the value and the link of an earlier one: the chain held it once."""
+def with_a_stale_read(files: Files) -> Files:
+    """Let a read tell the value and the link of an earlier one: the chain held it once."""
     returns = [
         line for line in files["A"] if line["kind"] == "returned" and line["operation"] == "get"
     ]
     returns[2].update(result=returns[0]["result"], link=returns[0]["link"])
+    return files
 
-    said = violated(tmp_path, files)
+
+def test_a_stale_read_breaks_a_rule(tmp_path: Path, files: Files) -> None:
+    """The breach names it."""
+    said = violated(tmp_path, with_a_stale_read(files))
+
+    assert said.startswith(
+        'I14 StepsAllowed at link 4: A reads alone, against the rule "lease-runs"'
+    )
+
+
+def test_a_stale_read_breaks_i11(tmp_path: Path, files: Files) -> None:
+    """That shows even if a trace is missing, so that the rules cannot be checked."""
+    del files["C"]
+
+    said = violated(tmp_path, with_a_stale_read(files))
 
     assert said.startswith("I11 Linearizable")
     assert 'reader/3 GET -> "v0"' in said
@@ -533,7 +548,7 @@ def test_the_command_prints_a_table(tmp_path: Path, files: Files) -> None:
     lines = output.splitlines()
     assert code == 0
     assert lines[0].startswith("3 traces of A, B and C: ")
-    assert sum(" holds " in line for line in lines) == 11
+    assert sum(" holds " in line for line in lines) == 12
     assert "I12 Progress              not judged" in output
     assert max(map(len, lines)) <= 80
 
@@ -712,7 +727,7 @@ def test_a_search_that_gives_up_is_undecided(tmp_path: Path, files: Files) -> No
 
     assert code == 4
     assert "I11 Linearizable          unknown " in output
-    assert sum(" holds " in line for line in output.splitlines()) == 10
+    assert sum(" holds " in line for line in output.splitlines()) == 11
     assert "I11 Linearizable: cannot tell whether" in output
     assert "I11 Linearizable" not in judge(paths).judged
 

@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 import multipaxos.instruments.lab.play as playing
-from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS
+from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS, STEPS_ALLOWED
 from multipaxos.instruments.lab.forking import fork
 from multipaxos.instruments.lab.linearizability import CALLS_MAX
 from multipaxos.instruments.lab.play import PLAY_SECONDS_MAX, ScriptError, play
@@ -23,6 +23,8 @@ advance 3s
 read A
 advance 1s
 """
+
+UNJUDGED = (PROGRESS, STEPS_ALLOWED)
 
 
 def kinds(script: str) -> list[str]:
@@ -118,9 +120,9 @@ def test_a_run_with_too_many_requests_is_not_said_to_be_linearizable() -> None:
     many = play("faults none 20s\nclients 2 6 20s\nadvance 20s\n")
 
     assert len(few.stage.cluster.calls) <= CALLS_MAX < len(many.stage.cluster.calls)
-    assert run_of(few)["judged"] == [name for name in NAMES if name != PROGRESS]
+    assert run_of(few)["judged"] == [name for name in NAMES if name not in UNJUDGED]
     assert run_of(many)["judged"] == [
-        name for name in NAMES if name not in (PROGRESS, LINEARIZABLE)
+        name for name in NAMES if name not in (*UNJUDGED, LINEARIZABLE)
     ]
 
 
@@ -129,7 +131,7 @@ def test_a_run_whose_search_gave_up_is_not_said_to_be_linearizable() -> None:
     """Nobody knows whether it is, so the page shows neither a violation nor I11 as judged."""
     run = run_of(play(AUTOMATIC))
 
-    assert run["judged"] == [name for name in NAMES if name not in (PROGRESS, LINEARIZABLE)]
+    assert run["judged"] == [name for name in NAMES if name not in (*UNJUDGED, LINEARIZABLE)]
     assert "violated" not in {event["kind"] for event in run["events"]}
 
 

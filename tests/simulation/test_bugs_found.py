@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from multipaxos.instruments.bugs import BUGS, Bug
+from multipaxos.instruments.invariants.names import STEPS_ALLOWED
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
@@ -101,12 +102,12 @@ def test_seeds_find_a_bug_whatever_is_replicated(name: str, state: str) -> None:
 
     violated = next(filter(None, found), None)
     assert violated is not None
-    assert violated[0].name in BUGS[name].breaks
+    assert violated[0].name in (*BUGS[name].breaks, STEPS_ALLOWED)
 
 
 @pytest.mark.parametrize("bug", FOUND)
 def test_seeds_find_a_bug_soon(bug: Bug) -> None:
-    """It breaks one of the invariants that it is said to break; as long a run without it, none."""
+    """It breaks a rule, or an invariant that it is said to; as long a run without it, none."""
     plan = plan_of(bug)
     first = SEEN_BEFORE.get((bug.name, None), 0)
     for seed in range(first, first + SEEDS):
@@ -117,6 +118,6 @@ def test_seeds_find_a_bug_soon(bug: Bug) -> None:
         pytest.fail(f"{SEEDS} runs did not find it")
 
     violation, seconds = violated
-    assert violation.name in bug.breaks
+    assert violation.name in (*bug.breaks, STEPS_ALLOWED)
     right = replace(plan, seed=seed, bug=None, seconds=min(plan.seconds, seconds))
     assert violation_of(right) is None

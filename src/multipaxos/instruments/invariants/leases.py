@@ -69,17 +69,3 @@ def check_respected(
             f"respects it for only {respected_seconds:.4f} s: {follower} could help elect a second "
             f"master while {master} still answers reads alone",
         )
-
-
-def check_given_up(
-    *, former: PeerID, trusted_seconds: float, witness: PeerID, master: PeerID
-) -> None:
-    """Check that a *former* master's lease is over once a *witness* knows of the next *master*."""
-    if trusted_seconds > ROUNDING_SECONDS:
-        raise InvariantViolation(
-            ONE_READER,
-            None,
-            f"{former} trusts its lease for another {trusted_seconds:.4f} s, but {witness} knows "
-            f"that a later link names {master}: {master} could write while {former} still answers "
-            "reads alone",
-        )

@@ -20,6 +20,7 @@ ONE_READER = "I10 OneReader"
 LINEARIZABLE = "I11 Linearizable"
 PROGRESS = "I12 Progress"
 NOTHING_ENDS_EARLY = "I13 NothingEndsEarly"
+STEPS_ALLOWED = "I14 StepsAllowed"
 
 RULES: Mapping[str, str] = MappingProxyType(
     {
@@ -36,6 +37,7 @@ RULES: Mapping[str, str] = MappingProxyType(
         LINEARIZABLE: "what the clients saw fits one order of single steps",
         PROGRESS: "once the faults stop, every request is answered",
         NOTHING_ENDS_EARLY: "between two links, the chain's time grows no more than true time",
+        STEPS_ALLOWED: "a server takes only steps that the proved rules allow",
     }
 )
 """The rule that each name stands for, in the order of their numbers."""
@@ -55,6 +57,7 @@ HARMS: Mapping[str, str] = MappingProxyType(
         LINEARIZABLE: "a client gets a result that cannot be right",
         PROGRESS: "nothing more is chosen",
         NOTHING_ENDS_EARLY: "something expires too early",
+        STEPS_ALLOWED: "a server breaks a rule that the proof needs",
     }
 )
 """What goes wrong when each is violated, for readers who do not know the names."""

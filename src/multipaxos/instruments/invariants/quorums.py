@@ -105,6 +105,12 @@ class QuorumsInUse:
         """Tell whether the promises of *promised_by* suffice for *uid* to ask for acceptance."""
         return bool(self._promising[uid][promised_by])
 
+    def meets_all(self, uids: Collection[PeerID]) -> bool:
+        """Tell whether the promises of *uids* suffice, and the others can choose nothing."""
+        members = self.bits_of(uids)
+        others = (1 << len(self.servers)) - 1 & ~members
+        return not self.chosen[others] and any(each[members] for each in self._promising.values())
+
     def can_decide(self, uids: Collection[PeerID]) -> bool:
         """Tell whether every server considers *uids* sufficient to decide."""
         members = self.bits_of(uids)

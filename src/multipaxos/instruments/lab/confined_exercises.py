@@ -4,14 +4,14 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
-from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS
+from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS, STEPS_ALLOWED
 from multipaxos.instruments.lab.run import Run, run_of_trace
 from multipaxos.instruments.practice.catalogue import find_exercise
 from multipaxos.instruments.practice.subprocess_check import check_apart
 from multipaxos.trace import TraceError
 from multipaxos.trace.file import numbered_events
 
-CHECKED = [name for name in NAMES if name not in (LINEARIZABLE, PROGRESS)]
+CHECKED = [name for name in NAMES if name not in (LINEARIZABLE, PROGRESS, STEPS_ALLOWED)]
 
 
 def check_confined(name: str, source: str) -> Mapping[str, Any]:

@@ -14,7 +14,7 @@ from multipaxos.instruments.invariants.linearizability import (
     UndecidedError,
     check_linearizable,
 )
-from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS
+from multipaxos.instruments.invariants.names import LINEARIZABLE, NAMES, PROGRESS, STEPS_ALLOWED
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.workloads.clients import history_of
@@ -35,6 +35,8 @@ def check_calls(cluster: SimulatedCluster) -> bool:
 def checked_invariants(cluster: SimulatedCluster) -> list[str]:
     """Return the names of the invariants that are checked for a run on *cluster*."""
     left_out = {PROGRESS}  # A finite run cannot show liveness.
+    if cluster.audit is None:
+        left_out.add(STEPS_ALLOWED)
     with suppress(InvariantViolation):
         if not check_calls(cluster):
             left_out.add(LINEARIZABLE)

@@ -104,6 +104,10 @@ class Calls:
         started.ended = (line.event.seconds, outcome_of(line))
         return earlier
 
+    def called_at(self, line: Line) -> float:
+        """Return when the request of *line* was first called."""
+        return min(one.called_at for one in self._request(line).tries)
+
     @property
     def open_count(self) -> int:
         """The number of unanswered requests."""

@@ -18,6 +18,7 @@ from multipaxos.instruments.invariants.conformance.calls import Calls, command_o
 from multipaxos.instruments.invariants.conformance.gaps import Gaps
 from multipaxos.instruments.invariants.conformance.merge import SAID
 from multipaxos.instruments.invariants.conformance.source import BadTracesError, Line
+from multipaxos.instruments.invariants.conformance.traced_steps import TracedSteps
 from multipaxos.instruments.invariants.promises import check_within_promise
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import StateMachine
@@ -79,10 +80,15 @@ class TracedServer:
     back that up.
     """
 
-    def __init__(self, uid: PeerID, invariants: Invariants, disk: TracedDisk, gaps: Gaps) -> None:
+    def __init__(
+        self, uid: PeerID, invariants: Invariants, steps: TracedSteps, disk: TracedDisk, gaps: Gaps
+    ) -> None:
         """Begin before the first line."""
         self.uid = uid
         self.invariants = invariants
+        self.steps = steps
+        self._lives = 0
+        self._lease_at = 0
         self.disk = disk
         self.check: ServerCheck | None = None
         self.may_hold_more = False
@@ -98,6 +104,7 @@ class TracedServer:
         """Take the next event; *now* tells the time of the newest one."""
         fields = line.event.fields
         kind = line.event.kind
+        self._check_lease(kind)
         match kind:
             case "started":
                 self._start(line, memory=fields["memory"])
@@ -117,9 +124,11 @@ class TracedServer:
             case "sent":
                 self._sent(envelope_of(fields))
             case "delivered":
-                self._process().delivered(envelope_of(fields))
+                envelope = envelope_of(fields)
+                self._process().delivered(envelope)
+                self.steps.delivered(envelope)
             case _:
-                self._take_lease(line, now)
+                self._take_other(line, now)
 
     def _take_unsaved(self, line: Line) -> None:
         """Take a vote that comes without a save, as it should only if it repeats a saved one."""
@@ -135,19 +144,30 @@ class TracedServer:
             return  # An early vote, which was saved, has taken effect.
         if not self.may_hold_more:
             self.unbacked = self.unbacked or line
+            self.steps.lost = self.steps.lost or f"saves of {self.uid} are missing"
         if is_acceptance:
             value = _link_or_text(fields["value"])
             self.invariants.votes.accepted(link, number, value, self.uid, life=self.disk.life)
 
-    def _take_lease(self, line: Line, now: Callable[[], float]) -> None:
+    def _check_lease(self, kind: str) -> None:
+        """Check a new lease once its event is complete, with the votes that decided it."""
+        if self._lease_at and kind not in SAID:
+            number, self._lease_at = self._lease_at, 0
+            if self.trusts_until:
+                self.steps.take(self.steps.trusts, self.uid, number, self.trusts_until)
+
+    def _take_other(self, line: Line, now: Callable[[], float]) -> None:
         fields = line.event.fields
         match line.event.kind:
             case "lease began":
                 self.trusts_until = fields["until"]
                 link = fields["instance"] - 1
                 self.invariants.leases.look(self.uid, lambda: now() < self.trusts_until, link=link)
+                self._lease_at = link + 1
             case "lease ended" | "stopped" | "halted" | "crashed":
                 self.trusts_until = 0.0
+            case "forgot":
+                self._lives += 1
             case "clock rate":
                 left = max(0.0, self.trusts_until - line.event.seconds)
                 self.trusts_until = line.event.seconds + left * self.rate / fields["rate"]
@@ -162,7 +182,7 @@ class TracedServer:
         promised, accepted = parse_proposal(fields["promised"]), parse_proposal(fields["accepted"])
         check_within_promise(fields["instance"], accepted, promised, self.uid)
         state = DurableState(
-            birth="",
+            birth=f"life {self._lives}",
             instance=fields["instance"],
             votes_from=fields["votes_from"],
             acceptor=AcceptorState(
@@ -177,16 +197,18 @@ class TracedServer:
         process = self._process()
         self.disk.state = state
         self.may_hold_more = False
-        process.saved(Outbox(save=Save(state=state, decided=decided), events=said))
+        outbox = Outbox(save=Save(state=state, decided=decided), events=said)
+        process.saved(outbox)
         self._check_catch_ups()
+        self.steps.take(self.steps.saved, self.uid, outbox)
 
     def _check_catch_ups(self) -> None:
         caught_up, self._caught_up = self._caught_up, []
         for fields in caught_up:
             self.invariants.applied.value(self.uid, fields["instance"], freeze(fields["value"]))
 
-    def answered(self, line: Line, earlier: object) -> None:
-        """Check what a client was told."""
+    def answered(self, line: Line, earlier: object, called_at: float) -> None:
+        """Check what a client was told, who first asked at that time."""
         outcome = outcome_of(line)
         command = command_of(line)
         request_id = parse_request(line.event.fields["request"])
@@ -196,14 +218,22 @@ class TracedServer:
             Answer(request_id=request_id, outcome=outcome),
             earlier=earlier if isinstance(earlier, Chosen) else None,
         )
+        if isinstance(outcome, Chosen):
+            self.steps.take(self.steps.answered, self.uid, outcome.link, command, called_at)
 
     def _start(self, line: Line, *, memory: bool) -> None:
         if not memory and self.disk.state is not None:
             self._lose_disk()
+        self._lives += not memory
         self.trusts_until = 0.0
         is_unseen = memory and self.disk.state is None
         self.may_hold_more = is_unseen or line.place in self._gaps.may_know_more
         self.check = self.invariants.observer(self.uid)
+        if is_unseen and self.disk.life:
+            self.steps.put_back.add(self.uid)
+        elif self.may_hold_more:
+            self.steps.doubt(self.disk.state.instance if self.disk.state else 0)
+        self.steps.take(self.steps.started, self.uid, None)
 
     def _lose_disk(self) -> None:
         self.disk.state = None
@@ -213,15 +243,21 @@ class TracedServer:
         if self.check is None:
             # The trace begins in the midst of a process's life.
             self.may_hold_more = True
+            self.steps.doubt(0)
             self.check = self.invariants.observer(self.uid)
         return self.check
 
     def _sent(self, envelope: Envelope) -> None:
         process = self._process()
-        if not self.may_hold_more:
+        if self.may_hold_more:
+            self._believe(envelope)
+        else:
             process.sent(envelope)
-            return
-        # The disk may hold an untraced save, so believe what the server says about it.
+        if type(envelope.message) in self.steps.SAID:
+            self.steps.take(self.steps.sent, envelope)
+
+    def _believe(self, envelope: Envelope) -> None:
+        """Take what the server says about its disk, which may hold an untraced save."""
         message, votes = envelope.message, self.invariants.votes
         match message:
             case Accepted():
@@ -283,8 +319,10 @@ class Feed:
         self.happened: Counter[str] = Counter()
         self.by_link: dict[int, list[Line]] = {}
         self.leases: dict[PeerID, Line] = {}
+        self.steps = TracedSteps(self.invariants.applied, lambda: self.time)
         self.servers = {
-            uid: TracedServer(uid, self.invariants, disk, gaps) for uid, disk in disks.items()
+            uid: TracedServer(uid, self.invariants, self.steps, disk, gaps)
+            for uid, disk in disks.items()
         }
         self._unfinished: TracedServer | None = None
         self._charters: dict[int, Charter] = {}
@@ -350,7 +388,7 @@ class Feed:
         if event.kind == "called":
             self.calls.called(line)
         elif event.kind == "returned":
-            server.answered(line, self.calls.returned(line))
+            server.answered(line, self.calls.returned(line), self.calls.called_at(line))
         else:
             if event.kind == "saved":
                 self._unfinished = server

@@ -31,6 +31,7 @@ from multipaxos.instruments.invariants.names import (
     QUORUMS_INTERSECT,
     RESOLVED_MEANS_CHOSEN,
     SAVED_BEFORE_SENT,
+    STEPS_ALLOWED,
     VALUE_IS_SAFE,
 )
 from multipaxos.instruments.invariants.quorums import in_words
@@ -51,6 +52,7 @@ CHECKED_BY_SAVES = (
     RESOLVED_MEANS_CHOSEN,
     SAVED_BEFORE_SENT,
     APPLIED_ONCE,
+    STEPS_ALLOWED,
 )
 
 
@@ -142,6 +144,7 @@ class _Checker:
             # Link 0 gives the chain its name, and changes nothing.
             self.feed.invariants.applied.begin_after_founding()
         self._limit()
+        self._prepare_steps()
 
     def run(self, on_progress: Callable[[int], None]) -> Verdict:
         verdict, feed = self.verdict, self.feed
@@ -162,6 +165,8 @@ class _Checker:
         verdict.history = feed.calls.history(self._links())
         if verdict.violation is None and LINEARIZABLE not in verdict.not_judged:
             self._check_history()
+        if feed.steps.lost:
+            verdict.not_judged[STEPS_ALLOWED] = feed.steps.lost
         self._limit_to_saves()
         self._count()
         return verdict
@@ -234,6 +239,16 @@ class _Checker:
                 "process leaves it: it was left out."
             )
 
+    def _prepare_steps(self) -> None:
+        """Tell the check of I14 what the traces lack, and how far their clocks drift."""
+        steps, gaps = self.feed.steps, self.gaps
+        if gaps.missing or gaps.without_saves or not self.is_whole:
+            steps.lost = "it needs the traces of all servers, from the founding on"
+        steps.is_timed = len(self.merge.clocks) == 1
+        events = (line.event for source in self.sources for line in source.lines)
+        errors = (abs(event.fields["rate"] - 1) for event in events if event.kind == "clock rate")
+        steps.rate_error = max(errors, default=0.0)
+
     def _limit_to_saves(self) -> None:
         """Give no verdict that rests on saves which the traces leave out."""
         verdict = self.verdict
@@ -285,6 +300,8 @@ class _Checker:
             APPLIED_ONCE: f"{resolved}, {counted(happened['caught up'], 'catch-up')}, {answers}",
             ONE_READER: counted(happened["lease began"], "lease"),
             LINEARIZABLE: counted(self.verdict.calls, "call"),
+            STEPS_ALLOWED: f"{saves}, {answers}"
+            + ("" if self.feed.steps.is_timed else "; no lease"),
         }
 
     # -- evidence ----------------------------------------------------------------------------------

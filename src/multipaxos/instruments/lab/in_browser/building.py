@@ -11,6 +11,7 @@ import typing_extensions
 
 import composable_paxos
 import multipaxos
+from multipaxos.instruments.invariants import specification
 from multipaxos.instruments.lab.in_browser.pyodide import PyodideError, fetch_pyodide, run
 
 FOLDER = "python"
@@ -54,6 +55,7 @@ def _copy_sources(folder: Path) -> None:
     for package in (composable_paxos, multipaxos, immutables):
         root = Path(package.__path__[0])
         shutil.copytree(root, folder / root.name, ignore=shutil.ignore_patterns(*COMPILED))
+    shutil.copy(specification.PATH, folder / "multipaxos" / "instruments" / "invariants")
     shutil.copy(typing_extensions.__file__, folder)
 
 

@@ -6,31 +6,86 @@ transfer is abandoned, a lease is renewed in time. Random runs would need luck t
 audited. Scripted runs are not, because their purpose is to show the harm.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from typing_extensions import override
 
 from composable_paxos import Accepted, PaxosInstance, PeerID, Resolution
-from multipaxos.chain.effects import Timer
-from multipaxos.chain.links import DurableState
+from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.links import Chosen, DurableState, Outcome
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.invariants.leases import check_given_up, check_respected
+from multipaxos.instruments.invariants.leases import check_respected
 from multipaxos.instruments.invariants.names import PROGRESS
+from multipaxos.instruments.invariants.service_steps import ServiceSteps
 from multipaxos.instruments.invariants.transfers import TRANSFERS, check_transfer
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.instruments.simulation.servers.chains import Chains
+from multipaxos.instruments.simulation.servers.calls import ClientCall
+from multipaxos.instruments.simulation.servers.chains import Chain, Chains
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
 
 
 class Audit:
     """Compares the learners, transfers, lives and lease timers of *servers* with what is true."""
 
-    def __init__(self, chains: Chains, servers: Mapping[PeerID, SimulatedServer]) -> None:
-        """Take the truth from the checkers of *chains*."""
+    def __init__(
+        self,
+        chains: Chains,
+        servers: Mapping[PeerID, SimulatedServer],
+        now: Callable[[], float],
+        rate_error: float,
+    ) -> None:
+        """Take the truth from the checkers of *chains*; clocks drift by *rate_error* from *now*."""
+        self._now = now
+        self._rate_error = rate_error
+        self._steps: dict[Chain, ServiceSteps] = {}
+        self._disks: dict[PeerID, tuple[int, DurableState | None]] = {}
         self._chains = chains
         self._servers = servers
         self._audited_roles: dict[type[PaxosInstance], type[PaxosInstance]] = {}
+
+    def steps_of(self, uid: PeerID, chain_id: str) -> ServiceSteps:
+        """Return what holds the chain of *uid* to the specification: I14."""
+        chain = self._chains.of(uid, chain_id)
+        if chain not in self._steps:
+            self._steps[chain] = ServiceSteps(chain.invariants.applied, self._now, self._rate_error)
+        return self._steps[chain]
+
+    def started(self, server: SimulatedServer) -> None:
+        """I14: check the disk of a process that starts."""
+        disk = server.disk
+        steps = self.steps_of(server.uid, disk.state.chain_id if disk.state else "")
+        life, state = self._disks.get(server.uid, (disk.life, disk.state))
+        if disk.state is not None and life != disk.life and state != disk.state:
+            steps.put_back.add(server.uid)
+        steps.take(steps.started, server.uid, disk.state)
+
+    def saved(self, server: SimulatedServer, outbox: Outbox) -> None:
+        """I14: check the votes and decisions in a save."""
+        assert outbox.save is not None
+        state = outbox.save.state
+        self._disks[server.uid] = server.disk.life, state
+        steps = self.steps_of(server.uid, state.chain_id)
+        steps.take(steps.saved, server.uid, outbox)
+
+    def delivered(self, envelope: Envelope) -> None:
+        """I14: note what a server may act on."""
+        if type(envelope.message) in ServiceSteps.HEARD:
+            self.steps_of(envelope.receiver, envelope.chain_id).delivered(envelope)
+
+    def answered(self, server: SimulatedServer, call: ClientCall, outcome: Outcome) -> None:
+        """I14: check a decision or a local read that a client hears of."""
+        if isinstance(outcome, Chosen):
+            steps = self.steps_of(server.uid, server.replica.chain_id)
+            steps.take(steps.answered, server.uid, outcome.link, call.command, call.called_at)
+
+    def trusts(self, server: SimulatedServer) -> None:
+        """I14: check the lease that *server* trusts."""
+        replica = server.replica
+        assert replica.lease is not None
+        until = self._now() + server.true_seconds_left(replica.lease)
+        steps = self.steps_of(server.uid, replica.chain_id)
+        steps.take(steps.trusts, server.uid, replica.instance, until)
 
     def watch_learner(self, replica: BaseReplicatedValue) -> None:
         """I2: check each acceptance that *replica* counts, in this instance and all later ones."""
@@ -53,8 +108,11 @@ class Audit:
         return type("Audited", (Checked, roles), {})
 
     def sent(self, envelope: Envelope) -> None:
-        """I7, I9: check the links or the state that *envelope* carries."""
-        if type(envelope.message) in TRANSFERS:
+        """I7, I9, I14: check the request, the links or the state that *envelope* carries."""
+        if type(envelope.message) in ServiceSteps.SAID:
+            steps = self.steps_of(envelope.sender, envelope.chain_id)
+            steps.take(steps.sent, envelope)
+        elif type(envelope.message) in TRANSFERS:
             chain = self._chains.of(envelope.sender, envelope.chain_id)
             check_transfer(envelope, chain.invariants.applied)
 
@@ -80,10 +138,7 @@ class Audit:
         if server.driver is None or server.driver.is_saving or server.driver.is_starting:
             return
         bid = server.driver.replica.snapshot.master
-        if bid is None:
-            return
-        self._check_former_masters(server, bid.uid)
-        if bid.uid == server.uid:
+        if bid is None or bid.uid == server.uid:
             return
         master = self._servers[bid.uid]
         # A stalled server is in the middle of an event, and has not set its timers yet.
@@ -97,18 +152,3 @@ class Audit:
                 follower=server.uid,
                 respected_seconds=server.true_seconds_left(Timer.FOREIGN_LEASE),
             )
-
-    def _check_former_masters(self, server: SimulatedServer, master: PeerID) -> None:
-        """I10: check that no earlier master trusts a lease once *server* knows of *master*."""
-        for other in self._servers.values():
-            if other.uid == master or other.driver is None or other.stalled:
-                continue
-            former, replica = other.driver.replica, server.replica
-            is_earlier = former.chain_id == replica.chain_id and former.instance < replica.instance
-            if former.lease is not None and is_earlier:
-                check_given_up(
-                    former=other.uid,
-                    trusted_seconds=other.true_seconds_left(former.lease),
-                    witness=server.uid,
-                    master=master,
-                )

@@ -3,6 +3,7 @@
 from functools import partial
 from math import inf
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 from typing_extensions import override
@@ -42,7 +43,9 @@ class Processes(ClusterAssembly):
         super().__init__(*arguments, **options)
         self.acting = self.uids[0]
         self.expects_stray_chains = False
-        self.audit = Audit(self.chains, self.servers) if audited else None
+        rate_error = self.settings.clock_rate_error
+        audit = Audit(self.chains, self.servers, lambda: self.time.now, rate_error)
+        self.audit = audit if audited else None
 
     def start(self, *uids: PeerID) -> None:
         """Start the processes of *uids*; by default, of all that are down. They must be enabled."""
@@ -191,6 +194,7 @@ class Processes(ClusterAssembly):
             server.backup = None
         replica.backup = replica.backup or server.backup
         if self.audit is not None:
+            self.audit.started(server)
             self.audit.watch_learner(replica)
         self.invariants.quorums.choose(server.uid, replica.choose_quorums)
         server.driver = self.driver_class(
@@ -236,13 +240,17 @@ class Processes(ClusterAssembly):
                 if state.birth != before.birth and self.audit is not None:
                     self.audit.began_life(server, before)
                 check.saved(outbox)
-                return
-            check.cluster = on_disk(uid, state).invariants
-            check.saved(outbox)
-            # A vote in this very save may have founded the chain.
-            on_disk(uid, state)
+            else:
+                check.cluster = on_disk(uid, state).invariants
+                check.saved(outbox)
+                # A vote in this very save may have founded the chain.
+                on_disk(uid, state)
+            if self.audit is not None:
+                self.audit.saved(server, outbox)
 
         others = self.observers
+        if self.audit is not None:
+            others = (*others, SimpleNamespace(delivered=self.audit.delivered))
         if issubclass(self.class_of(uid), Pipelining):
             others = (*others, TagWatch(self.tags_first_seen, partial(self._event_began, server)))
         return ServerObserver(
@@ -283,6 +291,8 @@ class Processes(ClusterAssembly):
             invariants.run_check(
                 lambda: invariants.leases.look(server.uid, lambda: server.trusts_lease)
             )
+            if self.audit is not None:
+                self.audit.trusts(server)
         if self.audit is not None:
             self.audit.after_event(server)
         if server.stalled:
@@ -380,6 +390,8 @@ class Processes(ClusterAssembly):
         chain = self.chain_of(self.servers[uid])
         earlier = call.outcome if call.chain is chain else None
         chain.invariants.check_return(uid, call.command, answer, earlier=earlier)
+        if self.audit is not None:
+            self.audit.answered(self.servers[uid], call, answer.outcome)
         if call.outcome is None:
             call.chain = chain
             call.outcome = answer.outcome

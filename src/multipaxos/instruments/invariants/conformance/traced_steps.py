@@ -1,0 +1,62 @@
+"""I14 for traces, which show no births, may lack a save, and may have several clocks."""
+
+from collections.abc import Callable
+from typing import TypeVarTuple
+
+from typing_extensions import override
+
+from composable_paxos import PeerID
+from multipaxos.instruments.invariants.applied import Applied
+from multipaxos.instruments.invariants.service_steps import ServiceSteps
+from multipaxos.instruments.invariants.specification import rules
+from multipaxos.instruments.invariants.violation import InvariantViolation
+
+Ts = TypeVarTuple("Ts")
+
+UNSEEN_LINKS_MAX = 3
+"""How many new links one event may propose: a bid, updates, and one that follows early."""
+TIMED_RULES = ("wait-out-lease", "lease-runs", "give-up-first", "wait-for-own-links")
+
+
+class TracedSteps(ServiceSteps):
+    """
+    Follows a chain for as long as its traces show all that the rules speak of.
+
+    State: *is_timed* is true if the traces share a clock; the links on which a save may be missing;
+    and the life that each birth was first used by.
+    """
+
+    def __init__(self, applied: Applied, now: Callable[[], float]) -> None:
+        """Begin with clocks that keep true time."""
+        super().__init__(applied, now, rate_error=0.0)
+        self.is_timed = True
+        self._unseen = applied.votes.unseen
+        self._doubted: list[range] = []
+        self._lives: dict[tuple[PeerID, str], str] = {}
+
+    @override
+    def take(self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
+        """End the check at a breach that a gap may explain."""
+        try:
+            super().take(action, *arguments)
+        except InvariantViolation as violation:
+            link = violation.link or 0
+            if not (self._unseen(link) or any(link in links for links in self._doubted)):
+                raise
+            self.lost = f"a save may be missing at link {link}"
+
+    def doubt(self, first: int) -> None:
+        """Allow for a save that was not traced, by a server that was seen at the link *first*."""
+        last = self.chain[-1]
+        newest = max(v.place for v in (last, *last.descendants()))
+        self._doubted.append(range(first, max(first, newest) + UNSEEN_LINKS_MAX + 1))
+
+    @override
+    def require(self, rule: str, condition: bool, /) -> None:
+        if not condition and (self.is_timed or rule not in TIMED_RULES):
+            super().require(rule, condition)
+
+    @override
+    def life_named(self, number: int, s: rules.Server) -> str:
+        birth = super().life_named(number, s)
+        return birth and self._lives.setdefault((s.uid, birth), s.life)

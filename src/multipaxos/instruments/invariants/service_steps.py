@@ -1,0 +1,241 @@
+"""I14 for the service: the steps that its saves, messages and answers stand for."""
+
+from collections.abc import Callable, Mapping
+from math import inf
+from typing import Any, TypeVarTuple
+
+from typing_extensions import override
+
+from composable_paxos import Accept, PeerID, Prepare, Promise, ProposalID
+from multipaxos.chain.effects import Outbox
+from multipaxos.chain.events import EventKind
+from multipaxos.chain.links import DurableState, NewMaster, RequestID, Updates, tag_of
+from multipaxos.chain.messages import Answered, Envelope, Forward
+from multipaxos.instruments.invariants.applied import Applied
+from multipaxos.instruments.invariants.specification import rules
+from multipaxos.instruments.invariants.steps import NOBODY, NONE, ONE, ROUNDING_SECONDS, Node, Steps
+from multipaxos.machines.charter import MULTIPAXOS, amend
+from multipaxos.machines.pipelines import commands_of
+from multipaxos.machines.state_machine import Command
+from multipaxos.speed.pipelining import AcceptEarly
+
+Ts = TypeVarTuple("Ts")
+
+OLD_COPY = "an old copy of a disk takes part, which the proof assumes not to happen"
+
+
+class ServiceSteps(Steps):
+    """
+    Follows one chain behind its founding. The *model* tells what the decided links amount to.
+
+    State: *lost* says why the run can no longer be followed; the servers that were *put_back* to an
+    old copy of their disk, and have not begun a new life; the links that have a tag; the reads that
+    were forwarded; and the links as of which a master has answered them.
+    """
+
+    SAID = frozenset({Prepare, Accept, AcceptEarly, Answered})
+    HEARD = frozenset({Promise, Forward, Answered})
+    """The kinds of message that matter when they are sent, and when they are delivered."""
+
+    def __init__(self, applied: Applied, now: Callable[[], float], rate_error: float) -> None:
+        """Begin behind the founding of the chain in *applied*; clocks drift by *rate_error*."""
+        super().__init__(applied.votes.quorums_on, now)
+        self.model = applied.model
+        self.rate_error = rate_error
+        self.lost = ""
+        self.put_back: set[PeerID] = set()
+        self._tagged: dict[tuple[int, str], Node] = {}
+        self._forwarded: dict[tuple[PeerID, RequestID], tuple[Command, float]] = {}
+        self._told: set[tuple[PeerID, int]] = set()
+
+    # -- what the servers do -----------------------------------------------------------------------
+
+    def take(self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
+        """Call *action*, one of the methods below, while the run can be followed."""
+        if not self.lost:
+            action(*arguments)
+
+    def started(self, uid: PeerID, state: DurableState | None) -> None:
+        """Take a start with *state* on the disk."""
+        s = self.server(uid)
+        self.restart(s, rules.Run(uid=uid))
+        self.heard[uid] = {}
+        if state is not None and uid not in self.put_back:
+            self._live(s, state)
+            self.holds(s, state.instance, state.acceptor)
+
+    def saved(self, uid: PeerID, outbox: Outbox) -> None:
+        """Take the votes and decisions in a save, in their order."""
+        assert outbox.save is not None
+        s, state = self.server(uid), outbox.save.state
+        if uid in self.put_back and state.birth in s.lives:
+            if any(event.kind in _VOTES for event in outbox.events):
+                self.lost = OLD_COPY
+            return
+        self._live(s, state)
+        early: list[Mapping[str, Any]] = []
+        for event in outbox.events:
+            vote: Mapping[str, Any] = event.details
+            if event.kind not in _VOTES or vote["instance"] <= self.founding.place:
+                continue
+            if event.kind is EventKind.ACCEPTED_EARLY:
+                early.append(vote)
+            elif event.kind is EventKind.ACCEPTED:
+                self.accepts(s, vote["instance"], vote["proposal_id"], vote["value"])
+            else:
+                self.promises(s, vote["instance"], vote["proposal_id"])
+            if early:
+                # A master notes its early votes before its vote for the link that they follow.
+                early = [vote for vote in early if not self._accepted_early(s, vote)]
+        for decided in outbox.save.decided:
+            if decided.number > self.founding.place:
+                self.learns(s, decided.number, decided.link)
+        self.holds(s, state.instance, state.acceptor)
+
+    def sent(self, envelope: Envelope) -> None:
+        """Take a request, or the answer to a forwarded read."""
+        uid, number, message = envelope.sender, envelope.instance, envelope.message
+        if number <= self.founding.place:
+            return
+        s = self.server(uid)
+        if isinstance(message, Answered):
+            if read := self._forwarded.get((uid, message.request_id)):
+                self.answered(uid, message.link, *read)
+        elif uid in self.put_back:
+            self.lost = OLD_COPY
+        elif isinstance(message, Accept):
+            self.proposes(s, number, message.proposal_id, message.value)
+        elif isinstance(message, Prepare):
+            self.prepares(s, number, message.proposal_id)
+        elif isinstance(message, AcceptEarly):
+            self.action = s, message.link, "proposes early", ONE
+            self.learn(s, self.before(number))
+            if p := self._tagged.get((message.link - 1, message.after)):
+                self._propose_early(s, self.node(s, p, message.value))
+
+    def delivered(self, envelope: Envelope) -> None:
+        """Note a promise, a forwarded read, or its answer."""
+        uid, message = envelope.receiver, envelope.message
+        if type(message) is Promise:
+            self.hears(self.server(uid), envelope.instance, message)
+        elif type(message) is Answered:
+            self._told.add((uid, message.link))
+        elif type(message) is Forward:
+            for update in message.updates:
+                self._forwarded.setdefault((uid, update.request_id), (update.command, self.now()))
+
+    def answered(self, uid: PeerID, number: int, command: Command, called_at: float) -> None:
+        """Take the answer to *command* as of the link *number*: a decision, or a local read."""
+        if (uid, number) in self._told or number < self.founding.place:
+            return
+        s = self.server(uid)
+        self.action = s, number, "answers a client", NONE
+        p = self.before(number + 1)
+        self.learn(s, p)
+        if self.model.machine.is_read(command):
+            held = (one for each in _commands_in(p.content) for one in commands_of(each))
+            if not set(commands_of(command)).issubset(held):
+                self.action = s, number, "reads alone", NONE
+                self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS)
+
+    def _live(self, s: rules.Server, state: DurableState) -> None:
+        self.founding.place = max(0, self.model.first - 1)  # A successor begins far above 0.
+        if state.birth != s.life:
+            self.action = s, state.instance, "takes the name of an earlier life", NONE
+            self.lose_disk(s, state.birth)
+            self.put_back.discard(s.uid)
+
+    @override
+    def promises(self, s: rules.Server, number: int, b: ProposalID) -> None:
+        """Take a promise; one to itself shows a round before its Prepare leaves."""
+        if b.uid == s.uid:
+            self.prepares(s, number, b)
+        super().promises(s, number, b)
+
+    @override
+    def accepts(self, s: rules.Server, number: int, b: ProposalID, content: Any) -> None:
+        """Take a vote; one for its own proposal shows that before its Accept leaves."""
+        if b.uid == s.uid:
+            self.proposes(s, number, b, content)
+        super().accepts(s, number, b, content)
+
+    def _accepted_early(self, s: rules.Server, vote: Mapping[str, Any]) -> bool:
+        """Take an early vote; return False if the link before it was not seen yet."""
+        p = self._tagged.get((vote["instance"] - 1, vote["after"]))
+        if p is None:
+            return False
+        v = self.node(s, p, vote["value"])
+        if p.charter.is_decided and s.saved.place < p.charter.place:
+            self.enters(s, p.charter.place + 1)
+        self.action = s, v.place, "votes early", ONE
+        if vote["proposal_id"].uid == s.uid:
+            self.learn(s, s.saved)
+            self._propose_early(s, v)
+        self.vote_early(s, v, p.charter)
+        return True
+
+    def _propose_early(self, s: rules.Server, v: Node) -> None:
+        if not v.early:
+            self.propose_early(s, v)
+
+    # -- what the links mean -----------------------------------------------------------------------
+
+    @override
+    def node(self, s: rules.Server | None, p: Node, content: Any) -> Node:
+        """Find a link with a tag wherever it was first proposed: a tag stands for one link."""
+        tag = tag_of(content)
+        if not tag:
+            return super().node(s, p, content)
+        v = self._tagged.get((p.place + 1, tag))
+        if v is None or not (v.content is content or v.content == content):
+            v = self._tagged[p.place + 1, tag] = super().node(s, p, content)
+        return v
+
+    @override
+    def describe(self, v: Node, proposer: rules.Server) -> None:
+        link = v.content
+        if isinstance(link, NewMaster) and link.uid == proposer.uid:
+            self.grant(v, proposer.run, link.lease_seconds, self.rate_error)
+        elif isinstance(link, NewMaster):
+            v.office, v.expires = NOBODY, -inf
+        elif amendments := [each for each in _commands_in(link) if each[0] == MULTIPAXOS]:
+            # Whether they take effect is certain only once the link is decided: see count().
+            v.charter, charter = v, self.model.charter_before(v.place)
+            for command in amendments:
+                charter = amend(charter, v.place, command)[0]
+            if charter is not None and charter.member(v.office.uid) is None:
+                v.office, v.expires = NOBODY, -inf
+
+    @override
+    def count(self, v: Node) -> None:
+        super().count(v)
+        if v.charter is v and v.place < self.model.length:
+            before, after = self.model.prefix(v.place), self.model.prefix(v.place + 1)
+            if after.charter == before.charter:
+                v.charter = v.parent.charter
+            office = self.founding if after.master is None else v.parent
+            v.office, v.expires = office.office, office.expires
+
+    @override
+    def life_named(self, number: int, s: rules.Server) -> str:
+        charter = self.model.charter_before(number)
+        if charter is None:
+            return s.life  # A chain of an older version does not name lives.
+        member = charter.member(s.uid)
+        return "" if member is None else member.birth
+
+    @override
+    def may_change(self, content: Any, read: rules.Read) -> bool:
+        machine, commands = self.model.machine, _commands_in(content)
+        changed = machine.keys_of_all(commands) if machine.is_keyed else None
+        named = [set(machine.keys(command)) for command in commands_of(read)]
+        return bool(commands) and (
+            changed is None or any(not keys or not keys.isdisjoint(changed) for keys in named)
+        )
+
+
+_VOTES = (EventKind.PROMISED, EventKind.ACCEPTED, EventKind.ACCEPTED_EARLY)
+
+
+def _commands_in(link: object) -> list[Command]:
+    return [update.command for update in link.updates] if isinstance(link, Updates) else []

@@ -1,0 +1,18 @@
+"""Loads ``spec/rules.py``: from beside this file in a wheel, or from the root of a checkout."""
+
+import sys
+from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+_HERE = Path(__file__).resolve().parent
+PATH = _HERE / "rules.py"
+if not PATH.exists():
+    PATH = _HERE.parents[3] / "spec" / "rules.py"
+
+if TYPE_CHECKING:
+    from spec import rules as rules  # noqa: PLC0414 - for those who import it from here
+else:
+    _found = spec_from_file_location(f"{__package__}.rules", PATH)
+    rules = sys.modules[_found.name] = module_from_spec(_found)
+    _found.loader.exec_module(rules)

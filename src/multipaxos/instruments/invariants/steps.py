@@ -1,0 +1,280 @@
+"""
+I14: what the servers do is a sequence of steps that the specification allows.
+
+This module has no condition of its own. It finds the step that an action stands for, and its
+arguments, and takes that step in ``spec/rules.py``.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, cast
+
+from typing_extensions import override
+
+from composable_paxos import AcceptorState, PeerID, Promise, ProposalID
+from multipaxos.instruments.invariants.names import STEPS_ALLOWED
+from multipaxos.instruments.invariants.quorums import QuorumsInUse
+from multipaxos.instruments.invariants.specification import rules
+from multipaxos.instruments.invariants.violation import InvariantViolation
+
+NONE, ONE = rules.NONE, rules.ONE
+NOBODY = rules.Run(uid="", is_named=True)
+"""The office behind a link that grants no lease."""
+ROUNDING_SECONDS = 2e-6
+
+
+@dataclass(eq=False, kw_only=True, repr=False)
+class Node(rules.Link):
+    """A link of the specification, with the *content* that the servers know it by."""
+
+    steps: "Steps"
+    content: Any
+    children: list["Node"] = field(default_factory=list)
+
+    @override
+    def life_of(self, s: rules.Server) -> str:
+        return self.steps.life_named(self.place + 1, s)
+
+    @override
+    def is_promise_quorum(self, quorum: rules.Quorum) -> bool:
+        # The proof assumes that quorums overlap, so one that might not is none.
+        return self.steps.quorums_on(self.place + 1).meets_all([s.uid for s in quorum])
+
+    @override
+    def is_accept_quorum(self, quorum: rules.Quorum) -> bool:
+        quorums = self.steps.quorums_on(self.place + 1)
+        return bool(quorums.chosen[quorums.bits_of([s.uid for s in quorum])])
+
+    @override
+    def changes(self, read: rules.Read) -> bool:
+        return self.steps.may_change(self.content, read)
+
+    @override
+    def descendants(self) -> Iterator["Node"]:
+        nodes = list(self.children)
+        for node in nodes:
+            nodes += node.children
+        return iter(nodes)
+
+
+class Steps(rules.World):
+    """
+    Takes the actions of servers, and raises InvariantViolation for one that breaks a rule.
+
+    *number* is always that of a link, and *content* what it holds. State: the *servers* as the
+    specification sees them; the *chain* of decided links; the promises *heard* in the rounds of
+    each process; and the *action* in progress, for the explanation.
+    """
+
+    def __init__(self, quorums_on: Callable[[int], QuorumsInUse], now: Callable[[], float]) -> None:
+        """Begin at link 1; *now* returns the true time."""
+        self.quorums_on = quorums_on
+        self.now = now
+        root = self.founding = Node(
+            steps=self,
+            content=None,
+            parent=cast("Node", None),
+            charter=cast("Node", None),
+            place=0,
+            office=NOBODY,
+            expires=-inf,
+            sent_at=-inf,
+            is_decided=True,
+        )
+        root.parent = root.charter = root
+        self.chain = [root]
+        self.servers: dict[PeerID, rules.Server] = {}
+        self.heard: dict[PeerID, dict[tuple[int, ProposalID], dict[PeerID, Promise]]] = {}
+        self.action: tuple[rules.Server, int, str, ProposalID]
+
+    @override
+    def require(self, rule: str, condition: bool, /) -> None:
+        if not condition:
+            s, number, verb, b = self.action
+            action = verb.format(b if b != ONE else "number 1")
+            explanation = f'{s.uid} {action}, against the rule "{rule}": {rules.RULES[rule]}'
+            raise InvariantViolation(STEPS_ALLOWED, number, explanation)
+
+    def server(self, uid: PeerID) -> rules.Server:
+        """Return the server *uid*."""
+        s = self.servers.get(uid)
+        if s is None:
+            root, run = self.founding, rules.Run(uid=uid, is_named=True)
+            s = rules.Server(uid=uid, life="", saved=root, value=root, known=root, run=run)
+            self.servers[uid], self.heard[uid] = s, {}
+        return s
+
+    # -- what depends on the program ---------------------------------------------------------------
+
+    def describe(self, v: Node, proposer: rules.Server) -> None:
+        """Give the new link *v* its own charter or office, if it has one."""
+
+    def life_named(self, number: int, s: rules.Server) -> str:  # noqa: ARG002 - for subclasses
+        """Return the life of *s* that votes on the link *number*: by default, any."""
+        return s.life
+
+    def may_change(self, content: Any, read: rules.Read) -> bool:  # noqa: ARG002 - the same
+        """Tell whether *content* may change the result of *read*: by default, yes."""
+        return True
+
+    # -- the actions -------------------------------------------------------------------------------
+
+    def prepares(self, s: rules.Server, number: int, b: ProposalID) -> None:
+        """Begin a round, unless this run has begun it before."""
+        if (number, b) not in self.heard[s.uid]:
+            self.heard[s.uid][number, b] = {}
+            self.action = s, number, "begins round {}", b
+            self.prepare(s, self.before(number), b)
+
+    def hears(self, s: rules.Server, number: int, promise: Promise) -> None:
+        """Note a *promise* that reaches *s*."""
+        heard = self.heard[s.uid].get((number, promise.proposal_id), {})
+        heard.setdefault(promise.acceptor, promise)
+
+    def promises(self, s: rules.Server, number: int, b: ProposalID) -> None:
+        """Take a saved promise, unless it is a repetition."""
+        self.enters(s, number)
+        if b != s.promised:
+            self.action = s, number, "promises {}", b
+            self.promise(s, b)
+
+    def proposes(self, s: rules.Server, number: int, b: ProposalID, content: Any) -> Node:
+        """Take a request to accept, unless it is a repetition."""
+        b = number_of(b)
+        self.action = s, number, "proposes under {}", b
+        p = self.before(number)
+        v = self.node(s, p, content)
+        if b not in v.requests:
+            self.learn(s, p)
+            if b == ONE:
+                self.propose_as_master(s, v)
+            else:
+                self._propose_with_promises(s, b, v)
+        return v
+
+    def accepts(self, s: rules.Server, number: int, b: ProposalID, content: Any) -> None:
+        """Take a saved vote, unless it is a repetition."""
+        b = number_of(b)
+        self.enters(s, number)
+        v = self.node(s, self.before(number), content)
+        if b != s.accepted or v is not s.value:
+            self.action = s, number, "accepts {}", b
+            self.accept(s, b, v)
+
+    def learns(self, s: rules.Server, number: int, content: Any) -> None:
+        """Take the decision that the link *number* holds *content*."""
+        self.action = s, number, "takes it for decided", NONE
+        v = self.node(s, self.before(number), content)
+        if not v.is_decided:
+            self.count(v)
+        self.learn(s, v)
+
+    def enters(self, s: rules.Server, number: int, *, has_vote: bool = True) -> None:
+        """Move the disk of *s* to the link *number*, with any early vote that holds there."""
+        if s.saved.place != number - 1:
+            self.action = s, number, "goes to this link", NONE
+            p = self.before(number)
+            self.learn(s, p)
+            for v in s.early_votes:
+                if has_vote and v.parent is p:
+                    self.enter(s, p, ONE, v)
+                    return
+            self.enter(s, p, NONE, self.founding)
+
+    def holds(self, s: rules.Server, number: int, acceptor: AcceptorState) -> None:
+        """Take a disk with *acceptor* on the link *number*, and any vote on it that is new."""
+        if number <= self.founding.place:
+            return
+        promised, accepted = number_of(acceptor.promised_id), number_of(acceptor.accepted_id)
+        self.enters(s, number, has_vote=accepted != NONE)
+        if accepted > s.accepted:
+            self.accepts(s, number, acceptor.accepted_id, acceptor.accepted_value)
+        if promised > s.promised:
+            self.promises(s, number, acceptor.promised_id)
+        self.action = s, number, "has other votes on its disk", NONE
+        v = self.founding
+        if accepted != NONE:
+            v = self.node(s, self.before(number), acceptor.accepted_value)
+        self.rewrite(s, promised, accepted, v)
+
+    def trusts(self, uid: PeerID, number: int, until: float) -> None:
+        """Take the belief of *uid*, which is at the link *number*, that it may read alone."""
+        s = self.server(uid)
+        self.action = s, number, "trusts a lease", NONE
+        self.learn(s, self.before(number))
+        self.trust(s, until - 2 * ROUNDING_SECONDS)
+
+    # -- finding the arguments ---------------------------------------------------------------------
+
+    def before(self, number: int) -> Node:
+        """Return the decided link before the link *number*; count the votes up to it."""
+        index = max(0, number - 1 - self.founding.place)
+        while index >= len(self.chain):
+            p = self.chain[-1]
+            self.count(max(p.children or [self.node(None, p, None)], key=_most_votes))
+        return self.chain[index]
+
+    def count(self, v: Node) -> None:
+        """Decide *v*, under the number that has the most votes."""
+        voters = _voters_of(v)
+        b = max(voters, key=lambda b: len(voters[b]), default=NONE)
+        self.decide(b, v, frozenset(voters.get(b, ())))
+        self.chain.append(v)
+
+    def node(self, s: rules.Server | None, p: Node, content: Any) -> Node:
+        """Return the child of *p* with this *content*. If it is new, *s* proposes it now."""
+        for v in p.children:
+            if v.content is content or v.content == content:
+                return v
+        v = Node(
+            steps=self,
+            content=content,
+            parent=p,
+            place=p.place + 1,
+            charter=p.charter,
+            office=p.office,
+            expires=p.expires,
+            sent_at=self.now(),
+        )
+        p.children.append(v)
+        if s is not None:
+            self.describe(v, s)
+        return v
+
+    def grant(self, v: Node, run: rules.Run, lease_seconds: float, rate_error: float) -> None:
+        """Make *v* a bid of *run*."""
+        v.office = run
+        v.expires = rules.lease_end(v.sent_at, lease_seconds, rate_error) - ROUNDING_SECONDS
+
+    def _propose_with_promises(self, s: rules.Server, b: ProposalID, v: Node) -> None:
+        p = self.before(v.place)
+        # A server's promise to itself may never travel.
+        accepted = {t: c for t, promised, c, _ in p.promises if t is s and promised == b}
+        value = {t: w for t, promised, _, w in p.promises if t is s and promised == b}
+        for uid, promise in self.heard[s.uid].get((v.place, b), {}).items():
+            t, c = self.server(uid), promise.accepted_id
+            accepted[t] = number_of(c)
+            value[t] = self.founding if c == NONE else self.node(t, p, promise.accepted_value)
+        # A proposer may leave out any promises, as long as a quorum remains.
+        highest = max((c for t, c in accepted.items() if value[t] is v), default=NONE)
+        quorum = frozenset(t for t, c in accepted.items() if c <= highest)
+        if not p.charter.is_promise_quorum(quorum):
+            quorum = frozenset(accepted)
+        self.propose(s, b, v, quorum, accepted, value)
+
+
+def number_of(b: ProposalID) -> ProposalID:
+    """Return *b* as the specification has it: the master's number is one, whoever uses it."""
+    return ONE if b.number == ONE.number else b
+
+
+def _voters_of(v: rules.Link) -> dict[ProposalID, list[rules.Server]]:
+    voters: dict[ProposalID, list[rules.Server]] = {}
+    for s, b in v.votes:
+        voters.setdefault(b, []).append(s)
+    return voters
+
+
+def _most_votes(v: rules.Link) -> int:
+    return max(map(len, _voters_of(v).values()), default=0)

@@ -1,0 +1,66 @@
+"""Runs of the service are sequences of the specification's steps, and a breach names its rule."""
+
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from multipaxos.instruments.bugs import BUGS
+from multipaxos.instruments.invariants.conformance import judge
+from multipaxos.instruments.invariants.names import STEPS_ALLOWED
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.random_run import RandomRun
+from multipaxos.trace import write_trace
+
+WINDOWS = RunPlan(seed=1, master=True, focus="windows", seconds=6, spares=1)
+
+
+def breach_of(bug: str, rule: str) -> RandomRun:
+    """Return the first run with *bug* that ends with a breach of *rule*."""
+    plan = RunPlan(seed=0, master=BUGS[bug].master, bug=bug, **BUGS[bug].plan)  # type: ignore[arg-type]
+    runs = (RandomRun(replace(plan, seed=seed)) for seed in range(30))
+    return next(run for run in runs if f'against the rule "{rule}"' in str(run.violation()))
+
+
+@pytest.mark.parametrize(
+    "bug, rule",
+    [
+        ("memory-not-waited-out", "members-only"),
+        ("lease-from-asking", "lease-runs"),
+        ("lease-not-given-up", "give-up-first"),
+        ("read-from-anybody", "own-office"),
+    ],
+)
+def test_a_breach_names_its_rule(bug: str, rule: str) -> None:
+    """It is found within a few runs, before any invariant breaks."""
+    assert breach_of(bug, rule).plan.seed < 10
+
+
+@pytest.mark.parametrize(
+    "bug, rule",
+    [("read-from-anybody", "own-office"), ("read-past-a-link", "wait-for-own-links")],
+)
+def test_conform_finds_the_same_breach(tmp_path: Path, bug: str, rule: str) -> None:
+    """The trace is of the same run without an audit, which goes on for a second."""
+    found = breach_of(bug, rule)
+    run = RandomRun(replace(found.plan, traced=True), audited=False)
+    run.cluster.time.call_at(found.cluster.time.now + 1, Mock(side_effect=InterruptedError))
+    with suppress(InterruptedError):
+        run.violation()
+    write_trace(tmp_path / "run.ndjson", run.cluster.trace.events)
+
+    assert f'against the rule "{rule}"' in str(judge([tmp_path / "run.ndjson"]).violation)
+
+
+def test_the_trace_of_a_run_with_faults_is_held_to_the_rules(tmp_path: Path) -> None:
+    """It shows no births, and clocks that drift."""
+    run = RandomRun(replace(WINDOWS, traced=True, seconds=2))
+    run.play()
+    write_trace(tmp_path / "run.ndjson", run.cluster.trace.events)
+
+    verdict = judge([tmp_path / "run.ndjson"])
+
+    assert verdict.violation is None
+    assert STEPS_ALLOWED in verdict.judged

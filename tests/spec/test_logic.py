@@ -1,0 +1,108 @@
+"""The solver reads Python as Python runs it, or refuses to read it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+import z3
+from spec import rules
+from spec.invariants import every
+from spec.logic import Logic
+from spec.proof import solve
+from spec.rules import NONE, Link, Server, World
+
+
+def a_field_changes_for_one_object(_: World, s: Server, t: Server, v: Link) -> bool:
+    """Another server is not affected, unless it is the same."""
+    before = t.known
+    s.known = v
+    return s.known == v and (t.known == before or t == s)
+
+
+def a_set_changes_by_one_row(_: World, s: Server, v: Link, w: Link) -> bool:
+    """Add and discard."""
+    assert v != w
+    s.rounds = set()
+    s.rounds.add((v, NONE))
+    s.rounds.add((w, NONE))
+    s.rounds.discard((w, NONE))
+    return bool(s.rounds) and (w, NONE) not in s.rounds and all(p == v for p, _ in s.rounds)
+
+
+def an_if_guards_its_effects(_: World, s: Server, v: Link) -> bool:
+    """They happen exactly if its condition holds."""
+    s.proposed = set()
+    if v.is_decided:
+        s.proposed.add(v)
+    return (v in s.proposed) == v.is_decided
+
+
+def a_subset_has_what_passes(_: World, s: Server, v: Link) -> bool:
+    """Filter with a comprehension."""
+    early = {w for w in s.proposed if 0 < w.place <= 2}
+    return (v in early) == (v in s.proposed and v.place in (1, 2))
+
+
+def nested_variables_stay_apart(_: World) -> bool:
+    """Claim that one link is the parent of all, just because each has a parent."""
+    return any(all(v.parent == p for v in every(Link)) for p in every(Link))
+
+
+def one_of_all_is_not_all(_: World, s: Server) -> bool:
+    """Claim of all what is known of one."""
+    assert any(v.is_decided for v in s.proposed)
+    return all(v.is_decided for v in s.proposed)
+
+
+def is_valid(claim: Callable[..., bool]) -> bool:
+    """Tell whether the solver proves *claim*."""
+    logic = Logic(rules)
+    said = logic.call_with_any(claim)
+    return solve([*(condition for _, condition in logic.conditions), z3.Not(said)]) is None
+
+
+@pytest.mark.parametrize(
+    "claim",
+    [
+        a_field_changes_for_one_object,
+        a_set_changes_by_one_row,
+        an_if_guards_its_effects,
+        a_subset_has_what_passes,
+    ],
+)
+def test_what_is_true_in_python_is_proved(claim: Callable[..., bool]) -> None:
+    """For any objects whatever."""
+    assert is_valid(claim)
+
+
+@pytest.mark.parametrize("claim", [nested_variables_stay_apart, one_of_all_is_not_all])
+def test_what_may_be_false_has_a_model(claim: Callable[..., bool]) -> None:
+    """The solver finds a world in which it is."""
+    assert not is_valid(claim)
+
+
+def with_a_loop(_: World, s: Server) -> None:
+    """Loop, which would run once."""
+    for v in s.proposed:
+        v.is_decided = True
+
+
+def with_an_early_return(_: World, v: Link) -> Any:
+    """Return early, which would always happen."""
+    if v.is_decided:
+        return v.is_proposed
+    return v.is_decided
+
+
+def with_identity(_: World, v: Link) -> bool:
+    """Test identity, which would compare formulas."""
+    return v is v.parent
+
+
+@pytest.mark.parametrize("function", [with_a_loop, with_an_early_return, with_identity])
+def test_what_would_be_misread_is_refused(function: Callable[..., Any]) -> None:
+    """Nothing is proved of it."""
+    with pytest.raises(SyntaxError):
+        Logic(rules).call_with_any(function)

@@ -1,0 +1,80 @@
+"""The rules in spec/ are safe for every size, and that proof is not empty."""
+
+import inspect
+
+import pytest
+import z3
+from spec import invariants, proof, rules
+
+from multipaxos.chain.settings import Settings
+
+USES = [(rule, step) for step in proof.STEPS for rule in proof.rules_of(step)]
+
+
+def test_every_obligation_is_proved() -> None:
+    """The invariants hold at the founding, each step keeps them, and the theorems follow."""
+    verdicts = {name: proof.is_proved(facts) for name, facts in proof.obligations()}
+
+    assert [name for name, is_proved in verdicts.items() if not is_proved] == []
+    assert {"agreement after decide", "one_reader", "reads_are_fresh"} <= verdicts.keys()
+
+
+def test_every_claim_is_assumed_or_proved() -> None:
+    """None is forgotten, and none is both."""
+    claims = [
+        name
+        for name, function in inspect.getmembers(invariants, inspect.isfunction)
+        if function.__annotations__.get("return") == "bool"
+    ]
+
+    assert claims == sorted([*proof.ASSUMED, "is_founded", *proof.ARGUMENT, *proof.CLOCKS])
+
+
+def test_a_founding_is_possible() -> None:
+    """The assumptions do not contradict each other, with several servers and links."""
+    spec = proof.small_world(2, 3, 3)
+    spec.logic.reset()
+
+    assert proof.solve([*spec.before.values(), spec.say("is_founded")], proof.SEARCH) is not None
+
+
+@pytest.mark.parametrize("step", proof.STEPS)
+def test_a_step_is_possible(step: str) -> None:
+    """Its conditions contradict neither each other nor the invariants."""
+    assert proof.is_possible(step)
+
+
+@pytest.mark.parametrize("rule, step", [*USES, ("quorums_overlap", "propose")])
+def test_a_rule_is_needed_wherever_it_stands(rule: str, step: str) -> None:
+    """Without it, the solver finds a world in which the step breaks a claim."""
+    assert proof.broken_without(rule, step) in proof.ARGUMENT
+
+
+def test_each_rule_has_a_sentence() -> None:
+    """A breach quotes it."""
+    assert {rule for rule, _ in USES} == rules.RULES.keys()
+
+
+def test_a_lease_needs_the_whole_margin(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The proof reads the service's own formula: with a margin for one clock only, it fails."""
+    half = property(lambda settings: settings.lease_seconds * (1 - settings.clock_rate_error))
+    monkeypatch.setattr(Settings, "held_lease_seconds", half)
+    spec = proof.Specification()
+
+    claim = spec.suppose("master_stops_in_time")
+
+    assert proof.solve([*spec.conditions(), z3.Not(claim)]) is not None
+
+
+def test_an_argument_in_a_circle_is_refused() -> None:
+    """After a step, an invariant may rest only on those that are proved before it."""
+    with pytest.raises(AssertionError, match="circle"):
+        proof.Specification().facts("tenure'", "agreement")
+
+
+def test_a_solver_that_gives_up_has_shown_nothing() -> None:
+    """That is neither a proof nor a model."""
+    spec = proof.Specification()
+
+    with pytest.raises(TimeoutError):
+        proof.solve([*spec.before.values(), z3.Not(spec.suppose("one_reader"))], work=1)
