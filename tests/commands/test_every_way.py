@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from immutables import Map
-from tests.commands.drawing import FREE, HELD, Drawing, Words
+from tests.commands.drawing import FREE, HELD, KEYS, Drawing, Words
 from tests.commands.ways import AT_ONCE, ONE_BY_ONE, Store, Way
 from tests.scripting import servers
 
@@ -17,7 +17,8 @@ from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.expiry import SECOND, TIED
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.quota import ENTRY_BYTES, MIB, size_of
-from multipaxos.machines.state_machine import Failure
+from multipaxos.machines.register import Register, by_key
+from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.redis.commands.interpreter import TABLE
 
@@ -63,7 +64,11 @@ def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
     """Return a nearly full store, whose time of day begins at *day* and follows its clock."""
     store = Store()
     began, seconds = store.cluster.clock.seconds(), store.cluster.clock.seconds
-    monkeypatch.setattr(time, "time_ns", lambda: (day + round(1000 * (seconds() - began))) * 10**6)
+
+    def time_ns() -> int:
+        return (day + round(1000 * (seconds() - began - store.seconds_ago))) * 10**6
+
+    monkeypatch.setattr(time, "time_ns", time_ns)
     store.send([BALLAST])
     return store
 
@@ -202,6 +207,57 @@ def test_a_script_that_makes_too_large_a_value_leaves_nothing(
     assert (reply.split()[0], count) == ("REFUSED", None)
 
 
+# ------------------------------------------------------------------------- a script that takes time
+
+TIMELESS = {name: one for name, one in SERVED.items() if "seconds" not in one.usage}
+MOVING = b"""
+local left = redis.call('pttl', KEYS[1])
+if left > 0 then redis.call('set', KEYS[2], 'moved', 'px', left) end
+"""
+"""Gives a key the time to live of another, or its own."""
+
+
+def test_a_slow_script_prolongs_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Unless it asks for a new time to live, each end after it was an end before it."""
+    monkeypatch.setattr(servers, "HOP_SECONDS", 0.05)
+    drawing, store = Drawing(Random(1), TIMELESS), Store()
+
+    def ends() -> set[int]:
+        entries = by_key(store.server.replica.snapshot.value).values()
+        return {one[1] for one in entries if isinstance(one, tuple) and one[1] != TIED}
+
+    for name in [*TIMELESS] * 3:
+        store.send([(b"SET", key, b"1", b"EX", b"900") for key in drawing.rng.sample(KEYS, 4)])
+        before, commands = ends(), [drawing.command(name), drawing.command()]
+
+        WAYS["script"](store, commands)
+        store.send([(b"EVAL", MOVING, b"2", *drawing.rng.choices(KEYS, k=2))])
+
+        # A time to live is rounded to milliseconds.
+        assert all(any(abs(new - old) <= 500 for old in before) for new in ends()), commands
+
+
+@pytest.mark.parametrize("name", [name for name, one in SERVED.items() if one.tells_time])
+@pytest.mark.parametrize("also", ["", "redis.call('incr', 'n')"])
+def test_a_script_reads_no_stale_time(
+    name: str, also: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Not even at a follower whose own time stops at an expiry that it has missed."""
+    monkeypatch.setattr(servers, "HOP_SECONDS", 0.001)
+    cluster = servers.Cluster()
+    monkeypatch.setattr(time, "time_ns", lambda: 10**18 + int(cluster.clock.seconds() * 10**9))
+    late, master = cluster.connect(cluster.follower), cluster.connect(cluster.master)
+    master.ask_all(["SET", "k", 1, "EX", 900], ["SET", "other", 1, "PX", 100])
+    late.ask("GET", "k")
+    cluster.cut_off = {cluster.follower}
+    cluster.run(5)
+    earlier, cluster.cut_off = master.ask(name, "k"), set()
+
+    later = late.eval(f"{also} return redis.call('{name}', 'k')")
+
+    assert later <= earlier + (1000 if name.startswith("P") else 1)
+
+
 # ------------------------------------------------------------------------------ what is declared
 
 LONG = "é" * 20_000
@@ -234,3 +290,18 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         has_line = "linekey" in declared.syntax.needed
         assert keys.spent < len(LONG) or has_line or not declared.is_light, command
         assert declared.tells_time or not declared.reads or result == later.apply(state, command)[1]
+
+
+def test_a_read_that_outlasts_the_lease_is_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A lone master has a new lease at once, but must not begin the read again under each."""
+    cluster, apply, reads = servers.Cluster(uids="A"), Register.apply, []
+
+    def slowly(machine: Register, state: Any, command: Command) -> Any:
+        reads.append(command)
+        assert len(reads) <= 3, "it is computed again and again"
+        cluster.clock.rightNow += 60
+        return apply(machine, state, command)
+
+    monkeypatch.setattr(Register, "apply", slowly)
+
+    assert cluster.connect().ask("STRLEN", "k") == 0

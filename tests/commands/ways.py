@@ -67,6 +67,8 @@ class Store:
         self.server = server = self.cluster.servers["A"]
         self.changes: list[tuple[bytes, bytes | None]] = []
         self.links: list[Any] = []
+        self.seconds_ago = 0
+        """Tests set the time of day back by this much."""
         self.began = server.replica.instance, server.replica.snapshot
         server.change_log.listen(self, self._note)
         server.driver.on_learned = self._learn
@@ -138,10 +140,17 @@ def _each(reply: Any, commands: Sequence[Words]) -> list[Any]:
     return reply if isinstance(reply, list) else [reply] * len(commands)
 
 
+def _queued_long_ago(store: Any, commands: Sequence[Words], *first: Words) -> list[Any]:
+    store.seconds_ago = 2
+    store.send([(b"MULTI",), *first, *commands])
+    store.seconds_ago = 0
+    (reply,) = store.send([(b"EXEC",)])
+    return _each(reply, [*first, *commands])
+
+
 def _beside_a_script(store: Any, commands: Sequence[Words]) -> list[Any]:
-    first, others = commands[:1], commands[1:]
-    reply = store.send([(b"MULTI",), script_of(first), *others, (b"EXEC",)])[-1]
-    return _each(reply[0] + reply[1:] if isinstance(reply, list) else reply, commands)
+    first, *others = _queued_long_ago(store, commands[1:], script_of(commands[:1]))
+    return [*_each(first, commands[:1]), *others]
 
 
 ONE_BY_ONE: dict[str, Way] = {
@@ -151,9 +160,7 @@ ONE_BY_ONE: dict[str, Way] = {
     "embedded": lambda store, commands: [*map(store.embedded, commands)],
 }
 AT_ONCE: dict[str, Way] = {
-    "transaction": lambda store, all_: _each(
-        store.send([(b"MULTI",), *all_, (b"EXEC",)])[-1], all_
-    ),
+    "transaction": _queued_long_ago,
     "script": lambda store, commands: _each(store.send([script_of(commands)])[0], commands),
     "beside a script": _beside_a_script,
 }

@@ -14,8 +14,8 @@ from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.machines.expiry import Entries
 from multipaxos.machines.keyspace import Keyspace
-from multipaxos.machines.state_machine import Change, Command, CommandForm, Failure, Result
-from multipaxos.machines.syntax import KINDS, FailedError, Kind, Syntax
+from multipaxos.machines.state_machine import Change, Command, CommandForm, Result
+from multipaxos.machines.syntax import KINDS, Kind, Syntax
 from multipaxos.machines.walks import Steps
 
 F = TypeVar("F", bound=Callable[..., Result | Steps[Result]])
@@ -55,6 +55,8 @@ class Declaration:
     syntax: Syntax = field(init=False)
     form: CommandForm = field(init=False)
     walks: bool = field(init=False)
+    plain_words: int = field(init=False)
+    """With so many words and a short key, its function can be called with them as they are."""
     clears: bool = field(init=False)
     """Whether it changes keys without naming them."""
 
@@ -63,30 +65,16 @@ class Declaration:
         self.syntax = Syntax(self.usage, {**KINDS, **self.kinds}, self.check)
         self.form = self.syntax.form(reads=self.reads, tells_time=self.tells_time)
         self.walks = isgeneratorfunction(self.function)
+        self.plain_words = 0 if self.is_exempt else self.syntax.plain_words
         self.clears = not self.reads and self.form.first_key is None
 
     def run(self, keys: Keyspace, command: Command) -> Result:
-        """Run *command* on *keys* at once, and return its result."""
-        if self.walks:
-            return finished(self.steps(keys, command))
+        """Run *command* on *keys* at once, and return its result. Raises FailedError."""
         growth = keys.growth
-        try:
-            result: Result = self.function(keys, *self.syntax.parse(command))
-        except FailedError as error:
-            return Failure(str(error))
+        result: Any = self.function(keys, *self.syntax.parse(command))
         if self.is_exempt:
             keys.exempt += max(0, keys.growth - growth)
-        return result
-
-    def steps(self, keys: Keyspace, command: Command) -> Steps[Result]:
-        """Run *command* on *keys* in steps, and return its result."""
-        if not self.walks:
-            return self.run(keys, command)
-        try:
-            result: Result = yield from self.function(keys, *self.syntax.parse(command))
-        except FailedError as error:
-            return Failure(str(error))
-        return result
+        return finished(result) if self.walks else result  # type: ignore[no-any-return]
 
 
 Commands: TypeAlias = Mapping[str, Declaration]

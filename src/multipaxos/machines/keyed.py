@@ -21,7 +21,7 @@ from multipaxos.machines.state_machine import (
     State,
     StateMachine,
 )
-from multipaxos.machines.syntax import NO_TIME_OF_DAY, NOW, FailedError, integer
+from multipaxos.machines.syntax import KEY_CHARACTERS_MAX, NO_TIME_OF_DAY, NOW, FailedError, integer
 from multipaxos.machines.texts import value_of
 
 COMMANDS: Commands = {
@@ -150,13 +150,19 @@ class KeyedMachine(StateMachine):
 
     def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
         """Run *commands* in *keys*, and return their results. Every way in ends here."""
-        table = self.commands
-        return [
-            table[command[0]].run(keys, command)
-            if command[0] in table
-            else Failure(f"ERR unknown command '{command[0]}'")
-            for command in self.with_keys(commands)
-        ]
+        results: list[Result] = []
+        for command in self.with_keys(commands):
+            declared = self.commands.get(command[0])
+            try:
+                if declared is None:
+                    results.append(Failure(f"ERR unknown command '{command[0]}'"))
+                elif len(command) == declared.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
+                    results.append(declared.function(keys, *command[1:]))
+                else:
+                    results.append(declared.run(keys, command))
+            except FailedError as error:
+                results.append(Failure(str(error)))
+        return results
 
     @override
     def apply(self, state: State, command: Command) -> tuple[State, Result]:
@@ -198,7 +204,7 @@ class KeyedMachine(StateMachine):
         keys: dict[str, None] = {}
         for command in self.with_keys(commands):
             declared = self.commands.get(command[0])
-            if declared is not None and len(command) == declared.syntax.plain_words:
+            if declared is not None and len(command) == declared.plain_words:
                 keys[command[1]] = None
             elif declared is not None and declared.clears:
                 return None

@@ -26,9 +26,9 @@ from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.machines.syntax import FailedError
 from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, within
 
-KEY_WORK = 300
+KEY_WORK = 600
 """The work of visiting a key. A unit of work takes about a nanosecond ..."""
-FOUND_WORK = 900
+FOUND_WORK = 500
 """... this much more, if the key is found and must be sorted ..."""
 WIDE_WORK = 6
 """... and this much to convert a character of a text that is not ASCII."""
@@ -140,11 +140,14 @@ class Keyspace:
 
     def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
         """Yield the keys that match *pattern* and are in *part* of a scan, a few at a time."""
-        self.spend(work_to_compile(pattern))
-        matches, (per_key, per_character) = matcher(pattern), work_to_match(pattern)
+        per_key, per_character = work_to_match(pattern)
+        self.spend(work_to_compile(pattern) + (KEY_WORK + per_key) * len(self._entries))
+        matches = matcher(pattern)
         for some in self._groups(part, max(1, KEYS_TOGETHER // (1 + per_character // 8))):
-            self.spend((KEY_WORK + per_key) * len(some) + per_character * sum(map(len, some)))
-            found = [key for key in within(part, some) if matches(key) and self._is_live(key)]
+            self.spend(per_character and per_character * sum(map(len, some)))
+            found = [
+                key for key in filter(matches, within(part, some)) if self.get(key) is not None
+            ]
             self.spend(FOUND_WORK * len(found))
             yield found
 
@@ -227,28 +230,29 @@ class Keyspace:
         return entry
 
     def _store(self, key: str, entry: Entry) -> None:
-        old = self._entries.get(key)
+        entries = self._entries
+        old = entries.get(key)
         if type(entry) is tuple and entry[1] <= self.time:
             entry = None
         if entry is None and old is None:
             return
-        if self._entries is not self._changed:
-            self._entries = self._changed = self._entries.mutate()
+        if entries is not self._changed:
+            entries = self._entries = self._changed = entries.mutate()
         if entry is None:
-            del self._entries[key]
+            del entries[key]
         else:
-            self._entries[key] = entry
-        self.growth += growth_of(key, old, entry)
-        self.peak = max(self.peak, self.growth)
+            entries[key] = entry
+        is_plain = type(old) is type(entry) is str and old.isascii() and entry.isascii()
+        growth = len(entry) - len(old) if is_plain else growth_of(key, old, entry)  # type: ignore[arg-type]
+        if growth:
+            self.growth += growth
+            self.peak = max(self.peak, self.growth)
 
     def _all(self) -> Entries:
         if self._entries is self._changed:
             self._entries = self._changed.finish()
         entries: Entries = self._entries
         return entries
-
-    def _is_live(self, key: str) -> bool:
-        return text_at(self.time, self._entries.get(key)) is not None
 
     def _groups(self, part: range | None, together: int) -> Iterator[tuple[str, ...]]:
         groups: Iterable[Iterable[str]] = [self._all()]

@@ -120,7 +120,7 @@ def _fingerprints(keys: Keyspace, *names: str) -> Result:
     values = [*map(keys.get, names)]
     if sum(map(len, filter(None, values))) > FINGERPRINTED_CHARACTERS_MAX:
         raise FailedError(TOO_MUCH_TO_WATCH)
-    keys.spend(sum(KEY_WORK + len(one) + work_to_copy(one) for one in filter(None, values)))
+    keys.spend(sum(KEY_WORK + max(len(one), work_to_copy(one)) for one in filter(None, values)))
     return tuple(
         None if value is None else fingerprint((value, *expiry) if expiry else value)
         for value, expiry in zip(values, map(keys.expiry, names), strict=True)

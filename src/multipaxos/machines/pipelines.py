@@ -131,8 +131,9 @@ def commands_of(command: Command) -> tuple[Command, ...]:
 def conditions_of(pipeline: Command) -> tuple[Command, ...]:
     """Return the conditions that *pipeline* begins with; ValueError if it is malformed."""
     commands = unpack(pipeline)
-    names = (EXPECT, WATCHED, AT) if pipeline[0] == TRANSACTION else ()
-    return tuple(takewhile(lambda command: command[0] in names, commands))
+    if pipeline[0] != TRANSACTION:
+        return ()
+    return tuple(takewhile(lambda command: command[0] in (EXPECT, WATCHED, AT), commands))
 
 
 def read_of(condition: Command) -> Command:

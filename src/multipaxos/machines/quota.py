@@ -41,8 +41,6 @@ def size_of(state: State) -> int:
 
 def growth_of(key: str, old: Entry, new: Entry) -> int:
     """Return by how many bytes a state grows when the entry of *key* turns from *old* to *new*."""
-    if type(old) is type(new) is str and old.isascii() and new.isascii():
-        return len(new) - len(old)
     if old is None or new is None:
         return _size_of_entry(key, new) if old is None else -_size_of_entry(key, old)
     if text_at(0, old) is text_at(0, new):

@@ -58,7 +58,7 @@ FOURTH_VERSION = 4
 NOTHING = "\1"
 """Marks a missing entry in a digest."""
 
-DIGESTED_MAX = 2048
+DIGESTED_MAX = 512
 """Of a longer value, a built-in machine digests only its length and this much from its ends."""
 
 RESULT_DEPTH_MAX = 16
@@ -382,8 +382,7 @@ def digest_after(
 
 def _ends(entry: State) -> str:
     """Return a text for *entry*: a short command may name many long values, so most is left out."""
-    value, *expiry = entry if type(entry) is tuple else (entry,)
-    text = str(value)
+    text, expiry = (str(entry[0]), entry[1:]) if type(entry) is tuple else (str(entry), "")
     return f"{text[: DIGESTED_MAX // 2]}{text[-DIGESTED_MAX // 2 :]}{len(text)}{expiry}"
 
 

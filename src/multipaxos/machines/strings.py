@@ -41,9 +41,10 @@ def _set(
 ) -> Result:
     old = keys.get(key) if only or get else None
     is_done = only is None or (only == "NX") == (old is None)
-    if is_done:
-        is_kept = isinstance(lifetime, str)
-        keys.put(key, value, keys.expiry(key) if is_kept else keys.ending(lifetime))  # type: ignore[arg-type]
+    if is_done and lifetime is None:
+        keys.put(key, value)
+    elif is_done:
+        keys.put(key, value, keys.ending(lifetime) if type(lifetime) is Span else keys.expiry(key))
     return old if get else is_done
 
 

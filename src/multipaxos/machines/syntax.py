@@ -173,15 +173,15 @@ class Syntax:
         """
         if len(command) == self.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
             return command[1:]
-        command, now = self.undated(command)
+        command, now = self.undated(command) if self.takes_moment else (command, None)
         arguments: list[Any] = []
         for kind, word in self._words_in(command):
-            if word is None:
-                arguments.append(None)
-            elif isinstance(kind, Time):
-                arguments.append(kind.span(word, self.name, now))
+            if word is None or kind is str:
+                arguments.append(word)
             else:
-                arguments.append(kind(word))
+                arguments.append(
+                    kind.span(word, self.name, now) if isinstance(kind, Time) else kind(word)
+                )
         if now is not None and not any(
             type(one) is Span and one.moment is not None for one in arguments
         ):

@@ -50,11 +50,11 @@ from multipaxos.machines.state_machine import (
 )
 from multipaxos.machines.walks import ScanOrder, Steps
 
-WORK_MAX = 200_000_000
+WORK_MAX = 150_000_000
 """What a request may spend, in about nanoseconds. All servers do nothing else meanwhile."""
 SHORT_CHARACTERS = 64 * 1024
 """A longer request may spend more in proportion ..."""
-WORK_OF_LONGEST = 80 * WORK_MAX
+WORK_OF_LONGEST = 100 * WORK_MAX
 """... up to this."""
 MEASURED_TOGETHER = 16
 """A transaction with more commands than a pipeline measures its results after each so many."""
@@ -87,9 +87,10 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
     """Run *command*, or a valid pipeline, in *keys*. Raises TooCostlyError."""
     if command[0] not in NAMES:
         return machine.results_in(keys, (command,))[0]
-    if not all(_holds(machine, keys, condition) for condition in conditions_of(command)):
-        return None
-    keys.time = _time_of(command, keys.time)
+    if command[0] == TRANSACTION:
+        if not all(_holds(machine, keys, condition) for condition in conditions_of(command)):
+            return None
+        keys.time = _time_of(command, keys.time)
     return _results(machine, command, lambda commands: machine.results_in(keys, commands))
 
 
@@ -97,8 +98,9 @@ def _holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
     """Tell whether a transaction's *condition* holds in *keys*."""
     if condition[0] == EXPECT:
         (result,) = machine.results_in(keys, (read_of(condition),))
-        keys.spend(2 * KEY_WORK * len(result) if type(result) is tuple else 0)
-        keys.spend(2 * characters_of(result))
+        keys.spend(
+            characters_of(result) + (KEY_WORK // 2 * len(result) if type(result) is tuple else 0)
+        )
         return fingerprint(result) == condition[1]
     if condition[0] == WATCHED:
         _, key, *value = condition
@@ -146,8 +148,8 @@ def walk(
         if room < 0:
             return TOO_LONG
         declared = machine.commands.get(command[0])
-        if declared is not None and declared.walks:
-            results.append((yield from declared.steps(keys, command)))
+        if declared is not None and declared.walks and machine.refusal(command) is None:
+            results.append((yield from declared.function(keys, *declared.syntax.parse(command))))
         else:
             results.append(run(machine, keys, command))
         room -= characters_of(results[-1])
