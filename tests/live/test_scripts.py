@@ -85,7 +85,8 @@ def test_a_worker_that_was_killed_is_replaced(cluster: LiveCluster) -> None:
 
     os.kill(descendants(server.pid)[-1], signal.SIGKILL)
 
-    assert wait_until(lambda: bool(server.lines_with("worker")), seconds=WAIT_SECONDS_MAX)
+    cause = "worker was killed by SIGKILL"
+    assert wait_until(lambda: bool(server.lines_with(cause)), seconds=WAIT_SECONDS_MAX)
     assert client.eval("return 2", 0) == 2
 
 

@@ -51,7 +51,7 @@ class LocalWorker:
         reactor: Clock,
         value_bytes_max: int,
         processor_seconds: float,
-        on_report: Callable[[Report | None], None],
+        on_report: Callable[[Report | str], None],
     ) -> None:
         """Take the arguments of a worker process."""
         self._reactor = reactor

@@ -13,7 +13,7 @@ from multipaxos.runtime.redis.scripting.sandbox import Sandbox
 
 def encoded(script: str, version: int) -> bytes:
     """Return the reply of a *script* that calls no command, in that *version* of RESP."""
-    sandbox = Sandbox(lambda _: None)
+    sandbox = Sandbox(lambda _: None, print)
     assert sandbox.compile("digest", script.encode()) is None
     return sandbox.run("digest", [], [], version)
 
@@ -143,7 +143,7 @@ def test_bytecode_is_not_loaded(client: Client) -> None:
 
 def test_an_error_in_python_reaches_a_script_as_text() -> None:
     """The exception itself would be a Python object."""
-    sandbox = Sandbox(lambda words: 1 // (len(words) - 1))
+    sandbox = Sandbox(lambda words: 1 // (len(words) - 1), print)
     script = b"return {xpcall(function() redis.call('x') end, type)}"
     sandbox.compile("digest", script)
 

@@ -35,6 +35,8 @@ class Stop(IntEnum):
     COMMAND = 16
     """One of its commands was refused."""
     KEYS = 17
+    FAULT = 18
+    """Our own code raised an exception."""
 
 
 class Message(Struct, array_like=True, tag=True):

@@ -29,6 +29,7 @@ from multipaxos.runtime.redis.commands.script_messages import (
     Stop,
     Stopped,
 )
+from multipaxos.runtime.redis.scripting.sandbox import reason_for
 from multipaxos.runtime.redis.scripting.worker import Worker
 
 TIMERS = {signal.SIGPROF: Stop.SLOW, signal.SIGALRM: Stop.TIME}
@@ -40,6 +41,8 @@ REASONS = {
     -signal.SIGSEGV: Stop.CRASH,
     -signal.SIGBUS: Stop.CRASH,
     -signal.SIGABRT: Stop.CRASH,
+    # Lua exits like this if its memory runs out before the script begins.
+    1: Stop.MEMORY,
 }
 """The exit codes of a child that a script has ended."""
 
@@ -69,17 +72,16 @@ class Child:
 
     def serve(self, value_bytes_max: int) -> NoReturn:
         """Run each batch that arrives."""
-        worker, decoder = Worker(self, value_bytes_max), msgpack.Decoder(Batch)
-        _confine()
+        batch, self._index[0] = self._exchange(None), 0
         try:
+            worker, decoder = Worker(self, value_bytes_max), msgpack.Decoder(Batch)
+            _confine()
             while True:
-                done = worker.run(decoder.decode(self._stream.recv_bytes()))
+                done = worker.run(decoder.decode(batch))
                 _set_timers(processor_seconds=0, seconds=0)
-                self._stream.send_bytes(msgpack.encode(done))
-        except MemoryError:
-            self.stop(Stop.MEMORY)
-        except (EOFError, ConnectionError):
-            os._exit(0)
+                batch, self._index[0] = self._exchange(msgpack.encode(done)), 0
+        except Exception as error:  # noqa: BLE001 - the server tells the script's client
+            self.stop(reason_for(error))
 
     def begin(self, index: int) -> bool:
         """Start the timers for the task at *index*, unless the batch has taken long enough."""
@@ -111,13 +113,20 @@ class Child:
     def _ask(self, question: Fetch | ListKeys) -> Any:
         # To end in the middle of a message would garble the stream for the next child.
         signal.pthread_sigmask(signal.SIG_BLOCK, TIMERS)
-        try:
-            self._stream.send_bytes(msgpack.encode(question))
-            answer = self._stream.recv_bytes()
-        except (EOFError, ConnectionError, MemoryError):
-            os._exit(0)
+        answer = self._exchange(msgpack.encode(question))
         signal.pthread_sigmask(signal.SIG_UNBLOCK, TIMERS)
         return msgpack.decode(answer)
+
+    def _exchange(self, report: bytes | None) -> bytes:
+        """Send *report*, if any, and return the next message. A failure ends the whole worker."""
+        try:
+            if report is not None:
+                self._stream.send_bytes(report)
+            return self._stream.recv_bytes()
+        except (EOFError, ConnectionError):
+            os._exit(0)
+        except MemoryError:
+            os._exit(os.EX_OSERR)
 
 
 def _set_timers(*, processor_seconds: float, seconds: float) -> None:
@@ -148,12 +157,16 @@ def main() -> None:
     stream, index = Connection(int(descriptor)), mmap.mmap(-1, 1)
     gc.freeze()
     while True:
-        child = os.fork()
+        try:
+            child = os.fork()
+        except OSError:
+            os._exit(os.EX_OSERR)
         if not child:
             Child(stream, index, float(processor_seconds)).serve(int(value_bytes_max))
-        reason = REASONS.get(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+        code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        reason = REASONS.get(code)
         if reason is None:
-            return
+            os._exit(code % 256)  # A signal's number is negative, and wraps around.
         with suppress(ConnectionError):  # The next child will notice, and end.
             stream.send_bytes(msgpack.encode(Stopped(index[0], reason)))
 

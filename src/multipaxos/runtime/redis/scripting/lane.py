@@ -50,12 +50,12 @@ STOPPED = {
     Stop.MEMORY: f"the script needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory",
     Stop.DATA: f"the script reads, writes and returns more than {DATA_BYTES_MAX // 2**20} MiB",
     Stop.CRASH: "the script crashed the Lua interpreter",
+    Stop.FAULT: "the script met a fault in the server, whose standard error has the details",
     Stop.COMMAND: "a value, or the reply to a command of the script, is too large",
     Stop.KEYS: f"a script cannot look at all keys while there are more than {LISTED_KEYS_MAX}, or "
     f"they have more than {LISTED_CHARACTERS_MAX} characters",
 }
 CONTESTED = "other clients kept changing the script's keys while it ran"
-NO_WORKER = "the server's script worker has failed; see the log"
 NOT_UPGRADED = "scripts cannot run until all servers are upgraded"
 
 _NOT_COMPILED = f"-{NOT_COMPILED}".encode()
@@ -114,7 +114,7 @@ class Worker(Protocol):
         """End the worker."""
 
 
-StartWorker: TypeAlias = Callable[[Callable[[Report | None], None]], Worker]
+StartWorker: TypeAlias = Callable[[Callable[[Report | str], None]], Worker]
 """Starts a worker that reports to the given function. Raises OSError."""
 
 
@@ -229,7 +229,7 @@ class Lane:
         try:
             self._worker = self._worker or self._start_worker(self._receive)
         except OSError as error:
-            self._lose_worker(f"cannot start a script worker: {error.strerror}.")
+            self._lose_worker(f"could not start: {error.strerror}")
         else:
             tasks = [job.task for job in jobs]
             self._worker.send(Batch(tasks, sources, entries, count, time, wall, version))
@@ -268,9 +268,9 @@ class Lane:
 
         self._submitter.submit(question, answered)
 
-    def _receive(self, report: Report | None) -> None:
-        if report is None:
-            self._lose_worker("a script worker has ended unexpectedly.")
+    def _receive(self, report: Report | str) -> None:
+        if isinstance(report, str):
+            self._lose_worker(report)
             return
         attempt, worker = self._attempt, self._worker
         assert attempt is not None, "a worker reports on a batch"
@@ -287,12 +287,12 @@ class Lane:
             case Done():
                 self._submit(attempt, report)
 
-    def _lose_worker(self, warning: str) -> None:
+    def _lose_worker(self, cause: str) -> None:
         self._worker = None
-        self._server.tell(f"{warning} The next script starts another.")
+        self._server.tell(f"a script worker {cause}. The next script starts another.")
         # If the jobs have their replies, their writes may be in the chain already.
         if self._attempt is not None and not self._attempt.has_run:
-            self._end(self._attempt.jobs, Refused(reason=NO_WORKER))
+            self._end(self._attempt.jobs, Refused(reason=f"the script's worker {cause}"))
 
     # -- what becomes of it ------------------------------------------------------------------------
 

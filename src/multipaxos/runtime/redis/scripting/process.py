@@ -14,9 +14,12 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.runtime.loop.reactor import TcpTransport, send
+from multipaxos.runtime.loop.reactor import TcpTransport, Timeout, send
 from multipaxos.runtime.peers.frames import FrameReader, header
-from multipaxos.runtime.redis.commands.script_messages import Report
+from multipaxos.runtime.redis.commands.script_messages import SECONDS_MAX, Report
+
+SILENCE_SECONDS_MAX = 5 * SECONDS_MAX
+"""A worker's own timers end each script long before this, so one that is silent is stuck."""
 
 _DECODER = msgpack.Decoder(Report)
 _INHERITED = ("LD_LIBRARY_PATH", "PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPYCACHEPREFIX")
@@ -31,16 +34,18 @@ class WorkerProcess(Protocol):
         reactor: Any,
         value_bytes_max: int,
         processor_seconds: float,
-        on_report: Callable[[Report | None], None],
+        on_report: Callable[[Report | str], None],
     ) -> None:
         """
         Start a worker whose tasks may take *processor_seconds*, unless that is 0. Raises OSError.
 
-        *on_report* gets its messages, and None if it ends before it is closed.
+        *on_report* gets its messages, and in the end what befell it, unless it is closed first.
         """
         self._on_report = on_report
         self._reader = FrameReader()
         self._is_closed = False
+        self._reactor = reactor
+        self._silence = Timeout()
         ours, theirs = socket.socketpair()
         with ours, theirs:
             arguments = (theirs.fileno(), value_bytes_max, processor_seconds)
@@ -63,11 +68,13 @@ class WorkerProcess(Protocol):
         """Send a batch, or the answer to a question."""
         body = msgpack.encode(message)
         send(cast("TcpTransport", self.transport), header(body) + body)
+        self._silence.set(self._reactor, SILENCE_SECONDS_MAX, self._give_up)
 
     def close(self) -> None:
         """End the process and its child."""
         if not self._is_closed:
             self._is_closed = True
+            self._silence.cancel()
             with suppress(ProcessLookupError, PermissionError):  # Both have ended.
                 os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()
@@ -78,6 +85,7 @@ class WorkerProcess(Protocol):
         """Pass on the complete messages."""
         self._reader.feed(data)
         while not self._is_closed and (body := self._reader.next_message()) is not None:
+            self._silence.cancel()
             self._on_report(_DECODER.decode(body))
 
     @override
@@ -85,4 +93,20 @@ class WorkerProcess(Protocol):
         """Report a process that has ended by itself."""
         if not self._is_closed:
             self.close()
-            self._on_report(None)
+            self._on_report(_cause_of(self._process.returncode))
+
+    def _give_up(self) -> None:
+        self.close()
+        self._on_report(f"did not answer for {SILENCE_SECONDS_MAX} seconds")
+
+
+def _cause_of(exit_code: int) -> str:
+    """Return what befell a worker that ended with *exit_code*, its own or that of its child."""
+    number = -exit_code % 256
+    if number == signal.SIGKILL:
+        return "was killed by SIGKILL, as when the system runs out of memory"
+    if number in signal.valid_signals():
+        return f"was killed by signal {number} ({signal.strsignal(number)})"
+    if exit_code == os.EX_OSERR:
+        return "got no more memory or processes from the system"
+    return "has failed, and the server's standard error says why"

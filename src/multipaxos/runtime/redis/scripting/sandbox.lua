@@ -43,10 +43,23 @@ end
 
 ----------------------------------------------------------------------------------- calls to Python
 
+local host_stop = host.stop
+
+-- Passes on what a protected call has returned. But no script may catch a lack of memory or an
+-- exception of Python: it is stopped, and nothing is written. That cannot wait until Lua returns.
+-- If Lua has jumped out of Python's code, which holds the global lock, that would deadlock.
+local function survived(is_ok, ...)
+  local fault = ...
+  if not is_ok and (fault == NO_MEMORY or (type(fault) == "userdata" and fault ~= host.null)) then
+    pcall(host_stop, fault)
+    error(NO_MEMORY, 0)
+  end
+  return is_ok, ...
+end
+
 local function checked(is_ok, ...)
   if not is_ok then
-    -- The error may be a Python object, which no script may catch.
-    error(NO_MEMORY, 0)
+    error(select(2, survived(is_ok, ...)), 0)
   end
   return ...
 end
@@ -151,7 +164,6 @@ local environment = read_only(globals)
 
 for name in ([[
   _VERSION assert error getmetatable ipairs next pairs rawequal rawget select tonumber tostring type
-  xpcall
 ]]):gmatch("%S+") do
   globals[name] = _G[name]
 end
@@ -161,7 +173,7 @@ local function load_text(source, name)
     -- Lua does not verify bytecode.
     return nil, "bytecode cannot be loaded"
   end
-  local loaded, fault = loadstring(source, name)
+  local loaded, fault = survived(loadstring(source, name))
   return loaded and setfenv(loaded, environment), fault
 end
 
@@ -179,7 +191,24 @@ end
 
 -- As in Redis, the error of a command is caught as a string.
 function globals.pcall(...)
-  return with_plain_error(pcall(...))
+  return with_plain_error(survived(pcall(...)))
+end
+
+function globals.xpcall(...)
+  return survived(xpcall(...))
+end
+
+local coroutine_library = setmetatable({}, { __index = coroutine })
+
+function coroutine_library.resume(...)
+  return survived(coroutine.resume(...))
+end
+
+function coroutine_library.wrap(body)
+  local thread = coroutine.create(body)
+  return function(...)
+    return checked(coroutine.resume(thread, ...))
+  end
 end
 
 -- Lua's own function overflows with indices near the ends of a C integer's range.
@@ -210,7 +239,7 @@ globals.setmetatable = guarded(setmetatable)
 globals.bit = read_only(bit)
 globals.cjson = read_only(make_cjson(hosted("parse_json"), host.null, running))
 globals.cmsgpack = read_only(make_cmsgpack(hosted("pack_number"), hosted("unpack_number")))
-globals.coroutine = read_only(coroutine)
+globals.coroutine = read_only(coroutine_library)
 globals.math = read_only(math)
 globals.redis = read_only(redis)
 globals.string = read_only(string)
@@ -248,9 +277,11 @@ local function run(script, digest, keys, arguments, client_resp)
   globals.KEYS, globals.ARGV = keys, arguments
   local is_ok, result = xpcall(script, describe)
   globals.KEYS, globals.ARGV = nil, nil
-  if not is_ok and type(result) == "string" then
-    -- Lua has called no handler, or the handler has failed too.
+  if not is_ok and result == NO_MEMORY then
     return nil
+  elseif not is_ok and type(result) == "string" then
+    -- The handler has failed too.
+    result = describe(result)
   end
   local reply = encode_reply(result, client_resp, running.resp)
   if collectgarbage("count") > GARBAGE_KILOBYTES_MAX then

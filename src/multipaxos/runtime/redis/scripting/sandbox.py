@@ -2,6 +2,7 @@
 
 import json
 import secrets
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from importlib.resources import files
@@ -15,7 +16,7 @@ from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import bytes_of
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.redis_commands import REDIS_VERSION
-from multipaxos.runtime.redis.commands.script_messages import MEMORY_BYTES_MAX
+from multipaxos.runtime.redis.commands.script_messages import MEMORY_BYTES_MAX, Stop
 from multipaxos.runtime.redis.commands.script_sources import NOT_COMPILED, digest_of
 from multipaxos.runtime.redis.scripting import bits
 
@@ -46,8 +47,12 @@ class Sandbox:
     State: the *compiled* scripts by digest, and the length of their sources.
     """
 
-    def __init__(self, perform: Perform) -> None:
-        """Start an interpreter whose ``redis.call`` is served by *perform*."""
+    def __init__(self, perform: Perform, stop: Callable[[Stop], None]) -> None:
+        """
+        Start an interpreter whose ``redis.call`` is served by *perform*.
+
+        *stop* must end the process. It gets the faults that no script may catch.
+        """
         self._perform = perform
         self._compiled: dict[str, Any] = {}
         self._compiled_bytes = 0
@@ -62,6 +67,7 @@ class Sandbox:
         self._null = lua.eval(b"newproxy()")
         host = {
             b"call": self._call,
+            b"stop": lambda fault: stop(reason_for(fault)),
             b"sha1": lambda text: digest_of(text).encode(),
             b"bits": bits.operate,
             b"parse_json": self._parse_json,
@@ -155,6 +161,14 @@ class Sandbox:
         for key, item in enumerate(parsed, 1) if isinstance(parsed, list) else parsed.items():
             table[self._from_json(key, 0)] = self._from_json(item, depth_max - 1)
         return table
+
+
+def reason_for(fault: Exception | bytes) -> Stop:
+    """Return why *fault* stops a script, and log it if it is ours. Lua's lack of memory is text."""
+    if isinstance(fault, MemoryError | bytes):
+        return Stop.MEMORY
+    traceback.print_exception(fault)
+    return Stop.FAULT
 
 
 def _word_of(argument: object) -> bytes | None:

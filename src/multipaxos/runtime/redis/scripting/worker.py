@@ -9,7 +9,7 @@ from multipaxos.machines.earlier import with_durations
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.pipelines import knows_fingerprints, pack_conditional
 from multipaxos.machines.state_machine import Command, Failure, Result
-from multipaxos.machines.texts import text_of
+from multipaxos.machines.texts import value_of
 from multipaxos.machines.units import run
 from multipaxos.machines.workspace import Workspace
 from multipaxos.runtime.redis.commands import resp
@@ -71,7 +71,7 @@ class Worker:
         self._rules = Rules(machine=Dictionary(), value_bytes_max=value_bytes_max)
         # Scripts on a hot key call the same commands again and again.
         self._parse = lru_cache(partial(plain_command, rules=self._rules))
-        self._sandbox = Sandbox(self._perform)
+        self._sandbox = Sandbox(self._perform, server.stop)
         self._workspace: Workspace
         self._is_read_only = False
         self._wall_microseconds = self._bytes = self._bytes_max = 0
@@ -129,14 +129,6 @@ class Worker:
     # -- the commands that a script calls ----------------------------------------------------------
 
     def _perform(self, words: list[bytes]) -> Result:
-        try:
-            return self._result_of(words)
-        except MemoryError:
-            # The workspace may be half updated, so the script must not catch this.
-            self._server.stop(Stop.MEMORY)
-            raise
-
-    def _result_of(self, words: list[bytes]) -> Result:
         is_short = sum(map(len, words)) <= REMEMBERED_BYTES_MAX
         command = self._parse(tuple(words)) if is_short else None
         if command is None:
@@ -170,7 +162,7 @@ class Worker:
             case "PING", []:
                 return Status("PONG")
             case "PING" | "ECHO", [message]:
-                return text_of(message)
+                return value_of(message)
             case "SELECT", [number]:
                 return number == b"0" or Failure("ERR DB index is out of range")
             case "TIME", []:
