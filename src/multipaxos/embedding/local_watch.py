@@ -11,7 +11,7 @@ from multipaxos.chain.effects import Changes
 from multipaxos.client import Change
 from multipaxos.client.calls import Text, as_texts
 from multipaxos.client.watching import check_link
-from multipaxos.client.wire import in_bytes
+from multipaxos.client.wire import given, in_bytes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, Promise
 from multipaxos.machines.texts import as_given, text_from
@@ -93,7 +93,7 @@ class LocalWatch(AsyncIterator[Change]):
         else:
             self._number += len(found)
             self._waiting += [
-                _plain(change)
+                _plain(change, is_in_bytes=self._is_in_bytes)
                 for change in found
                 if is_watched(change.key, self._key, self._prefix)
                 and change.position.link >= self._from_link
@@ -118,9 +118,10 @@ def told(changes: Changes, server: Server) -> Iterator[Change]:
         yield Change(link=changes.link, index=place, key=as_given(key), value=as_given(value))
 
 
-def _plain(change: PlacedChange) -> Change:
+def _plain(change: PlacedChange, *, is_in_bytes: bool) -> Change:
     link, place = change.position
-    return Change(link=link, index=place, key=as_given(change.key), value=as_given(change.value))
+    value = given(change.value, is_in_bytes=is_in_bytes)
+    return Change(link=link, index=place, key=as_given(change.key), value=value)
 
 
 def _missed(server: Server, key: str | None) -> Change:

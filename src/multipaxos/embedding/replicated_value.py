@@ -16,13 +16,13 @@ from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client import Change, CommandError, StaleValue
 from multipaxos.client.async_methods import AsyncMethods
-from multipaxos.client.calls import Argument, Text, as_texts, get_command, result_of
+from multipaxos.client.calls import Argument, Text, as_words, get_command, result_of
 from multipaxos.client.following import follow_async
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.reconfiguration import Reconfiguration, reconfigure
 from multipaxos.client.request_state import BUSY
 from multipaxos.client.servers import check_timeout
-from multipaxos.client.wire import in_bytes
+from multipaxos.client.wire import given, has_bytes, in_bytes
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX
@@ -30,8 +30,10 @@ from multipaxos.embedding.event_loop import EventLoop, NotRunningError
 from multipaxos.embedding.local_members import LocalMembers
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.sizes import size_of_value
 from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.machines.texts import as_given, text_from
+from multipaxos.machines.texts import is_packed, text_of
+from multipaxos.machines.units import command_from
 from multipaxos.runtime.building import STORAGES, build_server
 from multipaxos.runtime.codec import value_bytes
 from multipaxos.runtime.node.long_reads import LOOK
@@ -301,14 +303,14 @@ class ReplicatedValue(AsyncMethods):
 
         Raises NotRunningError, without submitting anything, if the server is not running.
         """
-        if not all(isinstance(text, str) for text in as_texts(command)):
+        if not all(isinstance(word, str | bytes) for word in as_words(command)):
             raise TypeError("a command is made of texts or bytes, or numbers")
         server, event_loop = self._running()
         try:
-            texts = _texts_from(command)
+            texts = _texts_from(command, server)
         except UnicodeEncodeError:
             return Refused(reason="the value has lone surrogates, which no UTF-8 text can hold")
-        asked = _completed(texts, server) if texts else ()
+        asked = completed(texts, server.machine) if texts else ()
         fault = _fault(asked, server)
         if fault is not None:
             return Refused(reason=fault)
@@ -336,7 +338,7 @@ class ReplicatedValue(AsyncMethods):
     async def stale_get(self, *key: Text) -> StaleValue:
         """Read the local value without asking the peers; it may be out of date."""
         server, _ = self._running()
-        command = _texts_from(get_command("stale_get", key))
+        command = _texts_from(get_command("stale_get", key), server)
         fault = _fault(command, server)
         if fault is not None:
             raise CommandError(fault.removeprefix("ERR "))
@@ -472,26 +474,20 @@ def _is_held_by_another_process(error: Exception) -> bool:
     return is_held and f" process {os.getpid()}:" not in str(error)
 
 
-def _texts_from(command: Sequence[Argument]) -> Command:
-    return tuple(map(text_from, as_texts(command)))
+def _texts_from(command: Sequence[Argument], server: Server) -> Command:
+    words = in_bytes(as_words(command))
+    return words and command_from(server.machine, text_of(words[0]).upper(), words[1:])
 
 
 def _as_asked(chosen: Chosen, command: Sequence[Argument]) -> Chosen:
-    result = as_given(chosen.result)
-    is_in_bytes = any(isinstance(one, bytes) for one in command)
-    return Chosen(link=chosen.link, result=in_bytes(result) if is_in_bytes else result)
-
-
-def _completed(texts: Command, server: Server) -> Command:
-    name, *arguments = texts
-    return completed((name.upper(), *arguments), server.machine)
+    return Chosen(link=chosen.link, result=given(chosen.result, is_in_bytes=has_bytes(command)))
 
 
 def _fault(command: Command, server: Server) -> str | None:
     """Return why *command* is invalid, or None. Only what can be saved may be proposed."""
     if not command:
         return "ERR there is no command"
-    sizes = [value_bytes(text) for text in command]
+    sizes = [size_of_value(text) if is_packed(text) else value_bytes(text) for text in command]
     request_bytes_max = limits_for(server.value_bytes_max).request_bytes_max
     if max(sizes) > server.value_bytes_max or sum(sizes) > request_bytes_max:
         return (

@@ -14,6 +14,7 @@ from multipaxos.machines.declarations import Table
 from multipaxos.machines.expiry import TIED, Entries, Span, text_at
 from multipaxos.machines.keyspace import FOUND_WORK, Keyspace, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
+from multipaxos.machines.texts import as_text, is_packed
 
 WAITING = "waiting"
 """The text of a ticket. That of an heir goes on with the text for the lock's key."""
@@ -21,6 +22,8 @@ HEIR = ":"
 """An heir's name consists of the id of its bell, this, and an id of its own."""
 COUNTER = "#token"
 """A lock has a key with this ending if its tokens are not link numbers. It is then never given."""
+ESCAPE_WORK = 50
+"""The work of escaping a character of a packed value."""
 
 _HELD = '{"holder"'
 _NAME = re.compile(r"\S+")
@@ -41,10 +44,11 @@ def would_wait(entries: Entries, lock: Command) -> bool:
 
 def rings(before: Entries, after: Entries, command: Command) -> tuple[Change, ...]:
     """Return the changes that tell an heir of its turn: its bell has its name for an instant."""
-    _, key, line, _, text, free = command
-    if text_at(0, before.get(key)) != text or text_at(0, after.get(key)) in (text, free):
+    _, key, line, _, text, free = map(as_text, command)
+    old, new = (text_at(0, entries.get(key)) for entries in (before, after))
+    if (old and as_text(old)) != text or (new and as_text(new)) in (text, free):
         return ()
-    listed, left = (text_at(0, entries.get(line)) or "" for entries in (before, after))
+    listed, left = (as_text(text_at(0, entries.get(line)) or "") for entries in (before, after))
     heir = listed.removesuffix(left).rstrip().rpartition(" ")[2]
     return (bell_key(key, heir), heir), (bell_key(key, heir), None)
 
@@ -56,7 +60,7 @@ def _lock(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Sp
 
     An heir learns how many are ahead of it, or None if the lock may not be handed over.
     """
-    listing, held = _from_first(keys, line), keys.get(key) or ""
+    listing, held = _from_first(keys, line), _text(keys, key)
     if not listing and _FREE.fullmatch(held) and keys.entry(key + COUNTER) is None:
         keys.put(key, text, keys.ending(lease))
         return True
@@ -64,7 +68,7 @@ def _lock(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Sp
         listing = "".join(f"{name} " for name in listing.split() if _ticket(keys, line, name))
     ahead = listing.count(" ")
     keys.put(line, f"{listing}{ticket.removeprefix(f'{line}/')} ")
-    keys.put(ticket, WAITING + text, keys.ending(lease))
+    keys.put(ticket, WAITING + as_text(text), keys.ending(lease))
     return ahead if held.startswith(_HELD) and listing.count(HEIR) == ahead else None
 
 
@@ -92,7 +96,7 @@ def _unlock(keys: Keyspace, key: str, line: str, own_ticket: str, text: str, fre
 
 def _from_first(keys: Keyspace, line: str) -> str:
     """Return the listing of *line* from the first waiter on that is still there."""
-    listing = keys.get(line) or ""
+    listing = _text(keys, line)
     keys.spend(work_to_copy(listing))
     for name in _NAME.finditer(listing):
         if _ticket(keys, line, name[0]):
@@ -102,4 +106,11 @@ def _from_first(keys: Keyspace, line: str) -> str:
 
 def _ticket(keys: Keyspace, line: str, name: str) -> str:
     keys.spend(FOUND_WORK + len(line))
-    return keys.get(f"{line}/{name}") or ""
+    return _text(keys, f"{line}/{name}")
+
+
+def _text(keys: Keyspace, key: str) -> str:
+    """Return the value of *key* in a form that can be cut and joined."""
+    value = keys.get(key) or ""
+    keys.spend(ESCAPE_WORK * len(value) if is_packed(value) else 0)
+    return as_text(value)

@@ -102,6 +102,8 @@ KINDS: Mapping[str, Kind] = {
     **dict.fromkeys(("increment", "start", "end", "draw"), whole),
 }
 """The kinds that many commands share, by the argument's name."""
+VALUES = ("value", "expected", "new")
+"""The names of the arguments that may be packed: see :mod:`multipaxos.machines.texts`."""
 
 
 class Syntax:
@@ -158,6 +160,13 @@ class Syntax:
             key_step=step or 1,
             tells_time=tells_time,
         )
+
+    def is_value(self, place: int) -> bool:
+        """Tell whether the argument at *place*, counted from 0, is a value."""
+        further = place - len(self.needed)
+        if further < 0:
+            return self.needed[place] in VALUES
+        return bool(self.repeated) and self.repeated[further % len(self.repeated)] in VALUES
 
     def undated(self, command: Command) -> tuple[Command, int | None]:
         """Return *command* without the time of day at its end, and that time if it has one."""

@@ -7,6 +7,7 @@ quota, the keyspace is dropped, so nothing of it remains.
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
@@ -32,6 +33,7 @@ from multipaxos.machines.pipelines import (
     each_in,
     knows_fingerprints,
     knows_transactions,
+    pack,
     read_of,
     unpack,
 )
@@ -48,6 +50,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
     apply_safely,
 )
+from multipaxos.machines.texts import as_text, is_packed, text_of, value_of
 from multipaxos.machines.walks import ScanOrder, Steps
 
 WORK_MAX = 150_000_000
@@ -131,6 +134,33 @@ def _results(
     if room < 0:
         return TOO_LONG if pipeline[0] == READS else TOO_LARGE
     return tuple(results)
+
+
+def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -> Command:
+    """Return the command that a client has sent. Only a value of a built-in machine is packed."""
+    keyed = inner(machine)
+    if not (is_bounded(machine) and isinstance(keyed, KeyedMachine)):
+        return (name, *map(text_of, arguments))
+    # Packing is quick and escaping is slow, so all is packed first.
+    command = (name, *map(value_of, arguments))
+    if not any(map(is_packed, command)):
+        return command
+    if name not in NAMES:
+        return _with_escapes(keyed, command)
+    with suppress(ValueError):
+        commands = [_with_escapes(keyed, one) for one in unpack(command)]
+        return (name, *pack(commands, reads=False)[1:])
+    return command  # It is malformed, and will be refused.
+
+
+def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
+    """Return *command* with all words escaped that are not values."""
+    if machine.with_keys([command]) != [command]:
+        return command  # A register's command without a key has only values.
+    declared = machine.commands.get("SET" if command[0] == WATCHED else command[0])
+    is_value = declared.syntax.is_value if declared else lambda _: False
+    words = (word if is_value(at) else as_text(word) for at, word in enumerate(command[1:]))
+    return (command[0], *words)
 
 
 def work_allowed(command: Command) -> int:

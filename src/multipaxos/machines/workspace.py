@@ -20,6 +20,7 @@ from multipaxos.machines.pipelines import AT, expect, expect_value, knows_finger
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.syntax import PATTERN_CHARACTERS_MAX, FailedError
+from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import is_bounded, run
 from multipaxos.machines.values import freeze
 
@@ -105,6 +106,8 @@ class Workspace(Keyspace):
 
     def apply(self, command: Command) -> Result:
         """Run *command*, and return its result."""
+        if not is_bounded(self.machine):
+            command = tuple(map(as_text, command))
         keys = self.machine.keys(command)
         self._load(keys)
         stores, endings, work = self._stores, self._endings, self.spent

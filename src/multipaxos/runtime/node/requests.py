@@ -15,6 +15,7 @@ from multipaxos.machines.keyed import HEAVY
 from multipaxos.machines.pipelines import NAMES, knows_fingerprints
 from multipaxos.machines.quota import size_of
 from multipaxos.machines.state_machine import Command, Result
+from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import TOO_COSTLY, inner, is_bounded, work_allowed
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.loop.reactor import Scheduler
@@ -264,9 +265,12 @@ class Requests:
         replica = self._replica
         if replica.founding is not None and replica.snapshot.charter is None:
             requests = [(name, without_bounds(asked), since) for name, asked, since in requests]
-        is_outdated = replica.founding is None or not knows_fingerprints(replica.machine)
-        if is_outdated and replica.newest_machine.is_built_in:
+        if not replica.newest_machine.is_built_in:
+            return requests
+        if replica.founding is None or not knows_fingerprints(replica.machine):
             requests = [(name, with_durations(asked), since) for name, asked, since in requests]
+        if replica.founding is None or not is_bounded(replica.machine):
+            requests = [(name, (*map(as_text, asked),), since) for name, asked, since in requests]
         return requests
 
     def answer(self, answer: Answer) -> None:

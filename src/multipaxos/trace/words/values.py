@@ -5,6 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from multipaxos.machines import pipelines
+from multipaxos.machines.texts import PACKED, as_text, is_packed, length_of
 
 NAME_LENGTH_MAX = 24
 REQUEST_LENGTH_MAX = 48
@@ -53,10 +54,14 @@ def quoted(value: object, *, length_max: int | None = VALUE_LENGTH_MAX) -> str:
     """Return *value* escaped and in quotes, or ``no value`` for None."""
     if value is None:
         return "no value"
-    shown = _BYTE.sub(r"\\x\1", printable(str(value), length_max=length_max))
-    if length_max is not None and len(str(value)) > length_max:
-        shown, dots, length = shown.rpartition("...")
-        return f'"{shown}"{dots}{length}'
+    text = str(value)
+    length = length_of(text) if is_packed(text) else len(text)
+    if is_packed(text):
+        # To unpack all of a long value would slow down a server that prints it.
+        text = as_text(text[: length_max and len(PACKED) + 8 * length_max])
+    shown = _BYTE.sub(r"\\x\1", printable(text[:length_max]))
+    if text[:length_max] != text:
+        return f'"{shown}"... ({length} characters)'
     return f'"{shown}"'
 
 

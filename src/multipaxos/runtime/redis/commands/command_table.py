@@ -7,7 +7,7 @@ Arguments arrive as bytes. Errors use Redis' wording.
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from multipaxos.machines.sizes import ESCAPE_BYTES_MAX
+from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, size_of_value
 from multipaxos.machines.state_machine import CommandForm
 from multipaxos.machines.texts import text_of
 from multipaxos.runtime.codec import COMMAND_BYTES_MAX, is_client_id, value_bytes
@@ -24,12 +24,19 @@ def shown(argument: bytes) -> str:
 
 def values(arguments: Sequence[bytes], value_bytes_max: int) -> tuple[str, ...]:
     """Decode *arguments*; refuse any that takes more than *value_bytes_max* bytes as JSON."""
-    texts = tuple(map(text_of, arguments))
+    return within_limits(tuple(map(text_of, arguments)), value_bytes_max)
+
+
+def within_limits(texts: tuple[str, ...], value_bytes_max: int) -> tuple[str, ...]:
+    """Return *texts*; refuse them if one exceeds *value_bytes_max*, or all do not fit a message."""
     bytes_at_most = ESCAPE_BYTES_MAX * (len(texts) + sum(map(len, texts)))
     if bytes_at_most <= min(value_bytes_max, COMMAND_BYTES_MAX):
         return texts
     sizes = tuple(map(value_bytes, texts))
-    for size, most in ((max(sizes, default=0), value_bytes_max), (sum(sizes), COMMAND_BYTES_MAX)):
+    largest = max(sizes, default=0)
+    if largest > value_bytes_max:
+        largest = max(map(size_of_value, texts))  # That is slower, and less only if packed.
+    for size, most in ((largest, value_bytes_max), (sum(sizes), COMMAND_BYTES_MAX)):
         if size > most:
             raise RefusedError(
                 f"REFUSED the value is too large: it takes {size} bytes in a message, and at most "

@@ -13,6 +13,7 @@ from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
 from multipaxos.machines.texts import text_of
+from multipaxos.machines.units import command_from
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
     TELLING_STATUS,
@@ -172,7 +173,10 @@ def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
     if name is None or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
         return None
     # Nearly all requests are plain ASCII, which is decoded faster.
-    command = (name, *map(bytes.decode if whole.isascii() else text_of, request[1:]))
+    if whole.isascii() and 0 not in whole:
+        command = (name, *map(bytes.decode, request[1:]))
+    else:
+        command = command_from(rules.machine, name, request[1:])
     command = rules.machine.bounded(command, rules.value_bytes_max)
     return command if rules.machine.refusal(command) is None else None
 

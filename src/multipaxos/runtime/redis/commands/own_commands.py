@@ -23,8 +23,8 @@ from multipaxos.machines.pipelines import (
 )
 from multipaxos.machines.sizes import characters_of
 from multipaxos.machines.state_machine import Command, Result, StateMachine
-from multipaxos.machines.texts import bytes_of, text_of
-from multipaxos.machines.units import TOO_COSTLY, Pipelining, inner
+from multipaxos.machines.texts import bytes_of
+from multipaxos.machines.units import TOO_COSTLY, Pipelining, command_from, inner
 from multipaxos.runtime.node.change_log import Position
 from multipaxos.runtime.redis.commands import resp
 from multipaxos.runtime.redis.commands.actions import (
@@ -54,6 +54,7 @@ from multipaxos.runtime.redis.commands.command_table import (
     shown,
     unknown_command,
     values,
+    within_limits,
 )
 from multipaxos.system.clock import wall_milliseconds
 
@@ -67,12 +68,14 @@ def machine_command(name: bytes, arguments: Sequence[bytes], rules: Rules) -> Co
         return shared_pipeline(arguments[1:], rules)
     if known == MULTIPAXOS_COMMAND:
         return change_command(arguments, rules)
-    if known == TRANSACTION and knows_transactions(rules.machine):
-        transaction = (known, *values(arguments, rules.value_bytes_max))
-        return _checked(transaction, Pipelining(rules.machine), rules)
-    if known not in rules.machine.forms:
+    machine = rules.machine
+    if known == TRANSACTION and knows_transactions(machine):
+        machine = Pipelining(machine)
+    elif known not in machine.forms:
         raise unknown_command(name, arguments)
-    return _checked((known, *values(arguments, rules.value_bytes_max)), rules.machine, rules)
+    command = command_from(rules.machine, known, arguments)
+    within_limits(command[1:], rules.value_bytes_max)
+    return _checked(command, machine, rules)
 
 
 def completed(command: Command, machine: StateMachine) -> Command:
@@ -263,9 +266,11 @@ def shared_pipeline(arguments: Sequence[bytes], rules: Rules) -> Command:
         raise RefusedError(f"ERR these are no commands: {error}") from error
     if len(commands) > PIPELINE_COMMANDS_MAX:
         raise RefusedError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
-    if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
-        commands = [_as_sent(command, is_packed=is_packed) for command in commands]
     machine, now = inner(rules.machine), wall_milliseconds()
+    if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
+        # Equal bytes must become equal strings, however the client has written them.
+        decode = bytes_of if is_packed else escapes.bytes_of
+        commands = [one and command_from(machine, one[0], map(decode, one[1:])) for one in commands]
     checked = [_shareable(command, machine, now) for command in commands]
     is_any_known = any(command is not LEFT_OUT for command in checked)
     if not is_any_known or (LEFT_OUT in checked and machine.refusal(LEFT_OUT) != ALONE.text):
@@ -297,8 +302,3 @@ def _shareable(command: Command, machine: StateMachine, now: int) -> Command:
         return command
     command = machine.dated(command, now)
     return command if machine.refusal(command) is None else LEFT_OUT
-
-
-def _as_sent(command: Command, *, is_packed: bool) -> Command:
-    """Normalize *command*, so that equal bytes are represented by equal strings."""
-    return tuple(map(text_of, map(bytes_of if is_packed else escapes.bytes_of, command)))
