@@ -70,7 +70,7 @@ export class StoryMoves {
     if (this.asking === asking) await screen.show({ ...answer, look }, isNew && !isTold);
     if (this.asking !== asking) return;
     const isWon = answer.is_won && !this.moves.includes("solve");
-    const said = isWon ? "You did it!" : frame.dare && answer.is_told && !answer.is_won ? "Not won. Try another way." : answer.caption;
+    const said = isWon ? "You did it!" : frame.dare && answer.is_told && !answer.is_won ? "Not won yet." : answer.caption;
     const bite = answer.is_told ? "" : answer.beats.find((beat) => beat.bite)?.bite;
     storySay({ said, verdict: isWon ? "is-right" : "", words: answer.words, bite });
     storyControls(this.controls());
