@@ -61,8 +61,7 @@ class Host:
 
     def members(self) -> str:
         """Return what ``patronictl list`` prints here."""
-        command = [*self.python, "-c", "from patroni.ctl import ctl; ctl()"]
-        command += ["--config-file", "patroni.yml", "list"]
+        command = [*self.python, "../patronictl.py", "--config-file", "patroni.yml", "list"]
         return subprocess.run(  # noqa: S603 - a command of our own
             command, cwd=self.directory, capture_output=True, text=True, check=False
         ).stdout
@@ -173,6 +172,7 @@ def running_hosts(
     hosts: list[Host] = []
     try:
         python = _python_for(directory)
+        (directory / "patronictl.py").write_text("from patroni.ctl import ctl; ctl()")
         for name, settings in _settings(addresses, directory, programs).items():
             (directory / name).mkdir()
             (directory / name / "patroni.yml").write_text(yaml.safe_dump(settings))

@@ -12,6 +12,8 @@ import sys
 import threading
 import time
 
+from multipaxos.patroni import register
+
 DOWN_SECONDS = 2
 
 
@@ -30,6 +32,7 @@ def crash() -> None:
 
 
 if sys.argv[1] == "run":
+    register()
     signal.signal(signal.SIGUSR2, lambda *_: threading.Thread(target=crash, daemon=True).start())
     sys.argv = sys.argv[sys.argv.index("-p") + 1 :]
     runpy.run_path(sys.argv[0], run_name="__main__")
