@@ -109,7 +109,7 @@ def test_ambiguous_arguments_raise_a_type_error() -> None:
         lambda: store.increment("k", 1.5),  # type: ignore[arg-type]
         lambda: store.increment("k", True),
         lambda: store.compare_and_set("a", None),
-        lambda: refusal_of(("SET", 7)),  # type: ignore[arg-type]
+        lambda: refusal_of(("SET", 7)),
     ):
         with pytest.raises(TypeError):
             mistake()

@@ -2,6 +2,8 @@
 
 import asyncio
 import inspect
+import socket
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from http import HTTPStatus
@@ -14,8 +16,11 @@ from tests.client.cluster import SocketCluster
 from multipaxos import (
     AsyncValue,
     BadArgumentError,
+    NotReachableError,
     ReplicatedDict,
+    UnknownOutcomeError,
     Value,
+    Version,
     connect,
     connect_async,
 )
@@ -194,3 +199,68 @@ def test_an_asyncio_store_has_prefix_calls_but_no_dict(cluster: SocketCluster) -
                 ReplicatedDict(store)  # type: ignore[arg-type]
 
     asyncio.run(main())
+
+
+def test_a_version_sees_a_change_and_its_undoing(store: Value) -> None:
+    """Whoever writes, and with whichever command; a comparison of values sees nothing."""
+    store.set("n", 1)
+    seen = store.get_versions("n")
+    assert store.get_versions("n") == seen
+    assert seen["n"].value == "1"
+
+    store.increment("n")
+    store.increment("n", -1)
+
+    assert store.transaction(seen, ("SET", "n", 2)) is None
+    assert store.transaction({"n": "1"}) == []
+    assert store.transaction(store.get_versions("n"), ("SET", "n", 2)) == [True]
+
+
+def test_the_version_of_a_missing_key_requires_that_it_is_missing(store: Value) -> None:
+    """A new key has no stamp either, but is no match. Bytes work as texts do."""
+    seen = store.get_versions(b"\xff")
+    store.set(b"\xff", b"\xfe")
+
+    assert seen == {b"\xff": Version(None, None)}
+    assert store.transaction(seen) is None
+    assert (seen := store.get_versions(b"\xff"))[b"\xff"].value == b"\xfe"
+    assert store.transaction(seen) == []
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        *("set k v", "get k", "compare_and_set k a b", "delete k", "exists k", "expire k 1"),
+        *("seconds_left k", "increment k", "append k v", "set_many {}", "get_many k"),
+        *("get_versions k", "get_prefix k", "delete_prefix k", "transaction {}", "keys", "scan"),
+        *("size", "call GET k", "stale_get k", "status"),
+    ],
+)
+def test_a_call_has_a_timeout_of_its_own(cluster: SocketCluster, call: str) -> None:
+    """Without it, this client would wait for an hour."""
+    name, *words = call.split()
+    arguments = [{"{}": {"k": "v"}, "1": 1}.get(word, word) for word in words]
+    with connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=3600) as store:
+        for server in cluster.servers.values():
+            server.is_hung = True
+
+        with pytest.raises((UnknownOutcomeError, NotReachableError)):
+            list(getattr(store, name)(*arguments, timeout_seconds=0.01))
+
+
+def test_a_timeout_includes_the_lookup_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The name server answers only after the call has given up."""
+    has_given_up = threading.Event()
+
+    def look_up(*_: object, flags: int = 0, **__: object) -> None:
+        if not flags & socket.AI_NUMERICHOST:
+            has_given_up.wait()
+        raise socket.gaierror(socket.EAI_NONAME, "unknown name")
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+
+    with pytest.raises(NotReachableError, match="no answer in time"):
+        connect("server.invalid:7001", timeout_seconds=0.05)
+    has_given_up.set()
+    with pytest.raises(NotReachableError, match="unknown name"):
+        connect("server.invalid:7001", timeout_seconds=0.3)

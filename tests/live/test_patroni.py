@@ -1,0 +1,72 @@
+"""Patroni on real servers."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+from tests.tls.certificates import Authority
+
+from multipaxos import BlockingReplicatedValue
+from multipaxos.instruments.cli import processes
+from multipaxos.patroni.section import read_section
+
+pytestmark = pytest.mark.live
+
+TOOLS = Path(__file__).parents[2] / "tools" / "patroni"
+EXIT_LACKING = 3
+
+
+def test_postgresql_fails_over_and_loses_no_committed_row() -> None:
+    """It runs ``make failover``, on the ports of this run."""
+    program = (
+        "from multipaxos.instruments.cli import processes;"
+        f"processes.PORTS = {processes.PORTS};"
+        "import failover; failover.main()"
+    )
+
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=TOOLS, capture_output=True, text=True, check=False
+    )
+
+    if done.returncode == EXIT_LACKING:
+        pytest.skip(done.stderr.splitlines()[0])
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "and 0 of them are lost" in done.stdout
+
+
+def test_patronictl_reaches_a_secured_server(tmp_path: Path) -> None:
+    """One section gives the server its key, password and TLS; a wrong password is a sentence."""
+    authority = Authority(tmp_path)
+    authority.issue("server")
+    subprocess.run([sys.executable, "-m", "multipaxos", "keygen", tmp_path / "key"], check=True)
+    own = processes.loopback_servers(["pg1"])["pg1"]
+    certificate, key = str(tmp_path / "server.crt"), str(tmp_path / "server.key")
+    ca = str(authority.file)
+    embedded = {
+        "servers": {"pg1": {"peer": str(own.peer), "client": str(own.client)}},
+        "password": "secret",
+        "cluster_key_file": str(tmp_path / "key"),
+        "tls": {"certificate_file": certificate, "key_file": key, "ca_file": ca},
+        "settings": {"founding_grace_seconds": 0.01, "rejoin_seconds": 0.01},
+    }
+    external = {"hosts": [str(own.client)], "password": "secret", "cacert": ca}
+    section = read_section(embedded)
+
+    def members(multipaxos: object) -> subprocess.CompletedProcess[str]:
+        (tmp_path / "ctl.yml").write_text(yaml.safe_dump({"scope": "s", "multipaxos": multipaxos}))
+        program = Path(sys.executable).with_name("patronictl")
+        command = [str(program), "-c", "ctl.yml", "list", "--format", "json"]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    with BlockingReplicatedValue("pg1", section.config, directory=tmp_path) as server:
+        server.set("/service/s/members/pg1", '{"conn_url": "postgres://127.0.0.1:1/postgres"}')
+        for one in (embedded, external):
+            assert [row["Member"] for row in json.loads(members(one).stdout)] == ["pg1"]
+        refused = members({**external, "password": "wrong"})
+
+    assert refused.returncode == 1
+    assert refused.stderr.startswith("Error: "), refused.stderr
+    assert "refuses the password" in refused.stderr

@@ -1,0 +1,244 @@
+"""Our store, held to what Patroni's ``AbstractDCS`` requires of each method."""
+
+import json
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import pytest
+from patroni.dcs import Leader, Member
+from patroni.exceptions import DCSError
+from patroni.postgresql.mpp import get_mpp
+from tests.client.cluster import LOSE, SocketCluster
+
+from multipaxos import Change, Value, connect
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.patroni import section
+from multipaxos.patroni.connection import Connection
+from multipaxos.patroni.multipaxos import Multipaxos
+
+SERVER = ("127.0.0.1", 7001)
+ADDRESS = "127.0.0.1:7001"
+LEADER = Leader(1, None, Member(1, "a", None, {}))
+Make = Callable[..., Any]
+
+
+@pytest.fixture
+def cluster() -> Iterator[SocketCluster]:
+    """Give a server with a dictionary."""
+    cluster = SocketCluster(SERVER, machine=Dictionary())
+    yield cluster
+    cluster.end()
+
+
+@pytest.fixture
+def store(cluster: SocketCluster) -> Iterator[Value]:
+    """Give an ordinary client."""
+    with connect(ADDRESS, open_socket=cluster.connect, timeout_seconds=60) as store:
+        yield store
+
+
+@pytest.fixture
+def make(cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
+    """Give a function that returns the store of a Patroni by name, without its watching thread."""
+    monkeypatch.setattr(section, "connect", partial(connect, open_socket=cluster.connect))
+    made = []
+
+    def make(name: str, **top: Any) -> Multipaxos:
+        times = {"ttl": 300, "retry_timeout": 60}
+        config = {"hosts": ADDRESS, "name": name, "scope": "s", "patronictl": True, **times}
+        made.append(Multipaxos(config, get_mpp(top)))
+        return made[-1]
+
+    yield make
+    for one in made:
+        one._connection.close()  # noqa: SLF001 - Patroni never closes its store
+
+
+def test_one_patroni_leads(make: Make, store: Value) -> None:
+    """Another can neither acquire, renew nor delete its key, which expires after the ttl."""
+    a, b = make("a"), make("b")
+
+    assert a.attempt_to_acquire_leader()
+    assert not b.attempt_to_acquire_leader()
+    assert not b.update_leader(b.get_cluster(), None)
+    assert not b.delete_leader(LEADER)
+    assert 0 < (store.seconds_left("/service/s/leader") or 0) <= 300
+
+    a.set_ttl(900)
+    assert a.watch(None, 60), "a new ttl is applied at once"
+    assert a.update_leader(a.get_cluster(), None)
+    assert (store.seconds_left("/service/s/leader") or 0) > 300
+    assert a.delete_leader(LEADER)
+    assert b.attempt_to_acquire_leader()
+
+
+def test_a_leader_renews_a_key_that_expired_and_is_still_free(make: Make, store: Value) -> None:
+    """It need not demote after a long outage in which nobody else took over."""
+    a = make("a")
+    a.take_leader()
+    seen = a.get_cluster()
+    store.delete("/service/s/leader")
+
+    assert a.update_leader(seen, None)
+    assert a.get_cluster().leader.name == "a"
+
+
+def test_a_cluster_is_read_as_it_was_written(make: Make) -> None:
+    """One Patroni wins the race to initialize it, and deleting it leaves nothing."""
+    a, b = make("a"), make("b")
+    assert a.initialize()
+    assert not b.initialize()
+    assert b.get_cluster().initialize == ""
+    assert a.initialize(create_new=False, sysid="17")
+    a.touch_member({"role": "primary"})
+    a.take_leader()
+    a.update_leader(a.get_cluster(), 42, failsafe={"a": "url"})
+    a.set_history_value('[[1, 2, "why"]]')
+    a.manual_failover("a", "b")
+
+    seen = b.get_cluster()
+
+    assert (seen.initialize, seen.status.last_lsn, seen.failsafe) == ("17", 42, {"a": "url"})
+    assert (seen.leader.data, seen.failover.candidate) == ({"role": "primary"}, "b")
+    assert seen.history.lines == [[1, 2, "why"]]
+    assert b.delete_cluster()
+    assert b.get_cluster().is_empty()
+
+
+def test_a_coordinator_reads_all_groups(make: Make) -> None:
+    """With Citus, each group has a leader of its own."""
+    coordinator, worker = (make(f"n{n}", citus={"group": n, "database": "d"}) for n in (0, 1))
+    assert coordinator.attempt_to_acquire_leader()
+    assert worker.attempt_to_acquire_leader()
+
+    seen = coordinator.get_cluster()
+
+    assert (seen.leader.name, seen.workers[1].leader.name) == ("n0", "n1")
+    assert worker.get_mpp_coordinator().leader.name == "n0"
+
+
+@pytest.mark.parametrize(
+    "key, write",
+    [
+        ("config", lambda dcs, version: dcs.set_config_value('{"a": 1}', version)),
+        ("failover", lambda dcs, version: dcs.manual_failover("a", "b", version=version)),
+        ("sync", lambda dcs, version: dcs.write_sync_state("a", ["b"], 0, version)),
+        ("sync", lambda dcs, version: dcs.delete_sync_state(version)),
+    ],
+)
+def test_a_write_with_a_version_sees_a_change_and_its_undoing(
+    make: Make, store: Value, key: str, write: Callable[[Any, Any], Any]
+) -> None:
+    """Whoever made it. Without a change, the version stays the same."""
+    a, value = make("a"), json.dumps({"leader": "a"})
+    store.set(f"/service/s/{key}", value)
+    old = getattr(a.get_cluster(), key).version
+    assert getattr(a.get_cluster(), key).version == old
+
+    store.set(f"/service/s/{key}", "other")
+    store.set(f"/service/s/{key}", value)
+
+    assert not write(a, old)
+    assert write(a, getattr(a.get_cluster(), key).version)
+
+
+def test_a_written_sync_state_has_its_version(make: Make) -> None:
+    """Patroni writes it several times in one loop, without reading in between."""
+    a = make("a")
+    first = a.write_sync_state("a", None, 0)
+
+    assert a.write_sync_state("a", ["b"], 0, first.version).version == a.get_cluster().sync.version
+    assert a.write_sync_state("a", ["c"], 0, first.version) is None
+
+
+FAILURES = {
+    "unknown": b"-UNKNOWN no majority answered\r\n",
+    "refused": b"-OOM the quota is reached\r\n",
+    "unreachable": None,
+}
+RAISING: dict[str, tuple[object, ...]] = {
+    "get_cluster": (),
+    "attempt_to_acquire_leader": (),
+    "_update_leader": (LEADER,),
+}
+RETURNING_FALSE: dict[str, tuple[object, ...]] = {
+    "take_leader": (),
+    "_delete_leader": (LEADER,),
+    "touch_member": ({},),
+    "initialize": (),
+    "cancel_initialization": (),
+    "delete_cluster": (),
+    "delete_sync_state": (),
+    **dict.fromkeys(("set_config_value", "set_failover_value", "set_history_value"), ("{}",)),
+    **dict.fromkeys(("set_sync_state_value", "_write_status", "_write_failsafe"), ("{}",)),
+    "_write_leader_optime": ("1",),
+}
+
+
+@pytest.mark.parametrize("failure", FAILURES)
+def test_a_failure_is_never_taken_for_an_answer(
+    make: Make, cluster: SocketCluster, failure: str
+) -> None:
+    """The methods on which a primary's role depends raise; all others return False."""
+    a = make("a")
+    a.set_retry_timeout(0.02)
+    if (reply := FAILURES[failure]) is None:
+        cluster.kill(SERVER)
+    else:
+        cluster.servers[SERVER].plans.extend([reply] * 10_000)
+
+    for name, arguments in RAISING.items():
+        with pytest.raises(DCSError):
+            getattr(a, name)(*arguments)
+    for name, arguments in RETURNING_FALSE.items():
+        assert getattr(a, name)(*arguments) is False, name
+
+
+def test_a_lost_answer_does_not_cost_the_leader_key(make: Make, cluster: SocketCluster) -> None:
+    """The retry learns that the first attempt won. All writes have one client name."""
+    a = make("a")
+    cluster.servers[SERVER].plans.append(LOSE)
+
+    assert a.attempt_to_acquire_leader()
+    assert a.delete_leader(LEADER)
+    assert len({proposal[0] for proposal in cluster.servers[SERVER].proposals()}) == 1
+
+
+@pytest.mark.parametrize("ttl, loop_wait, retry", [(30, 10, 10), (20, 2, 9), (30, 24, 3)])
+def test_a_leader_that_is_cut_off_finds_out_before_its_key_expires(
+    ttl: int, loop_wait: int, retry: int
+) -> None:
+    """Even if five calls time out after its renewal; yet the next renewal has its whole time."""
+    now = 0.0
+    connection = Connection(connect, retry, lambda: now)
+    connection.leads_until = ttl
+    for _ in range(5):
+        now += connection.timeout_seconds()
+    assert now < ttl
+
+    now = loop_wait
+    assert connection.timeout_seconds() == retry
+    now = ttl
+    assert connection.timeout_seconds() == retry
+
+
+@pytest.mark.parametrize(
+    "key, value, wakes_leader, wakes_replica",
+    [
+        ("leader", None, True, True),
+        ("leader", "a", False, True),
+        ("config", "{}", True, True),
+        ("status", "{}", False, True),
+        ("members/c", "{}", False, False),
+    ],
+)
+def test_a_change_wakes_those_who_must_act(
+    make: Make, key: str, value: str | None, wakes_leader: bool, wakes_replica: bool
+) -> None:
+    """A leader is not woken by its own writes."""
+    a, b = make("a"), make("b")
+    a.take_leader()
+    change = Change(link=1, index=0, key=f"/service/s/{key}", value=value)
+
+    assert [one._is_urgent(change) for one in (a, b)] == [wakes_leader, wakes_replica]  # noqa: SLF001
