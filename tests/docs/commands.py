@@ -5,6 +5,7 @@ import re
 import shlex
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from contextlib import chdir
 from dataclasses import dataclass, field
@@ -107,16 +108,41 @@ def check_shell(command: str) -> None:
                 assert f"$({name})" in makefile, f"{command}: nothing uses {name}"
         case ["python3", "-m", "venv", _] | ["openssl", *_] | ["chmod", "o=", "password"]:
             pass  # tests/tls runs what is said of certificates.
-        case [str(pip), "install", str(directory)] if Path(pip).name == "pip":
-            assert (ROOT / directory / "pyproject.toml").exists(), command
-        case [".venv/bin/multipaxos" | "multipaxos", *_]:
-            check_command(command)
+        case [str(pip), "install", str(wanted)] if Path(pip).name == "pip":
+            check_requirement(wanted)
+        case [".venv/bin/multipaxos" | "multipaxos" | "/opt/patroni/bin/multipaxos", *_]:
+            check_command(command.removeprefix("/opt/patroni/bin/"))
+        case ["/opt/patroni/bin/patroni" | "/opt/patroni/bin/patronictl", *_]:
+            pass  # tests/live runs them.
+        case [".venv/bin/python", str(script), *_]:
+            assert (ROOT / script).exists(), command
         case [".venv/bin/pytest", *arguments]:
             check_pytest(arguments)
         case ["cp" | "docker" | "kubectl" | "systemctl" | "useradd", *_] as words:
             check_installation(words)
         case _:
             raise AssertionError(f"{command!r} is no command that the tests know")
+
+
+def check_requirement(wanted: str) -> None:
+    """Hold a folder, a git URL or a wheel that pip is to install against our distributions."""
+    projects = {
+        path.parent: tomllib.loads(path.read_text(encoding="utf-8"))["project"]
+        for path in (ROOT / "pyproject.toml", *ROOT.glob("packaging/*/pyproject.toml"))
+    }
+    found = re.fullmatch(r"(\S+?)(?:\[(\w+)\])?( @ git\+[^#]+(?:#subdirectory=(.+))?)?", wanted)
+    assert found, wanted
+    name, extra, url, subdirectory = found.groups()
+    if name.endswith(".whl"):
+        wheels = {
+            f"{one['name'].replace('-', '_')}-{one['version']}-py3-none-any.whl": one
+            for one in projects.values()
+        }
+        project = wheels[Path(name).name]
+    else:
+        project = projects[ROOT / ((subdirectory or "") if url else name)]
+        assert not url or project["name"] == name, wanted
+    assert extra is None or extra in project["optional-dependencies"], wanted
 
 
 def check_installation(words: list[str]) -> None:

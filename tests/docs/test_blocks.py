@@ -25,6 +25,7 @@ from multipaxos.composition import compose, describe, strategy_names
 from multipaxos.configuration.config import load_config
 from multipaxos.instruments.attack.cluster import init_line
 from multipaxos.instruments.attack.protocol import Message, notice_in
+from multipaxos.patroni.section import read_section
 from multipaxos.runtime import codec
 from multipaxos.runtime.storage.backup_file import BackupReader
 
@@ -81,6 +82,12 @@ def check_prometheus(block: Block, _directory: Path) -> None:
     (job,) = settings["scrape_configs"]
     assert re.search(r'up{job=~"(.*?)"}', alarms.read_text(encoding="utf-8"))[1] == ".*multipaxos.*"  # type: ignore[index]
     assert "multipaxos" in job["job_name"]
+
+
+def check_patroni(block: Block, _directory: Path) -> None:
+    """Read our section; tests/patroni gives the whole file to Patroni's validator."""
+    settings = yaml.safe_load(block.text)
+    assert read_section({**settings["multipaxos"], "name": settings["name"]}).directory
 
 
 def check_shown(_block: Block, _directory: Path) -> None:
@@ -150,6 +157,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text output embedded": check_python,
     "toml": check_toml,
     "yaml prometheus": check_prometheus,
+    "yaml patroni": check_patroni,
     "json datagram": check_datagram,
     "json snapshot": check_snapshot,
     "json state": check_votes_and_snapshot,
