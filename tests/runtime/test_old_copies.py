@@ -224,7 +224,7 @@ def test_a_peer_remembers_only_the_last_runs() -> None:
     assert max(len(m["stamps"]) for m in sent if m["type"] == "IAmAt") == RUNS_KEPT
 
 
-@pytest.mark.parametrize("stamp", [None, STAMP, STAMP._replace(saves=0)])
+@pytest.mark.parametrize("stamp", [None, STAMP, STAMP._replace(saves=2**53 - 1)])
 @pytest.mark.parametrize("decided_by", [None, ProposalID(1, "B_1")])
 @pytest.mark.parametrize(
     "message",

@@ -88,8 +88,8 @@ def _refuse_unless_dispensable(replica: BaseReplicatedValue) -> None:
     if not replica.usual_quorums.can_decide(replica.peers):
         raise NotStartedError(
             f"with --restored, {replica.uid} would give up its vote, and the other members are too "
-            "few to admit it again. To go on with the data in this copy, start it alone without "
-            f"that option and without {replica.uid}.lock, and run 'multipaxos recover'"
+            "few to admit it again. If there are none, start it without that option and without "
+            f"{replica.uid}.lock. Otherwise leave it down, and run 'multipaxos recover'"
         )
 
 
