@@ -101,6 +101,8 @@ class Stage:
     disk takes.
     """
 
+    saves = 0
+
     def __init__(self) -> None:
         """Set the stage with a server at link 1."""
         self.log: list[str] = []

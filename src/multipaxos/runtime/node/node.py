@@ -25,7 +25,7 @@ from multipaxos.runtime.node.alarms import alarms_of
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.clock_rates import ASK_SECONDS
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
-from multipaxos.runtime.node.majority import CannotGoOnError, Majority
+from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, Majority
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.role import Role, role_of
 from multipaxos.runtime.node.status import Addresses
@@ -336,6 +336,8 @@ class Node:
                 + (f"chain {replica.chain_id}" if replica.chain_id else "no chain")
                 + f", not {chain_id}"
             )
+        if self.driver.is_starting:
+            raise CannotGoOnError(f"{STILL_ASKING}: it has just started")
         self._ask_around()
         self._majority.check_gone()
         replica.wall_microseconds = 1000 * wall_milliseconds()
