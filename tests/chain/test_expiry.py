@@ -322,3 +322,12 @@ def test_flushdb_revokes_the_keys_that_recipes_hold_and_deletes_all_others() -> 
         "shared#readers/1": until(lost, 10),
     }
     assert not apply_safely(Dictionary().of_version(2).at(NOW), state, ("FLUSHDB",))[0]
+
+
+def test_two_absolute_times_are_compared_as_they_were_given() -> None:
+    """The same moment is neither later nor earlier, although the chain's time has fallen behind."""
+    state, _ = Dictionary().apply(Map(), ("SET", "k", "v", "PXAT", "9000", "NOW", "1000"))
+    earlier = ("PEXPIREAT", "k", "9000", "LT", "NOW", "2000")
+
+    assert Dictionary().apply(state, earlier)[1] == 0
+    assert Dictionary().of_version(3).apply(state, earlier)[1] == 1

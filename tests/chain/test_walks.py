@@ -10,7 +10,7 @@ from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
 from multipaxos.machines.sizes import TOO_LONG
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.units import Pipelining, walk
+from multipaxos.machines.units import TOO_COSTLY, Pipelining, walk
 from multipaxos.machines.walks import KEYS_TOGETHER, ScanOrder, in_order
 
 T = TypeVar("T")
@@ -121,3 +121,10 @@ def test_many_texts_are_sorted_in_steps() -> None:
 
     assert ordered == sorted([*texts, "", "x", "x"])
     assert steps > 10
+
+
+def test_a_pattern_that_takes_long_to_compile_is_refused() -> None:
+    """That cannot be done in steps."""
+    steps = walk(Dictionary(), Map(), ("KEYS", "[a-\uffff]" * 200), None)
+
+    assert done(steps)[0] == TOO_COSTLY

@@ -50,6 +50,8 @@ class Drawing:
         """Draw with *rng*."""
         self.rng, self.commands, self.milliseconds = rng, commands, milliseconds
         self.now = 1_800_000_000_000
+        self.longer = 0
+        """Milliseconds that each relative time gets in addition."""
         # Deleting everything is rare, or nothing would be left to work on.
         self._weights = [1 if one.clears else 4 if one.reads else 8 for one in commands.values()]
 
@@ -74,5 +76,7 @@ class Drawing:
             return name.encode()
         if isinstance(kind, Time):
             milliseconds = self.milliseconds * self.rng.choice((-1, 1, 1, 2, 3, 9))
-            return b"%d" % ((milliseconds + self.now * kind.is_absolute) * 1000 // kind.unit)
+            return b"%d" % (
+                (milliseconds + (self.now if kind.is_absolute else self.longer)) * 1000 // kind.unit
+            )
         return self.rng.choice(BY_NAME.get(name, KEYS if name.endswith("key") else NUMBERS))

@@ -47,7 +47,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "Characters in a key: <machines.syntax.KEY_CHARACTERS_MAX>; in a `KEYS` or `SCAN` "
-            "pattern: <machines.syntax.PATTERN_CHARACTERS_MAX>."
+            "pattern: <machines.patterns.PATTERN_CHARACTERS_MAX>."
         ),
         "Characters in a stamp: <machines.lifetimes.STAMP_CHARACTERS_MAX>.",
         "An integer for `INCR`: <machines.expiry.INTEGER_MAX>.",

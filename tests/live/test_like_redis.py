@@ -16,14 +16,21 @@ from tests.commands.drawing import HELD, Drawing, Words
 from tests.commands.test_every_way import SERVED, WAYS, has_wrong_number
 from tests.commands.ways import Store, encoded, plain
 
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.syntax import NO_TIME_OF_DAY
+from multipaxos.machines.texts import text_of
+
 pytestmark = [
     pytest.mark.live,
-    pytest.mark.skipif(not shutil.which("redis-server"), reason="redis-server is not installed"),
+    pytest.mark.skipif(
+        not shutil.which("redis-server"),
+        reason="redis-server is missing: apt-get install redis-server",
+    ),
 ]
 
-HOUR = 3_600_000
-OWN_REPLIES = (b"MEMORY", b"RANDOMKEY", b"SCAN")
-"""Their replies depend on how a server holds its keys."""
+DAY = 86_400_000
+OWN_REPLIES = (b"DBSIZE", b"MEMORY", b"RANDOMKEY", b"SCAN")
+"""Their replies depend on how a server holds its keys, or when it removes expired ones."""
 
 
 class Redis:
@@ -76,12 +83,15 @@ def comparable(command: Words, reply: Any) -> Any:
         return reply.split()[0]
     if SERVED[command[0].decode()].tells_time and reply >= 0:
         milliseconds = reply if command[0].startswith(b"P") else 1000 * reply
-        return round(milliseconds / HOUR)
+        return round(milliseconds / DAY)
     return sorted(reply) if command[0] == b"KEYS" else reply
 
 
 def is_comparable(command: Words) -> bool:
     """Tell whether Redis should agree. FLUSHDB spares held locks; servers add arguments."""
+    fault = Dictionary().refusal(tuple(map(text_of, command)))
+    if command[0] == b"GETEX" and fault not in (None, NO_TIME_OF_DAY):
+        return False  # Redis looks for the key before it checks the time.
     syntax = SERVED[command[0].decode()].syntax
     has_supplied = syntax.supplied is not None and len(command) > 1 + len(syntax.needed)
     return not (
@@ -91,16 +101,21 @@ def is_comparable(command: Words) -> bool:
 
 @pytest.mark.parametrize("way", ["alone", "transaction", "script"])
 def test_redis_gives_the_same_replies(redis: Redis, way: str) -> None:
-    """To every command that it has. Times are whole hours, so that the clocks do not matter."""
+    """To every command that it has. Times are days apart, so that the clocks do not matter."""
     (known,) = redis.send([(b"COMMAND", b"INFO", *map(str.encode, SERVED))])
     shared = {name: one for (name, one), info in zip(SERVED.items(), known, strict=True) if info}
-    drawing, ours = Drawing(Random(way), shared, milliseconds=HOUR), Store()
+    drawing, ours = Drawing(Random(way), shared, milliseconds=DAY), Store()
     # Absolute times lie between the relative ones, so that GT and LT have clear answers.
-    drawing.now = time.time_ns() // 10**9 * 1000 + HOUR // 5
+    drawing.now = time.time_ns() // 10**9 * 1000 + DAY // 5
     redis.send([(b"FLUSHALL",)])
 
+    def draw() -> Words:
+        # Nor are two relative ones equal: the later is the longer, however the clocks run.
+        drawing.longer += 1000
+        return drawing.command()
+
     for _ in range(150):
-        group = [one for one in (drawing.command() for _ in range(6)) if is_comparable(one)]
+        group = [one for one in (draw() for _ in range(6)) if is_comparable(one)]
         group.append((b"KEYS", b"*"))
 
         found, wanted = (WAYS[way](store, group) for store in (ours, redis))

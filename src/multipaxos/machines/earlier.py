@@ -49,6 +49,8 @@ THIRD["UNLOCK"] = replace(THIRD["UNLOCK"], is_exempt=False)
 for _name in ("SET", "GETEX", "EXPIREAT"):
     _kind = THIRD[_name].syntax.kinds["unix-seconds"]._replace(may_overflow=True)  # type: ignore[union-attr]
     THIRD[_name] = replace(THIRD[_name], kinds={"unix-seconds": _kind})
+for _name in ("EXPIREAT", "PEXPIREAT"):
+    THIRD[_name] = replace(THIRD[_name], function=partial(THIRD[_name].function, by_moment=False))
 
 
 def _now_in_range(word: str) -> Span:

@@ -47,10 +47,15 @@ def _check_conditions(command: Command) -> None:
     check=_check_conditions,
     is_light=True,
 )
-def _expire(keys: Keyspace, key: str, span: Span, *conditions: str) -> Result:
+def _expire(
+    keys: Keyspace, key: str, span: Span, *conditions: str, by_moment: bool = True
+) -> Result:
     wanted, old = {*map(str.upper, conditions)}, keys.expiry(key)
     # A key without an end of its own counts as living longer than any other.
     left = keys.left(old) if wanted & {"GT", "LT"} else None
+    if by_moment and left is not None and span.moment is not None and len(old) > 1:
+        # Two absolute times are compared as they were given: clocks drift.
+        left = span.microseconds + (int(old[1]) - span.moment) * MILLISECOND
     if (
         keys.get(key) is None
         or ("NX" if old else "XX") in wanted
@@ -117,14 +122,14 @@ def _remove(keys: Keyspace, *names: str) -> Result:
 @reads("FINGERPRINT key [key ...]")
 def _fingerprints(keys: Keyspace, *names: str) -> Result:
     """Return a digest of each key's value and expiry. WATCH and scripts compare them."""
-    values = [*map(keys.get, names)]
-    if sum(map(len, filter(None, values))) > FINGERPRINTED_CHARACTERS_MAX:
+    if sum(len(keys.get(key) or "") for key in names) > FINGERPRINTED_CHARACTERS_MAX:
         raise FailedError(TOO_MUCH_TO_WATCH)
-    keys.spend(sum(KEY_WORK + max(len(one), work_to_copy(one)) for one in filter(None, values)))
-    return tuple(
-        None if value is None else fingerprint((value, *expiry) if expiry else value)
-        for value, expiry in zip(values, map(keys.expiry, names), strict=True)
-    )
+    digests = {}
+    for key in dict.fromkeys(names):
+        if (value := keys.get(key)) is not None:
+            keys.spend(KEY_WORK + max(len(value), work_to_copy(value)))
+            digests[key] = fingerprint((value, *expiry) if (expiry := keys.expiry(key)) else value)
+    return tuple(map(digests.get, names))
 
 
 @writes(

@@ -4,6 +4,7 @@ import re
 from collections.abc import Callable
 from functools import lru_cache
 
+PATTERN_CHARACTERS_MAX = 1024
 PATTERNS_REMEMBERED = 128
 NOTHING_MATCHES = "(?!)"
 
@@ -32,8 +33,9 @@ def matcher(pattern: str) -> Callable[[str], object]:
 
 
 def work_to_compile(pattern: str) -> int:
-    """Return about how many nanoseconds :func:`matcher` takes; a wide range takes thousands."""
-    return 5000 * len(pattern) + (0 if pattern.isascii() else 5_000_000 * pattern.count("-"))
+    """Return about how many nanoseconds :func:`matcher` takes. A class of wide ranges is slow."""
+    classes = 0 if pattern.isascii() else min(pattern.count("["), pattern.count("-"))
+    return 20_000 * min(len(pattern), PATTERN_CHARACTERS_MAX) + 4_000_000 * classes
 
 
 def work_to_match(pattern: str) -> tuple[int, int]:

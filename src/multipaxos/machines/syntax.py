@@ -12,10 +12,10 @@ from itertools import chain, cycle
 from typing import Any, NamedTuple, TypeAlias
 
 from multipaxos.machines.expiry import INTEGER_MAX, MILLISECOND, SECOND, TIME_MAX, Span
+from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm, Failure
 
 KEY_CHARACTERS_MAX = 4096
-PATTERN_CHARACTERS_MAX = 1024
 
 NOW = "NOW"
 """

@@ -18,6 +18,7 @@ from multipaxos.machines import earlier
 from multipaxos.machines.fingerprints import fingerprint
 from multipaxos.machines.keyed import ANNOUNCING, KeyedMachine
 from multipaxos.machines.keyspace import KEY_WORK, Keyspace, TooCostlyError
+from multipaxos.machines.patterns import work_to_compile
 from multipaxos.machines.pipelines import (
     AT,
     EXPECT,
@@ -178,10 +179,12 @@ def walk(
         if room < 0:
             return TOO_LONG
         declared = machine.commands.get(command[0])
-        if declared is not None and declared.walks and machine.refusal(command) is None:
-            results.append((yield from declared.function(keys, *declared.syntax.parse(command))))
-        else:
+        if declared is None or not declared.walks or machine.refusal(command) is not None:
             results.append(run(machine, keys, command))
+        elif max(map(work_to_compile, command)) > WORK_MAX:
+            results.append(TOO_COSTLY)  # A pattern is compiled in one step.
+        else:
+            results.append((yield from declared.function(keys, *declared.syntax.parse(command))))
         room -= characters_of(results[-1])
         yield
     return tuple(results) if read[0] == READS else results[0]

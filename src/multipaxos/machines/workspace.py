@@ -16,10 +16,11 @@ from multipaxos.machines.expiry import Entries, Entry, Expiry, Span, expiry_of, 
 from multipaxos.machines.holds import survivors
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace import Keyspace, Spared
+from multipaxos.machines.patterns import PATTERN_CHARACTERS_MAX
 from multipaxos.machines.pipelines import AT, expect, expect_value, knows_fingerprints
 from multipaxos.machines.sizes import ESCAPE_BYTES_MAX, bytes_in_message
 from multipaxos.machines.state_machine import Command, Result
-from multipaxos.machines.syntax import PATTERN_CHARACTERS_MAX, FailedError
+from multipaxos.machines.syntax import FailedError
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.units import is_bounded, run
 from multipaxos.machines.values import freeze
