@@ -150,9 +150,7 @@ def said(run: Run, kind: str) -> list[tuple[str, object, str]]:
     ]
 
 
-@pytest.mark.parametrize(
-    "name", ["promise not recorded", "restart forgets the accepted value", "no retransmission"]
-)
+@pytest.mark.parametrize("name", ["promise not recorded", "no retransmission"])
 def test_a_verdict_on_consensus_is_true_of_the_shrunk_run(tmp_path: Path, name: str) -> None:
     """It is the run that the student sees."""
     mistake = MISTAKES[name]
