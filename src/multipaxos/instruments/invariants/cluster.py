@@ -7,9 +7,9 @@ protocol's own logic. The same checkers serve the simulator and the traces of a 
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Protocol, cast
+from typing import Any, Protocol, TypeVarTuple
 
-from composable_paxos import LOWEST, Accept, Accepted, PeerID, Promise, ProposalID, Quorums
+from composable_paxos import LOWEST, Accept, Accepted, PeerID, Prepare, Promise, ProposalID, Quorums
 from multipaxos.chain.effects import Answer, Outbox, Save
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import DurableState, EarlyVote, Link, Outcome, Snapshot, tag_of
@@ -27,14 +27,20 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, OnVi
 from multipaxos.instruments.invariants.votes import Votes
 from multipaxos.machines.charter import Charter
 from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.speed.pipelining import AcceptedEarly
 
 __all__ = ["UNSEEN_SNAPSHOT", "ChosenLink", "Disk", "Invariants", "ServerCheck"]
+
+Ts = TypeVarTuple("Ts")
 
 UNSEEN_SNAPSHOT = Snapshot()
 """The placeholder for an unknown snapshot; traces contain none."""
 
-VOTES = (EventKind.ACCEPTED, EventKind.ACCEPTED_EARLY, EventKind.PROMISED)
+ACCEPTED, ACCEPTED_EARLY = EventKind.ACCEPTED, EventKind.ACCEPTED_EARLY  # Enums are slow.
+VOTES = frozenset({ACCEPTED, ACCEPTED_EARLY, EventKind.PROMISED})
 """The kinds of outbox event that are checked."""
+REVEALING = frozenset({Prepare, Promise, Accept, Accepted, AcceptedEarly})
+"""The kinds of message that tell of more than their sender's link."""
 
 
 class Disk(Protocol):
@@ -117,10 +123,10 @@ class Invariants:
         """Check an acknowledgement: it is in the chain, on the disk, and the same each time."""
         self.run_check(partial(self.answers.check, uid, command, answer, earlier=earlier))
 
-    def run_check(self, check: Callable[[], object]) -> None:
-        """Run *check*, and report any violation that it raises."""
+    def run_check(self, check: Callable[[*Ts], object], *arguments: *Ts) -> None:
+        """Run *check* with *arguments*, and report any violation that it raises."""
         try:
-            check()
+            check(*arguments)
         except InvariantViolation as violation:
             self.on_violation(violation)
 
@@ -159,7 +165,7 @@ class ServerCheck:
             self.cluster.votes.accepted_early(vote, self.uid, life=self.disk.life)
         self._check_position(state)
         if outbox.save.decided or before is None or before.snapshot is not state.snapshot:
-            self.cluster.run_check(partial(self._check_applied, outbox.save, before))
+            self.cluster.run_check(self._check_applied, outbox.save, before)
         self.before = state
         self._counted = (state.instance, state.acceptor)
         self.cluster.seen[self.uid] = (self.disk.life, state)
@@ -167,6 +173,8 @@ class ServerCheck:
     def sent(self, envelope: Envelope) -> None:
         """Check what the message reveals against the disk of its sender."""
         message, link, state = envelope.message, envelope.instance, self.disk.state
+        if type(message) not in REVEALING and state is not None and link <= state.instance:
+            return
         checked = self._checked
         if checked[0] is message and checked[1] == link and checked[2] is state:
             return
@@ -228,17 +236,14 @@ class ServerCheck:
     def _check_position(self, state: DurableState) -> None:
         acceptor, votes, link = state.acceptor, self.cluster.votes, state.instance
         accepted_id, promised_id = acceptor.accepted_id, acceptor.promised_id
-        try:
-            check_within_promise(link, accepted_id, promised_id, self.uid)
-        except InvariantViolation as violation:
-            self.cluster.on_violation(violation)
+        if accepted_id is not promised_id:
+            self.cluster.run_check(check_within_promise, link, accepted_id, promised_id, self.uid)
         self._check_forward(state)
         if self._is_counted(state):
             return
         # An early vote that takes effect is not cast anew.
-        is_promoted = promised_id.number == MASTERS_NUMBER and (
-            (self.uid, tag_of(acceptor.accepted_value)) in votes.record(link).early
-        )
+        early = votes.record(link).early if promised_id.number == MASTERS_NUMBER else None
+        is_promoted = early and (self.uid, tag_of(acceptor.accepted_value)) in early
         if promised_id.number > 0 and not is_promoted:
             votes.voted(link, acceptor.promised_id, self.uid, life=self.disk.life)
         votes.promised(link, acceptor.promised_id, self.uid, life=self.disk.life)
@@ -250,16 +255,15 @@ class ServerCheck:
             # votes that were counted at last: what was promised there is on no disk any more.
             if event.kind not in VOTES:
                 continue
-            link, proposal_id = event.details["instance"], event.details["proposal_id"]
-            assert isinstance(link, int)
-            assert isinstance(proposal_id, ProposalID)
-            if event.kind is EventKind.ACCEPTED_EARLY:
-                after, value = str(event.details["after"]), cast("Link", event.details["value"])
+            details: Mapping[str, Any] = event.details
+            link, proposal_id = details["instance"], details["proposal_id"]
+            if event.kind is ACCEPTED_EARLY:
+                after, value = details["after"], details["value"]
                 vote = EarlyVote(link=link, after=after, proposal_id=proposal_id, value=value)
                 self.cluster.votes.accepted_early(vote, self.uid, life=self.disk.life)
-            elif event.kind is EventKind.ACCEPTED:
+            elif event.kind is ACCEPTED:
                 if link != state.instance or proposal_id != acceptor.accepted_id:
-                    self._accepted(link, proposal_id, event.details["value"])
+                    self._accepted(link, proposal_id, details["value"])
             elif link != state.instance:
                 self._promised(link, proposal_id)
         # This comes last, so that links that are chosen in one save are reported in order.

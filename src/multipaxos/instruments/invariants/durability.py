@@ -30,13 +30,13 @@ from multipaxos.speed.pipelining import AcceptedEarly
 def check_saved(envelope: Envelope, state: DurableState | None, votes: Votes, uid: PeerID) -> None:
     """Check that what *envelope* reveals of *uid* is in the *state* on its disk."""
     message, link = envelope.message, envelope.instance
-    reveals_vote = isinstance(message, (Prepare, Promise, Accepted)) or (
-        isinstance(message, Accept) and message.proposal_id.number > MASTERS_NUMBER
+    reveals_vote = type(message) in (Accepted, Prepare, Promise) or (
+        type(message) is Accept and message.proposal_id.number > MASTERS_NUMBER
     )
-    if isinstance(message, AcceptedEarly):
+    if type(message) is AcceptedEarly:
         if (uid, message.tag) not in votes.record(message.link).early:
             raise _violation(uid, envelope, f"its disk has no such vote on link {message.link}")
-    elif isinstance(message, Accepted) and votes.record(link).early:
+    elif type(message) is Accepted and votes.record(link).early:
         # An early vote is on the disk before its server gets to the link.
         reveals_vote = not _was_accepted(link, message, votes, uid)
     if state is None or state.instance < link:
@@ -46,7 +46,7 @@ def check_saved(envelope: Envelope, state: DurableState | None, votes: Votes, ui
         return
     if reveals_vote and state.instance == link:
         check_vote_saved(envelope, state.acceptor, uid)
-    if isinstance(message, Accepted) and not _was_accepted(link, message, votes, uid):
+    if type(message) is Accepted and not _was_accepted(link, message, votes, uid):
         raise _not_accepted(envelope, state.acceptor, uid)
 
 

@@ -17,17 +17,15 @@ class LeaseWatch:
 
     A server starts to trust a lease only during one of its own events. So it is enough to check
     that server and those that trusted one at the last check. State: those servers, each with a
-    function that asks it again, and the number of checks.
+    function that asks it again.
     """
 
     def __init__(self) -> None:
         """Begin with no lease holder."""
-        self.looks = 0
         self._believing: dict[PeerID, Callable[[], bool]] = {}
 
     def look(self, uid: PeerID, believes: Callable[[], bool], *, link: int | None = None) -> None:
         """Check *uid* after its event, which may concern *link*."""
-        self.looks += 1
         believing = self._believing
         if not believes():
             believing.pop(uid, None)

@@ -1,7 +1,8 @@
 """The checkers' own model of the state that the chosen links produce."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from typing import NamedTuple
 
 from multipaxos.chain.ledger import charter_of
 from multipaxos.chain.links import Founding, Link, NewMaster, RequestID, Snapshot, Update, Updates
@@ -15,8 +16,7 @@ CHECKPOINT_LINKS = 64
 """The number of links between full copies of the sessions; in between, only changes are kept."""
 
 
-@dataclass(frozen=True, slots=True)
-class Done:
+class Done(NamedTuple):
     """A request in the chain: its *sequence*, the *link* that applied it, and the *result*."""
 
     sequence: int
@@ -24,8 +24,7 @@ class Done:
     result: Result
 
 
-@dataclass(frozen=True, slots=True)
-class Prefix:
+class Prefix(NamedTuple):
     """
     The state after a prefix of the chain: its value, master, charter and time.
 
@@ -132,7 +131,8 @@ class ChainModel:
 
     def charter_before(self, link: int) -> Charter | None:
         """Return the charter that counts on *link*, as far as the links before are known."""
-        return (self.prefixes[-1] if link >= self.length else self.prefix(link)).charter
+        index, prefixes = link - self.first, self.prefixes
+        return None if index < 0 else prefixes[index if index < len(prefixes) else -1].charter
 
     def sessions_after(self, length: int) -> dict[str, Done]:
         """Return all sessions after the first *length* links."""

@@ -119,7 +119,7 @@ class QuorumsInUse:
 
     def bits_of(self, uids: Collection[PeerID]) -> int:
         """Return *uids* as bits."""
-        return sum(self.bits[uid] for uid in uids)
+        return sum(map(self.bits.__getitem__, uids))
 
     def quorums_within(self, uid: PeerID, able: int) -> Sequence[int]:
         """Return the smallest sets within *able* whose promises suffice for *uid*."""

@@ -8,10 +8,10 @@ from typing_extensions import override
 
 from composable_paxos import Accept, PeerID, Prepare, Promise, ProposalID
 from multipaxos.chain.effects import Outbox
-from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import DurableState, NewMaster, RequestID, Updates, tag_of
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.instruments.invariants.applied import Applied
+from multipaxos.instruments.invariants.cluster import ACCEPTED, ACCEPTED_EARLY, VOTES
 from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.invariants.steps import NOBODY, NONE, ONE, ROUNDING_SECONDS, Node, Steps
 from multipaxos.machines.charter import MULTIPAXOS, amend
@@ -43,6 +43,7 @@ class ServiceSteps(Steps):
         self.model = applied.model
         self.rate_error = rate_error
         self.lost = ""
+        self._said: object = None
         self.put_back: set[PeerID] = set()
         self._tagged: dict[tuple[int, str], Node] = {}
         self._forwarded: dict[tuple[PeerID, RequestID], tuple[Command, float]] = {}
@@ -69,18 +70,18 @@ class ServiceSteps(Steps):
         assert outbox.save is not None
         s, state = self.server(uid), outbox.save.state
         if uid in self.put_back and state.birth in s.lives:
-            if any(event.kind in _VOTES for event in outbox.events):
+            if any(event.kind in VOTES for event in outbox.events):
                 self.lost = OLD_COPY
             return
         self._live(s, state)
         early: list[Mapping[str, Any]] = []
         for event in outbox.events:
             vote: Mapping[str, Any] = event.details
-            if event.kind not in _VOTES or vote["instance"] <= self.founding.place:
+            if event.kind not in VOTES or vote["instance"] <= self.founding.place:
                 continue
-            if event.kind is EventKind.ACCEPTED_EARLY:
+            if event.kind is ACCEPTED_EARLY:
                 early.append(vote)
-            elif event.kind is EventKind.ACCEPTED:
+            elif event.kind is ACCEPTED:
                 self.accepts(s, vote["instance"], vote["proposal_id"], vote["value"])
             else:
                 self.promises(s, vote["instance"], vote["proposal_id"])
@@ -95,19 +96,20 @@ class ServiceSteps(Steps):
     def sent(self, envelope: Envelope) -> None:
         """Take a request, or the answer to a forwarded read."""
         uid, number, message = envelope.sender, envelope.instance, envelope.message
-        if number <= self.founding.place:
+        if number <= self.founding.place or message is self._said:
             return
+        self._said = message  # A broadcast is one step.
         s = self.server(uid)
-        if isinstance(message, Answered):
+        if type(message) is Answered:
             if read := self._forwarded.get((uid, message.request_id)):
                 self.answered(uid, message.link, *read)
         elif uid in self.put_back:
             self.lost = OLD_COPY
-        elif isinstance(message, Accept):
+        elif type(message) is Accept:
             self.proposes(s, number, message.proposal_id, message.value)
-        elif isinstance(message, Prepare):
+        elif type(message) is Prepare:
             self.prepares(s, number, message.proposal_id)
-        elif isinstance(message, AcceptEarly):
+        elif type(message) is AcceptEarly:
             self.action = s, message.link, "proposes early", ONE
             self.learn(s, self.before(number))
             if p := self._tagged.get((message.link - 1, message.after)):
@@ -139,7 +141,8 @@ class ServiceSteps(Steps):
                 self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS)
 
     def _live(self, s: rules.Server, state: DurableState) -> None:
-        self.founding.place = max(0, self.model.first - 1)  # A successor begins far above 0.
+        if self.model.first:
+            self.founding.place = self.model.first - 1  # A successor begins far above 0.
         if state.birth != s.life:
             self.action = s, state.instance, "takes the name of an earlier life", NONE
             self.lose_disk(s, state.birth)
@@ -183,6 +186,8 @@ class ServiceSteps(Steps):
     @override
     def node(self, s: rules.Server | None, p: Node, content: Any) -> Node:
         """Find a link with a tag wherever it was first proposed: a tag stands for one link."""
+        if p.children and p.children[0].content is content:
+            return p.children[0]
         tag = tag_of(content)
         if not tag:
             return super().node(s, p, content)
@@ -221,8 +226,10 @@ class ServiceSteps(Steps):
         charter = self.model.charter_before(number)
         if charter is None:
             return s.life  # A chain of an older version does not name lives.
-        member = charter.member(s.uid)
-        return "" if member is None else member.birth
+        for member in charter.members:
+            if member.uid == s.uid:
+                return member.birth
+        return ""
 
     @override
     def may_change(self, content: Any, read: rules.Read) -> bool:
@@ -232,9 +239,6 @@ class ServiceSteps(Steps):
         return bool(commands) and (
             changed is None or any(not keys or not keys.isdisjoint(changed) for keys in named)
         )
-
-
-_VOTES = (EventKind.PROMISED, EventKind.ACCEPTED, EventKind.ACCEPTED_EARLY)
 
 
 def _commands_in(link: object) -> list[Command]:

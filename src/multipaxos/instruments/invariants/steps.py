@@ -193,8 +193,8 @@ class Steps(rules.World):
         if promised > s.promised:
             self.promises(s, number, acceptor.promised_id)
         self.action = s, number, "has other votes on its disk", NONE
-        v = self.founding
-        if accepted != NONE:
+        v = cast("Node", s.value)
+        if v.content is not acceptor.accepted_value and accepted != NONE:
             v = self.node(s, self.before(number), acceptor.accepted_value)
         self.rewrite(s, promised, accepted, v)
 
@@ -209,11 +209,12 @@ class Steps(rules.World):
 
     def before(self, number: int) -> Node:
         """Return the decided link before the link *number*; count the votes up to it."""
-        index = max(0, number - 1 - self.founding.place)
-        while index >= len(self.chain):
-            p = self.chain[-1]
-            self.count(max(p.children or [self.node(None, p, None)], key=_most_votes))
-        return self.chain[index]
+        chain, index = self.chain, number - 1 - self.founding.place
+        while index >= len(chain):
+            p = chain[-1]
+            rivals = p.children or [self.node(None, p, None)]
+            self.count(rivals[0] if len(rivals) == 1 else max(rivals, key=_most_votes))
+        return chain[index] if index > 0 else chain[0]
 
     def count(self, v: Node) -> None:
         """Decide *v*, under the number that has the most votes."""
@@ -266,7 +267,7 @@ class Steps(rules.World):
 
 def number_of(b: ProposalID) -> ProposalID:
     """Return *b* as the specification has it: the master's number is one, whoever uses it."""
-    return ONE if b.number == ONE.number else b
+    return ONE if b.number == 1 else b
 
 
 def _voters_of(v: rules.Link) -> dict[ProposalID, list[rules.Server]]:

@@ -94,14 +94,13 @@ class Witness(ClusterObserver):
             self.counts[Situation.DIED_BEFORE_SENDING] += envelope is not self._due
             self._due = None
         message = envelope.message
-        match message:
-            case Prepare() | Accept():
-                before = self._requests.get(envelope.sender)
-                if before is None or before.message is not message:
-                    self._look_at_request(envelope, message, before)
-            case FetchPart():
-                uid = envelope.sender
-                self._fetching[uid] = _Fetching(message.at, envelope.receiver, self._life_of(uid))
+        if type(message) is Prepare or type(message) is Accept:
+            before = self._requests.get(envelope.sender)
+            if before is None or before.message is not message:
+                self._look_at_request(envelope, message, before)
+        elif type(message) is FetchPart:
+            uid = envelope.sender
+            self._fetching[uid] = _Fetching(message.at, envelope.receiver, self._life_of(uid))
 
     def _look_at_request(
         self, envelope: Envelope, message: Prepare | Accept, before: _Request | None
@@ -124,9 +123,9 @@ class Witness(ClusterObserver):
     def delivered(self, envelope: Envelope) -> None:
         """Look at acceptances, and at parts of snapshots."""
         message, uid = envelope.message, envelope.receiver
-        if isinstance(message, Accepted) and message.proposal_id.uid == uid:
+        if type(message) is Accepted and message.proposal_id.uid == uid:
             self._look_at_vote(uid, envelope.instance, message)
-        elif isinstance(message, SnapshotPart):
+        elif type(message) is SnapshotPart:
             fetching = self._fetched_by(uid)
             if fetching is not None and fetching.helper == envelope.sender:
                 self.counts[Situation.NEWER_SNAPSHOT] += message.at > fetching.at

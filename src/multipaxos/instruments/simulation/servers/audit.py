@@ -21,8 +21,10 @@ from multipaxos.instruments.invariants.service_steps import ServiceSteps
 from multipaxos.instruments.invariants.transfers import TRANSFERS, check_transfer
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.servers.calls import ClientCall
-from multipaxos.instruments.simulation.servers.chains import Chain, Chains
+from multipaxos.instruments.simulation.servers.chains import Chains
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
+
+_FOREIGN_LEASE = Timer.FOREIGN_LEASE
 
 
 class Audit:
@@ -38,7 +40,6 @@ class Audit:
         """Take the truth from the checkers of *chains*; clocks drift by *rate_error* from *now*."""
         self._now = now
         self._rate_error = rate_error
-        self._steps: dict[Chain, ServiceSteps] = {}
         self._disks: dict[PeerID, tuple[int, DurableState | None]] = {}
         self._chains = chains
         self._servers = servers
@@ -47,9 +48,9 @@ class Audit:
     def steps_of(self, uid: PeerID, chain_id: str) -> ServiceSteps:
         """Return what holds the chain of *uid* to the specification: I14."""
         chain = self._chains.of(uid, chain_id)
-        if chain not in self._steps:
-            self._steps[chain] = ServiceSteps(chain.invariants.applied, self._now, self._rate_error)
-        return self._steps[chain]
+        if chain.steps is None:
+            chain.steps = ServiceSteps(chain.invariants.applied, self._now, self._rate_error)
+        return chain.steps
 
     def started(self, server: SimulatedServer) -> None:
         """I14: check the disk of a process that starts."""
@@ -67,11 +68,6 @@ class Audit:
         self._disks[server.uid] = server.disk.life, state
         steps = self.steps_of(server.uid, state.chain_id)
         steps.take(steps.saved, server.uid, outbox)
-
-    def delivered(self, envelope: Envelope) -> None:
-        """I14: note what a server may act on."""
-        if type(envelope.message) in ServiceSteps.HEARD:
-            self.steps_of(envelope.receiver, envelope.chain_id).delivered(envelope)
 
     def answered(self, server: SimulatedServer, call: ClientCall, outcome: Outcome) -> None:
         """I14: check a decision or a local read that a client hears of."""
@@ -135,10 +131,12 @@ class Audit:
     def after_event(self, server: SimulatedServer) -> None:
         """I10: check that *server* will respect the lease it knows of until that lease ends."""
         # An event that saves in the background ends, and sets its timers, when the save does.
-        if server.driver is None or server.driver.is_saving or server.driver.is_starting:
+        driver = server.driver
+        if driver is None or driver.is_saving or driver.is_starting:
             return
-        bid = server.driver.replica.snapshot.master
-        if bid is None or bid.uid == server.uid:
+        bid = driver.replica.snapshot.master
+        seen = (bid, server.timers.get(_FOREIGN_LEASE), getattr(driver.replica, "respected", None))
+        if seen == server.lease_seen or bid is None or bid.uid == server.uid:
             return
         master = self._servers[bid.uid]
         # A stalled server is in the middle of an event, and has not set its timers yet.
@@ -146,9 +144,10 @@ class Audit:
             return
         replica = master.driver.replica
         if replica.lease is not None and replica.snapshot.master == bid:
+            server.lease_seen = seen
             check_respected(
                 master=master.uid,
                 trusted_seconds=master.true_seconds_left(replica.lease),
                 follower=server.uid,
-                respected_seconds=server.true_seconds_left(Timer.FOREIGN_LEASE),
+                respected_seconds=server.true_seconds_left(_FOREIGN_LEASE),
             )

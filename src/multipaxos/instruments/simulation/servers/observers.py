@@ -7,11 +7,9 @@ from typing import Any
 from typing_extensions import override
 
 from composable_paxos import Accept
-from multipaxos.chain.effects import Outbox, Timer
+from multipaxos.chain.effects import Outbox
 from multipaxos.chain.links import Link, tag_of
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.invariants.cluster import ServerCheck
-from multipaxos.instruments.simulation.disks.disk import Disk
 from multipaxos.instruments.simulation.observation import calls_of
 from multipaxos.runtime.monitoring.observers import Call, together, together_with_two
 from multipaxos.speed.pipelining import AcceptEarly
@@ -21,7 +19,7 @@ from multipaxos.trace.file import format_line
 
 class ServerObserver:
     """
-    Tells *check*, *trace* and *others* what a driver does, and *on_timer* which timer it planned.
+    Tells *trace*, *others* and the checks what a driver does.
 
     Events without a listener are skipped. The trace is written before a check runs, so that it
     includes the event that fails.
@@ -29,25 +27,21 @@ class ServerObserver:
 
     def __init__(
         self,
-        check: ServerCheck,
         trace: TraceObserver,
-        on_timer: Callable[[Timer], None],
-        disk: Disk,
         others: Sequence[object],
-        check_saved: Callable[[Outbox], None],
+        *,
+        sent: Call,
+        saved: Call,
+        timer_set: Call,
+        delivered: Call,
     ) -> None:
-        """Connect the observers; *disk* is the server's, and *check_saved* checks its saves."""
+        """Connect the observers; the functions come last."""
         traces = (trace,) if trace.sinks else ()
         watching = (*traces, *others)
-        self.sent: Call = together((*calls_of("sent", watching), check.sent))
-        # If the process dies right after the save, the checkers see the save but nothing is sent.
-        self.saved: Call = together(
-            (*calls_of("saved", watching), check_saved, lambda _outbox: disk.die_if_due())
-        )
-        self.timer_set: Call = together_with_two(
-            (*calls_of("timer_set", watching), lambda timer, _seconds: on_timer(timer))
-        )
-        self.delivered: Call = together((*calls_of("delivered", watching), check.delivered))
+        self.sent: Call = together((*calls_of("sent", watching), sent))
+        self.saved: Call = together((*calls_of("saved", watching), saved))
+        self.timer_set: Call = together_with_two((*calls_of("timer_set", watching), timer_set))
+        self.delivered: Call = together((*calls_of("delivered", watching), delivered))
         self.timer_cancelled: Call = together(calls_of("timer_cancelled", watching))
         self.timer_fired: Call = together(calls_of("timer_fired", watching))
         self.happened: Call = together(calls_of("happened", watching))

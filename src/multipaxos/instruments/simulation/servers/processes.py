@@ -3,7 +3,6 @@
 from functools import partial
 from math import inf
 from random import Random
-from types import SimpleNamespace
 from typing import Any
 
 from typing_extensions import override
@@ -16,6 +15,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Membership
 from multipaxos.composition import check_sendable
 from multipaxos.instruments.invariants.cluster import ChosenLink
+from multipaxos.instruments.invariants.service_steps import ServiceSteps
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
 from multipaxos.instruments.simulation.clock import Action
 from multipaxos.instruments.simulation.disks.disk import PowerCut
@@ -25,6 +25,7 @@ from multipaxos.instruments.simulation.servers.audit import Audit
 from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import ServerObserver, TagWatch
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
+from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import StorageError
 from multipaxos.speed.pipelining import Pipelining
@@ -151,13 +152,15 @@ class Processes(ClusterAssembly):
     def dropped(self, envelope: Envelope, reason: str) -> None:
         """Record that *envelope* did not arrive."""
         self._on_dropped(envelope, reason)
-        self.servers[envelope.receiver].trace.dropped(envelope, str(reason))
+        if self.traced:
+            self.servers[envelope.receiver].trace.dropped(envelope, str(reason))
 
     @override
     def duplicated(self, envelope: Envelope) -> None:
         """Record that *envelope* will arrive once more."""
         self._on_duplicated(envelope)
-        self.servers[envelope.sender].trace.duplicated(envelope)
+        if self.traced:
+            self.servers[envelope.sender].trace.duplicated(envelope)
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -247,14 +250,25 @@ class Processes(ClusterAssembly):
                 on_disk(uid, state)
             if self.audit is not None:
                 self.audit.saved(server, outbox)
+            # If the process dies now, the checkers have seen the save but nothing is sent.
+            server.disk.die_if_due()
+
+        def check_delivered(envelope: Envelope) -> None:
+            if type(envelope.message) in ServiceSteps.HEARD:
+                check.delivered(envelope)
+                if self.audit is not None:
+                    self.audit.steps_of(uid, envelope.chain_id).delivered(envelope)
 
         others = self.observers
-        if self.audit is not None:
-            others = (*others, SimpleNamespace(delivered=self.audit.delivered))
         if issubclass(self.class_of(uid), Pipelining):
             others = (*others, TagWatch(self.tags_first_seen, partial(self._event_began, server)))
         return ServerObserver(
-            check, server.trace, server.note_timer, server.disk, others, check_saved
+            server.trace,
+            others,
+            sent=check.sent,
+            saved=check_saved,
+            timer_set=server.note_timer,
+            delivered=check_delivered,
         )
 
     def _expect_stray_chain(self, uid: PeerID) -> None:
@@ -286,17 +300,27 @@ class Processes(ClusterAssembly):
                 else:
                     self.crash(server.uid)
         server.clock.in_event = False
-        if driver is not None and driver.replica.lease is not None and server.trusts_lease:
-            invariants = self.chain_of(server).invariants
-            invariants.run_check(
-                lambda: invariants.leases.look(server.uid, lambda: server.trusts_lease)
-            )
-            if self.audit is not None:
-                self.audit.trusts(server)
-        if self.audit is not None:
-            self.audit.after_event(server)
+        if driver is not None and server.driver is driver:
+            self._check_leases(server, driver)
         if server.stalled:
             self.resume(server.uid)
+
+    def _check_leases(self, server: SimulatedServer, driver: Driver) -> None:
+        """I10, I14: check the lease that *server* trusts or respects, if it may have changed."""
+        replica = driver.replica
+        lease = replica.lease
+        if lease is not None:
+            seen = (replica.instance, server.timers.get(lease), replica.paxos.proposal_id)
+            if seen != server.lease_seen and server.trusts_lease:
+                server.lease_seen = seen
+                invariants = self.chain_of(server).invariants
+                invariants.run_check(
+                    invariants.leases.look, server.uid, lambda: server.trusts_lease
+                )
+                if self.audit is not None:
+                    self.audit.trusts(server)
+        elif self.audit is not None and replica.snapshot.master is not None:
+            self.audit.after_event(server)
 
     def _end(self, server: SimulatedServer, kind: str) -> None:
         assert server.driver is not None
@@ -411,6 +435,6 @@ class Processes(ClusterAssembly):
         began = self._event_began(self.servers[self.acting])
         seen = self.tags_first_seen.get(tag_of(chosen.value), inf)
         check = partial(chain.time_watch.chosen, began=began, now=self.time.now, seen=seen)
-        chain.invariants.run_check(partial(check, chosen.link, chosen.value))
+        chain.invariants.run_check(check, chosen.link, chosen.value)
         if self.traced:
             self.servers[chosen.acceptors[-1]].trace.record("chosen", chosen.traced)

@@ -32,6 +32,7 @@ class SimulatedServer:
     *loses_power* is true, the power fails when the process dies. *timers* maps each timer to its
     call on the clock. *mail* holds the messages that arrived during a pause. *is_enabled* is false
     while an operator keeps it down, and *backup* is one that it was given to found a chain with.
+    *lease_seen* is its state when the lease that it trusts or respects was last checked.
     """
 
     uid: PeerID
@@ -48,6 +49,7 @@ class SimulatedServer:
     stalled: bool = False
     loses_power: bool = False
     timers: dict[Timer, int] = field(default_factory=dict)
+    lease_seen: object = None
     mail: list[Envelope] = field(default_factory=list)
 
     @property
@@ -92,7 +94,7 @@ class SimulatedServer:
         assert self.driver is not None, f"{self.uid} is down"
         self.driver.run(self.driver.replica.ask_where, uid)
 
-    def note_timer(self, timer: Timer) -> None:
+    def note_timer(self, timer: Timer, _seconds: float) -> None:
         """Note that the newest call of the clock is *timer*."""
         self.timers[timer] = self.clock.last_call
 
