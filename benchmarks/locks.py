@@ -4,9 +4,12 @@ How fast a lock changes hands, beside etcd's own lock in the same run.
 Each contender is a Python process with a connection of its own to the leader of three servers. It
 takes the lock, releases it at once, and asks again. etcd's contenders call its lock service, which
 runs the mutex of etcd's Go client inside the server.
+
+First, many tasks of one program contend in the same way. That part needs no etcd.
 """
 
 import argparse
+import asyncio
 import importlib.util
 import multiprocessing
 import os
@@ -29,13 +32,17 @@ from benchmarks.rivals.etcd import Etcd
 from benchmarks.rivals.ours import Ours
 from benchmarks.rivals.system import System, installed
 
-from multipaxos import connect
+from multipaxos import connect, connect_async
+from multipaxos.client import Endpoint
+from multipaxos.client.asynchronous import Streams
 from multipaxos.instruments.bench.plan import Content, Load, LoadPlan
-from multipaxos.recipes import Lock
+from multipaxos.recipes import AsyncLock, Lock
 
 LEASE_SECONDS = 60
 WARM_UP_SECONDS = 2.0
 """Long enough for each of 50 new processes to connect, and to take a few turns."""
+CROWDS = (10, 1000)
+CROWD_RATIO_MAX = 2
 
 Mutex: TypeAlias = tuple[Callable[[], object], Callable[[], object]]
 """The functions that acquire and release a lock."""
@@ -109,6 +116,48 @@ def measure(
     return [turn for turn in turns if begin <= turn.acquired_at < begin + seconds]
 
 
+async def crowd(address: str, *, tasks: int, seconds: float) -> tuple[float, float, int]:
+    """Return the time and this program's processor time for a turn, and its connections."""
+    key, turns, sockets = f"crowd-{time.monotonic_ns()}", Counter[int](), []
+
+    async def open_streams(server: Endpoint) -> Streams:
+        streams = await asyncio.open_connection(*server)
+        sockets.append(streams[1])
+        return streams
+
+    async with connect_async(address, open_streams=open_streams) as store:
+
+        async def contend(task: int) -> None:
+            while True:
+                async with AsyncLock(store, key=key):
+                    turns[task] += 1
+
+        running = [asyncio.create_task(contend(task)) for task in range(tasks)]
+        await asyncio.sleep(WARM_UP_SECONDS)
+        before, used = turns.total(), time.process_time()
+        await asyncio.sleep(seconds)
+        count, used = max(1, turns.total() - before), time.process_time() - used
+        for task in running:
+            task.cancel()
+        await asyncio.wait(running)
+    return seconds / count, used / count, len(sockets)
+
+
+def compare_crowds(address: str, *, rounds: int, seconds: float) -> float:
+    """Print a table; return how much more a turn costs in the large crowd, at worst."""
+    found: dict[int, list[tuple[float, float, int]]] = {tasks: [] for tasks in CROWDS}
+    for tasks in CROWDS * rounds:
+        found[tasks].append(asyncio.run(crowd(address, tasks=tasks, seconds=seconds)))
+    few, many = ([*map(statistics.median, zip(*found[tasks], strict=True))] for tasks in CROWDS)
+    click.echo("| waiting tasks | a turn | processor time of the program | connections opened |")
+    click.echo("|---|---|---|---|")
+    for tasks, (turn, used, sockets) in zip(CROWDS, (few, many), strict=True):
+        click.echo(f"| {tasks:,} | {1000 * turn:.1f} ms | {1000 * used:.2f} ms | {sockets:.0f} |")
+    ratio: float = max(many[0] / few[0], many[1] / few[1])
+    click.echo(f"A turn costs at most {ratio:.2f} times as much in the large crowd.\n")
+    return ratio
+
+
 def leader_of(system: System) -> str:
     """Return the address of the leader."""
     plan = LoadPlan(addresses=(), load=Load(), content=Content(), warm_up_seconds=0, seconds=0)
@@ -135,12 +184,17 @@ def row(name: str, contenders: int, rounds: list[list[Turn]], seconds: float) ->
 
 
 def main() -> int:
-    """Print a table; return 1 if etcd's lock is faster."""
+    """Print the tables; return 1 if a crowd costs too much, or etcd's lock is faster."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--contenders", type=int, nargs="+", default=[2, 50])
+    parser.add_argument("--contenders", type=int, nargs="*", default=[2, 50])
     parser.add_argument("--seconds", type=float, default=3.0, help="the length of a round")
     parser.add_argument("--rounds", type=int, default=5, help="the systems take turns")
     options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as directory, Ours(Path(directory)) as ours:
+        ours.start()
+        cost = compare_crowds(leader_of(ours), rounds=options.rounds, seconds=options.seconds)
+    if not options.contenders:
+        return int(cost > CROWD_RATIO_MAX)
     if installed("etcd") is None or importlib.util.find_spec("grpc") is None:
         sys.exit("This needs etcd and gRPC: apt install etcd-server, and pip install grpcio.")
     ratios = {}
@@ -171,7 +225,7 @@ def main() -> int:
             ratios[count] = rates[ours] / rates[etcd]
     for count, ratio in ratios.items():
         click.echo(f"{count} contenders: {ratio:.2f} times etcd's rate")
-    return int(min(ratios.values()) < 1)
+    return int(min(ratios.values()) < 1 or cost > CROWD_RATIO_MAX)
 
 
 if __name__ == "__main__":

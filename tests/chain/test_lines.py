@@ -1,4 +1,4 @@
-"""LOCK and UNLOCK: the line of a lock, as the dictionary keeps it."""
+"""The line of a lock, as the dictionary keeps it."""
 
 from typing import Any
 
@@ -74,6 +74,57 @@ def test_unlock_leaves_the_lock_of_another_holder() -> None:
     state = Map({"k": (BOB, END)} | line("x:1 ", "x:1"))
 
     assert apply_safely(MACHINE, state, UNLOCK) == (state, False)
+
+
+@pytest.mark.parametrize(
+    "before, after, result",
+    [
+        ({}, {"k": (BOB, END)}, True),
+        ({"k": FREE}, line("", "b:1") | {"k#line": ("b:1 ", END)}, None),
+        (HELD | line("x:1 ", "x:1"), line("", "b:1") | {"k#line": ("x:1 b:1 ", END)}, 1),
+        (HELD | {"k#line": ("", 2 * END)}, line("", "b:1") | {"k#line": ("b:1 ", 2 * END)}, 0),
+    ],
+)
+def test_acquire_takes_a_missing_lock_and_lets_the_line_outlast_its_tickets(
+    before: dict[str, Any], after: dict[str, Any], result: object
+) -> None:
+    """It never overwrites a record."""
+    acquire = ("ACQUIRE", *LOCK[1:])
+
+    assert apply_safely(MACHINE, Map(before), acquire) == (Map(before | after), result)
+
+
+@pytest.mark.parametrize(
+    "listing, after",
+    [
+        ("dead ", {}),
+        ("b:1 ", {"k": (BOB, END)}),
+        ("b:1 reader ", {"k": (BOB, END), "k#line": ("reader ", END)}),
+        ("dead reader b:1 ", {"k#line": ("reader b:1 ", END)}),
+    ],
+)
+def test_release_leaves_neither_a_free_lock_nor_an_empty_line(
+    listing: str, after: dict[str, Any]
+) -> None:
+    """The line keeps its expiry. Once the lock has passed on, the command does nothing."""
+    tickets, release = Map(line("", "b:1", "reader")).delete("k#line"), ("RELEASE", *UNLOCK[1:-1])
+    before = tickets.update(HELD | {"k#line": (listing, END)})
+
+    state, result = apply_safely(MACHINE, before, release)
+
+    assert (state, result) == (tickets.update(after), True)
+    assert (("k#bell/b", "b:1") in changes_of([release], before, MACHINE)) == ("k" in after)
+    assert apply_safely(MACHINE, state, release) == (state, False)
+
+
+@pytest.mark.parametrize("before", [{}, {"item": "", "worker": ANN}, {"item": ""}])
+def test_claim_needs_an_item_without_a_worker(before: dict[str, Any]) -> None:
+    """The claim expires."""
+    is_free = before == {"item": ""}
+
+    found = apply_safely(MACHINE, Map(before), ("CLAIM", "worker", "item", BOB, "10"))
+
+    assert found == (Map(before | ({"worker": (BOB, END)} if is_free else {})), is_free)
 
 
 @pytest.mark.parametrize("milliseconds", ["0", "-1", "soon", "9" * 18])

@@ -36,6 +36,12 @@ SETTINGS: list[list[Words]] = [
         (b"UNLOCK", b"a", b"q", b"q/x:1", HELD, FREE),
     ],
     [
+        (b"ACQUIRE", b"a", b"q", b"q/x:1", HELD, b"5000"),
+        (b"ACQUIRE", b"a", b"q", b"q/y:2", b"1", b"9000"),
+        (b"RELEASE", b"a", b"q", b"q/x:1", HELD),
+        (b"CLAIM", b"b", b"a", HELD, b"3000"),
+    ],
+    [
         (b"SET", b"b", b"1", b"PX", b"3000"),
         (b"SET", b"a#readers/r", HELD),
         (b"TIE", b"a#readers/r", b"b", HELD),

@@ -21,9 +21,11 @@ from multipaxos.instruments.cli.processes import loopback_servers
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncLock,
+    AsyncSession,
     Configuration,
     Election,
     Lock,
+    LockLostError,
     Party,
     Queue,
     ReadLock,
@@ -224,6 +226,24 @@ def test_tasks_take_turns_and_a_cancelled_one_leaves_the_line(cluster: LiveClust
                 cancelled.cancel()
             await others
             assert (steps, len(set(steps))) == (sorted(steps), 5)
+
+    asyncio.run(main())
+
+
+def test_an_asyncio_job_is_cancelled_when_its_lock_is_lost(cluster: LiveCluster) -> None:
+    """The call then raises."""
+
+    async def main() -> None:
+        async with connect_async(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+            session = AsyncSession(store, lease_seconds=LONG)
+
+            async def job(_token: int) -> None:
+                await store.delete("cancelled")
+                await session.renew()
+                await asyncio.Event().wait()
+
+            with pytest.raises(LockLostError):
+                await AsyncLock(session, key="cancelled").run_once(job)
 
     asyncio.run(main())
 

@@ -23,9 +23,9 @@ FIRST_SEEDS = {
 RUNS_MAX = 100
 
 
-@pytest.mark.parametrize("seed", [4, 7, 10])
+@pytest.mark.parametrize("seed", [5, 9, 15])
 def test_the_promises_hold_across_disasters(seed: int) -> None:
-    """The runs have elections, locks and queues."""
+    """The runs have a full store, an election, locks and crowds."""
     report = play((seed, None))
 
     assert report.violation is None

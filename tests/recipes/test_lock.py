@@ -264,8 +264,7 @@ def test_waiters_enter_promptly_in_their_order_of_arrival(stage: Stage) -> None:
     assert entered == sorted(entered)
     assert entered[-1] - holder.result[0] < 5.5
     stage.wait(1)
-    assert stage.call("KEYS", "*") == ("job", "job#line")
-    assert stage.call("GET", "job#line") == ""
+    assert stage.call("KEYS", "*") == ()
 
 
 def test_waiters_only_renew_their_places(stage: Stage) -> None:
@@ -357,11 +356,11 @@ def test_a_turn_at_a_busy_lock_takes_two_writes(stage: Stage) -> None:
     for call in calls:
         stage.finish(call)
     names, tokens = zip(*turns, strict=True)
-    assert set(requests) == {"LOCK", "UNLOCK"}
+    assert set(requests) == {"ACQUIRE", "RELEASE"}
     assert len(requests) <= 2 * 40 + 2
     assert all(4 <= names[32:72].count(lock.name) <= 6 for lock in locks)
     assert list(tokens) == sorted(set(tokens))
-    assert stage.call("GET", "job#line") == ""
+    assert stage.call("DBSIZE") == 0
 
 
 def test_a_later_turn_at_a_free_lock_takes_two_writes_too(stage: Stage) -> None:
@@ -377,7 +376,7 @@ def test_a_later_turn_at_a_free_lock_takes_two_writes_too(stage: Stage) -> None:
     with stage.counting() as requests:
         assert stage.run(program, turn) > first
 
-    assert requests == ["LOCK", "UNLOCK"]
+    assert requests == ["ACQUIRE", "RELEASE"]
 
 
 def heir_of_a_brief_holder(stage: Stage, **options: Any) -> Call:

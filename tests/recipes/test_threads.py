@@ -1,6 +1,9 @@
 """The blocking recipes: their arguments and examples, threads, and forks."""
 
+import asyncio
 import doctest
+import os
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +16,7 @@ from tests.client.cluster import SocketCluster
 from tests.client.forked import CAN_FORK, in_child
 
 from multipaxos import Value, connect, recipes
-from multipaxos.client import ClosedError
+from multipaxos.client import ClosedError, Watch
 from multipaxos.recipes import (
     AsyncLock,
     Barrier,
@@ -31,6 +34,7 @@ from multipaxos.recipes import (
     groups,
     lock,
     queue,
+    runners,
     session,
 )
 
@@ -78,6 +82,9 @@ def test_the_examples_hold(module: ModuleType, store: Value) -> None:
         (lambda store: Barrier(store, key="k", parties=0), "parties must be at least 1"),
         (lambda store: Counter(store, key="k", window_seconds=0), "window_seconds must be above"),
         (lambda _: Lock("localhost:7001"), "needs a connected store"),  # type: ignore[arg-type]
+        (lambda store: Barrier(store, key="k", parties=1, open_seconds=0), "open_seconds must be"),
+        (lambda store: Lock(store).run_once(int, period_seconds=0), "period_seconds must be above"),
+        (lambda store: Lock(store).run_once(asyncio.sleep), "Lock cannot run <function sleep"),
         (AsyncLock, "this store blocks: use Lock instead of AsyncLock"),
     ],
 )
@@ -123,6 +130,46 @@ def test_a_waiter_gives_up_after_its_timeout(store: Value) -> None:
     """Nothing changes meanwhile."""
     with Lock(store, key="job", lease_seconds=LONG):
         assert not Lock(store, key="job", lease_seconds=LONG).acquire(timeout_seconds=0.05)
+
+
+def test_an_interrupted_waiter_has_left_the_line_when_its_call_raises(
+    store: Value, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its program may end at once."""
+
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Watch, "next", interrupt)
+    monkeypatch.setattr(runners, "GRACE_SECONDS", LONG)
+    with Semaphore(store, key="k", permits=1, lease_seconds=LONG):
+        with pytest.raises(KeyboardInterrupt):
+            Semaphore(store, key="k", permits=1, lease_seconds=LONG).acquire()
+
+        assert store.keys() == ["k/0"]
+
+
+def test_the_default_name_is_host_and_process(store: Value) -> None:
+    """A forked process has its own."""
+    held = Lock(store, key="job", lease_seconds=LONG)
+
+    def check() -> None:
+        assert held.name == f"{socket.gethostname()}:{os.getpid()}"
+
+    with held:
+        assert held.holder() == held.name
+        check()
+        in_child(check)
+
+
+def test_a_job_that_raises_releases_the_lock(store: Value) -> None:
+    """Its period stays taken."""
+    job = Lock(store, key="job", lease_seconds=LONG)
+
+    with pytest.raises(ZeroDivisionError):
+        job.run_once(lambda token: token / 0, period_seconds=1e10)
+
+    assert (job.run_once(int, period_seconds=1e10), job.run_once(int)) == (False, True)
 
 
 def test_a_thread_renews_and_reports_a_loss(store: Value) -> None:

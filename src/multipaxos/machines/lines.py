@@ -1,17 +1,18 @@
 """
-LOCK and UNLOCK: with these, a turn at a busy lock of the recipes takes two small writes.
+ACQUIRE and RELEASE: with these, a turn at a busy lock of the recipes takes two small writes.
 
 The *line key* lists the names of the waiters, each followed by a space. A waiter counts while its
 *ticket* exists, an expiring key under the line key. An *heir* is a waiter that has entered with
-LOCK: its ticket has the text that the lock's key gets when its turn comes.
+ACQUIRE: its ticket has the text that the lock's key gets when its turn comes.
 
-Both commands read keys that they do not name, and change only those that they name.
+Both commands read keys that they do not name, and change only those that they name. LOCK and UNLOCK
+do the same for a lock that keeps a record when it is free, as those of older libraries do.
 """
 
 import re
 
 from multipaxos.machines.declarations import Table
-from multipaxos.machines.expiry import TIED, Entries, Span, text_at
+from multipaxos.machines.expiry import TIED, Entries, Expiry, Span, text_at
 from multipaxos.machines.keyspace import FOUND_WORK, Keyspace, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
 from multipaxos.machines.texts import as_text, is_packed
@@ -24,8 +25,11 @@ COUNTER = "#token"
 """A lock has a key with this ending if its tokens are not link numbers. It is then never given."""
 ESCAPE_WORK = 50
 """The work of escaping a character of a packed value."""
+CLAIM_BYTES_MAX = 2048
+"""The most that a claim may add to a full state."""
 
 _HELD = '{"holder"'
+_LINE = "key linekey ticketkey"
 _NAME = re.compile(r"\S+")
 _FREE = re.compile(r'\{"token": \d+, "owner": null, "renewals": \d+\}')
 
@@ -44,41 +48,89 @@ def would_wait(entries: Entries, lock: Command) -> bool:
 
 def rings(before: Entries, after: Entries, command: Command) -> tuple[Change, ...]:
     """Return the changes that tell an heir of its turn: its bell has its name for an instant."""
-    _, key, line, _, text, free = map(as_text, command)
+    _, key, line, _, text, *free = map(as_text, command)
     old, new = (text_at(0, entries.get(key)) for entries in (before, after))
-    if (old and as_text(old)) != text or (new and as_text(new)) in (text, free):
+    if (old and as_text(old)) != text or (new and as_text(new)) in (None, text, *free):
         return ()
     listed, left = (as_text(text_at(0, entries.get(line)) or "") for entries in (before, after))
     heir = listed.removesuffix(left).rstrip().rpartition(" ")[2]
-    return (bell_key(key, heir), heir), (bell_key(key, heir), None)
+    return ((bell_key(key, heir), heir), (bell_key(key, heir), None)) if heir else ()
 
 
-@COMMANDS.writes("LOCK key linekey ticketkey value milliseconds", is_light=True, waits=would_wait)
-def _lock(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Span) -> Result:
+@COMMANDS.writes(f"ACQUIRE {_LINE} value milliseconds", is_light=True, waits=would_wait)
+def _acquire(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Span) -> Result:
     """
-    Take a free lock that nobody waits for, or else enter its line as an heir.
+    Take a missing lock that nobody waits for, or else enter its line, which outlasts the ticket.
 
     An heir learns how many are ahead of it, or None if the lock may not be handed over.
     """
+    end, before = keys.ending(lease), keys.expiry(line)
+    result = _enter(keys, key, line, ticket, text, end, is_free=keys.get(key) is None)
+    if result is not True:
+        keys.expire(line, max(end, before[:1]) if keys.left(before) else end)
+    return result
+
+
+@COMMANDS.writes(f"RELEASE {_LINE} value", is_light=True, is_exempt=True, announces=rings)
+def _release(keys: Keyspace, key: str, line: str, own_ticket: str, text: str) -> Result:
+    """Give the lock to the first waiter if that is an heir, or else delete it."""
+    if not keys.holds(key, text):
+        return False
+    expiry = keys.expiry(line)
+    if not _hand_over(keys, key, line, own_ticket):
+        keys.delete(key)
+    if keys.get(line):
+        keys.expire(line, expiry)
+    else:
+        keys.delete(line)
+    return True
+
+
+@COMMANDS.writes(f"LOCK {_LINE} value milliseconds", is_light=True, waits=would_wait)
+def _lock(keys: Keyspace, key: str, line: str, ticket: str, text: str, lease: Span) -> Result:
+    """Do as ACQUIRE for a lock that is free if it has a record. The line does not expire."""
+    is_free = bool(_FREE.fullmatch(_text(keys, key)))
+    return _enter(keys, key, line, ticket, text, keys.ending(lease), is_free=is_free)
+
+
+@COMMANDS.writes(f"UNLOCK {_LINE} value free", is_light=True, is_exempt=True, announces=rings)
+def _unlock(keys: Keyspace, key: str, line: str, own_ticket: str, text: str, free: str) -> Result:
+    """Give the lock to the first waiter if that is an heir, or else set it to *free*."""
+    if not keys.holds(key, text):
+        return False
+    if not _hand_over(keys, key, line, own_ticket):
+        keys.put(key, free)
+    return True
+
+
+@COMMANDS.writes("CLAIM key itemkey value milliseconds", is_light=True)
+def _claim(keys: Keyspace, key: str, item: str, text: str, lease: Span) -> Result:
+    """Set a missing key if *item* exists, even in a full state: only its worker can remove it."""
+    if keys.get(key) is not None or keys.get(item) is None:
+        return False
+    growth = keys.growth
+    keys.put(key, text, keys.ending(lease))
+    keys.exempt += min(max(0, keys.growth - growth), CLAIM_BYTES_MAX)
+    return True
+
+
+def _enter(
+    keys: Keyspace, key: str, line: str, ticket: str, text: str, end: Expiry, *, is_free: bool
+) -> Result:
     listing, held = _from_first(keys, line), _text(keys, key)
-    if not listing and _FREE.fullmatch(held) and keys.entry(key + COUNTER) is None:
-        keys.put(key, text, keys.ending(lease))
+    if is_free and not listing and keys.entry(key + COUNTER) is None:
+        keys.put(key, text, end)
         return True
     if listing.count(" ").bit_count() == 1:  # Whenever the line has doubled.
         listing = "".join(f"{name} " for name in listing.split() if _ticket(keys, line, name))
     ahead = listing.count(" ")
     keys.put(line, f"{listing}{ticket.removeprefix(f'{line}/')} ")
-    keys.put(ticket, WAITING + as_text(text), keys.ending(lease))
+    keys.put(ticket, WAITING + as_text(text), end)
     return ahead if held.startswith(_HELD) and listing.count(HEIR) == ahead else None
 
 
-@COMMANDS.writes(
-    "UNLOCK key linekey ticketkey value free", is_light=True, is_exempt=True, announces=rings
-)
-def _unlock(keys: Keyspace, key: str, line: str, own_ticket: str, text: str, free: str) -> Result:
-    """Give the lock to the first waiter if that is an heir, or else set it to *free*."""
-    if not keys.holds(key, text):
-        return False
+def _hand_over(keys: Keyspace, key: str, line: str, own_ticket: str) -> bool:
+    """Leave the line, and tell whether the first waiter is an heir, which has the lock now."""
     keys.delete(own_ticket)
     listing = _from_first(keys, line)
     first, _, later = listing.partition(" ")
@@ -90,8 +142,7 @@ def _unlock(keys: Keyspace, key: str, line: str, own_ticket: str, text: str, fre
         return True
     if keys.entry(line) is not None:
         keys.put(line, listing)
-    keys.put(key, free)
-    return True
+    return False
 
 
 def _from_first(keys: Keyspace, line: str) -> str:

@@ -9,9 +9,10 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import replace
+from math import inf
 from typing import Any, TypeVar
 
+from multipaxos.chain.links import Chosen
 from multipaxos.client.errors import NotReachableError
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.steps import Execute, Signal, Steps, Wait
@@ -20,10 +21,15 @@ A = TypeVar("A")
 
 
 class Gate:
-    """Admits *width* callers at a time, in order. State: the signal of each one in or waiting."""
+    """
+    Admits *width* callers at a time, in order.
+
+    State: the signals of those *inside* and *waiting*; when one inside was last *answered*.
+    """
 
     def __init__(self, width: int, new_signal: Callable[[], Signal]) -> None:
         """Begin without callers."""
+        self.answered_at = -inf
         self._width = width
         self._new_signal = new_signal
         self._inside: set[Signal] = set()
@@ -53,7 +59,25 @@ class Gate:
 
 
 def paced(steps: Steps[A], gate: Gate, now: Callable[[], float], seconds_max: float) -> Steps[A]:
-    """Perform *steps*, inside *gate* from each request until the next wait; see :class:`Gate`."""
+    """
+    Perform *steps*, inside *gate* from each request until the next wait.
+
+    A request waits for its turn until its own timeout, or until nobody has had an answer for
+    *seconds_max*. So overload only delays it.
+    """
+
+    def in_turn(step: Execute, place: Signal) -> Steps[Any]:
+        began = now()
+        while (left := step.timeout_seconds - (now() - began)) > 0:
+            if place.is_set():
+                outcome = yield Execute(step.command, left)
+                gate.answered_at = now() if isinstance(outcome, Chosen) else gate.answered_at
+                return outcome
+            if (patience := max(began, gate.answered_at) + seconds_max - now()) <= 0:
+                break
+            yield Wait(place, min(left, patience))
+        raise NotReachableError("this program's earlier requests are still unanswered")
+
     answer: Any = None
     error: MultipaxosError | None = None
     place = None
@@ -64,19 +88,13 @@ def paced(steps: Steps[A], gate: Gate, now: Callable[[], float], seconds_max: fl
             except StopIteration as end:
                 result: A = end.value
                 return result
-            if not isinstance(step, Execute):
-                inside.close()
-                place = None
-            elif not (place := place or inside.enter_context(gate.place())).is_set():
-                end_at = now() + step.timeout_seconds
-                yield Wait(place, min(step.timeout_seconds, seconds_max))
-                step = replace(step, timeout_seconds=end_at - now())
-                if not place.is_set() or step.timeout_seconds <= 0:
-                    error = NotReachableError(
-                        "this program's earlier requests are still unanswered"
-                    )
-                    continue
             try:
-                answer, error = (yield step), None
+                if isinstance(step, Execute):
+                    place = place or inside.enter_context(gate.place())
+                    answer, error = (yield from in_turn(step, place)), None
+                else:
+                    inside.close()
+                    place = None
+                    answer, error = (yield step), None
             except MultipaxosError as met:
                 error = met

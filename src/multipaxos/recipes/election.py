@@ -24,7 +24,10 @@ from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute, offer
 class BaseElection(Fenced):
     """Lets one of many candidates lead, until it resigns or dies."""
 
-    shares_leases = False  # Each object is a candidate of its own.
+    @override
+    def after_fork(self) -> None:
+        super().after_fork()
+        self._id = self.runner.new_id()
 
     @property
     def term(self) -> int | None:
@@ -63,7 +66,8 @@ class BaseElection(Fenced):
 
     @property
     def _candidate_key(self) -> str:
-        return f"{self.key}/candidates/{self.leases.given_name or self.leases.id}"
+        own_id = self.leases.id if self.session else self._id
+        return f"{self.key}/candidates/{self.leases.given_name or own_id}"
 
     def _stand(self, deadline: Deadline) -> Steps[None]:
         """Be listed as a candidate, for as long as this call waits."""

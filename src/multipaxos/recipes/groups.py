@@ -155,10 +155,10 @@ class BaseBarrier(KeyedRecipe):
 
     def _wait_until(self, deadline: Deadline) -> Steps[bool]:
         waiter = Waiter(deadline, patience_seconds=self.leases.lease_seconds)
-        key = f"{self.key}/{self.runner.new_id()}"
+        key, counted = f"{self.key}/{self.runner.new_id()}", set[Hold | None]()
         try:
             while True:
-                found = yield from persist(partial(self._arrive, key, deadline), deadline)
+                found = yield from persist(partial(self._arrive, key, counted, deadline), deadline)
                 if not isinstance(found, Blocked) or deadline.is_over:
                     break
                 yield from waiter.wait(found)
@@ -169,14 +169,19 @@ class BaseBarrier(KeyedRecipe):
             if hold := self.leases.find(key):
                 self.leases.abandon(hold)
 
-    def _arrive(self, key: str, deadline: Deadline) -> Steps[bool | Blocked]:
-        """Be counted under *key*; return True if the barrier is open."""
+    def _arrive(
+        self, key: str, counted: set[Hold | None], deadline: Deadline
+    ) -> Steps[bool | Blocked]:
+        """Arrive under *key*, unless its hold was *counted*; return True if the barrier is open."""
         link, state = yield from execute("GET", self.key, deadline=deadline)
         if state is not None:
             return True
-        yield from self._hold_key(key, is_kept=True, on_lost=None, deadline=deadline)
+        hold = yield from self._hold_key(key, is_kept=True, on_lost=None, deadline=deadline)
+        if hold in counted:
+            return Blocked(link, {self.key: None})
         _, arrived = yield from execute("KEYS", f"{literal(self.key)}/*", deadline=deadline)
         if len(arrived) < self.parties:
+            counted.add(hold)
             return Blocked(link, {self.key: None})
         yield from execute("SET", self.key, "open", *self._expiry, deadline=deadline)
         return True

@@ -107,6 +107,8 @@ class Line(Generic[A]):
     there; the *listing* of the line when it arrived, or after it entered.
     """
 
+    _has_turns_side_by_side = False
+
     def __init__(self, leases: Leases, key: str, attempt: Attempt[A], deadline: Deadline) -> None:
         """Stand outside the line."""
         self._leases = leases
@@ -177,8 +179,10 @@ class Line(Generic[A]):
             found = yield from self._look_from_behind(link)
         else:
             found = self._behind(link)
-        if not isinstance(found, Blocked) or (found.seen and self._deadline.is_over):
+        if not isinstance(found, Blocked):
             return found
+        if self._deadline.is_over and (found.seen or not self._has_turns_side_by_side):
+            return found  # After a lost race it tries again: in line, it would have to give up.
         is_next = not self._ahead
         entered = yield from self._enter()
         if entered is not None:

@@ -183,7 +183,7 @@ class BaseLock(Fenced):
             name, held = readers.popitem()
             return Blocked(link, {self._reader_key(name): held})
         above = max(record.token, int(highest or 0))
-        self._succession.has_record = record.token > 0 or not self.is_shared
+        self._succession.has_record = record.token > 0
         # If the keys were copied from a longer chain, links are too low to be tokens.
         counting = [("SET", self._token_key, str(above + 1))] if above >= link else []
         watched = dict(zip(keys, (text, highest), strict=True))

@@ -92,44 +92,48 @@ class Fenced(Owned, ABC):
     Something that a caller holds at most once, with a fencing token.
 
     The token is the number of the link that granted the hold, unless the recipe's keys show that a
-    higher one was given before. State: the hold of the last *poll*, and who asked for that poll.
+    higher one was given before.
+
+    State: the *last* hold that a call returned, who asked for it, and whether that was a poll.
     """
 
-    _polled: tuple[Hold, ref[object]] | None = None
+    _last: tuple[Hold, ref[object], bool] | None = None
 
     def _acquire_or_renew(
         self, deadline: Deadline, *, is_kept: bool = False, asker: object = None
     ) -> Steps[Hold | None]:
         """Return the caller's hold, with a whole new lease; None after the *deadline*."""
-        caller, is_poll = self.runner.caller(), deadline.at < inf
-        if is_poll and self._polled is not None:
-            self._continue_poll(*self._polled, asker or caller)
-        hold = yield from self._renew_or_wait(deadline, is_kept=is_kept)
-        if is_poll and hold is not None:
-            self._polled = hold, ref(asker or caller)
-        return hold
-
-    def _continue_poll(self, hold: Hold, asked_by: ref[object], asker: object) -> None:
-        """Make *hold* the caller's if it is left over from a poll by somebody who has ended."""
-        with self._lock:
-            if hold in self._owners and not hold.is_kept:
-                users = {self._owners[hold](), asked_by()} - {None, asker}
-                if all(map(self.runner.has_ended, users)):
-                    self._owners[hold] = ref(self.runner.caller())
-
-    def _renew_or_wait(self, deadline: Deadline, *, is_kept: bool) -> Steps[Hold | None]:
-        before = self._own()
+        asker, is_poll = asker or self.runner.caller(), deadline.at < inf
+        hold = before = self._own() or self._left_over(asker, is_poll=is_poll)
         if before is not None:
             yield from persist(partial(self._renew_own, before, deadline), deadline)
-            if self.leases.is_held(before):
-                if is_kept:
-                    self._keep(before)
-                return before
             is_kept = is_kept or before.is_kept
-        hold = yield from self._wait(deadline, is_kept=is_kept)
-        if before is not None and hold is not None:
-            self._owners.pop(before, None)
+        if not self.leases.is_held(before):
+            hold = yield from self._wait(deadline, is_kept=is_kept)
+        if hold is not None:
+            if before not in (None, hold):
+                self._owners.pop(before, None)
+            if is_kept:
+                self._keep(hold)
+            self._last = hold, ref(asker), is_poll
         return hold
+
+    def _left_over(self, asker: object, *, is_poll: bool) -> Hold | None:
+        """Take over the last hold if its owner has ended, and this call continues that one."""
+        with self._lock:
+            if self._last is None or self._last[0] not in self._owners:
+                return None
+            hold, asked_by, was_poll = self._last
+            is_next_poll = is_poll and was_poll and self._has_ended(asked_by)
+            if hold.is_kept or not (asked_by() is asker or is_next_poll):
+                return None
+            if not self._has_ended(self._owners.get(hold, asked_by)):
+                return None
+            self._owners[hold] = ref(self.runner.caller())
+            return hold
+
+    def _has_ended(self, caller: ref[object]) -> bool:
+        return (alive := caller()) is None or self.runner.has_ended(alive)
 
     def _renew_own(self, hold: Hold, deadline: Deadline) -> Steps[None]:
         return self.leases.renew([hold], deadline)

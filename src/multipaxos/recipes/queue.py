@@ -251,6 +251,8 @@ class BaseQueue(KeyedRecipe):
 class WorkerLine(Line[Item]):
     """A worker's way through the line of *queue*."""
 
+    _has_turns_side_by_side = True
+
     def __init__(self, queue: BaseQueue, deadline: Deadline) -> None:
         """Stand outside the line."""
         super().__init__(queue.leases, queue.key, partial(queue._attempt, deadline), deadline)

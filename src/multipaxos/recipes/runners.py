@@ -22,6 +22,7 @@ from multipaxos.client.watching import Change
 from multipaxos.machines.patterns import literal
 from multipaxos.recipes.crowds import Gate, paced
 from multipaxos.recipes.steps import (
+    GRACE_SECONDS,
     Execute,
     ListKeys,
     NextChange,
@@ -41,6 +42,7 @@ M = TypeVar("M")
 
 CALLS_MAX, JOBS_MAX = 8, 4
 """So many calls, and so many jobs in the background, send requests to one store at a time."""
+_THREAD_NAME = "multipaxos recipe"
 
 
 class Job(Protocol):
@@ -155,6 +157,14 @@ class _Call:
     def run(self, steps: Steps[A]) -> A:
         try:
             return follow(steps, self._perform)
+        except (KeyboardInterrupt, SystemExit):
+            # The program may be ending, so wait for the jobs that give up this call's keys.
+            before = threading.enumerate()
+            steps.close()
+            for thread in set(threading.enumerate()).difference(before):
+                if thread.name == _THREAD_NAME and thread.is_alive():
+                    thread.join(GRACE_SECONDS)
+            raise
         finally:
             steps.close()
             self._end_watch()
@@ -202,7 +212,7 @@ class ThreadJob(_Call):
 
     def start(self) -> None:
         """Perform the steps in a new thread."""
-        self._thread = threading.Thread(target=self._run, name="multipaxos recipe", daemon=True)
+        self._thread = threading.Thread(target=self._run, name=_THREAD_NAME, daemon=True)
         self._thread.start()
 
     def stop(self) -> None:

@@ -67,7 +67,7 @@ class Succession:
         self.leases = leases
         self.key = key
         self.on_lost = on_lost
-        self.has_held, self.has_record = False, True
+        self.has_held = self.has_record = False
         self._write_seconds = 0.0
 
     def time_write(self, seconds: float) -> None:

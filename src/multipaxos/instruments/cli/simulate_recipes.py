@@ -1,5 +1,6 @@
 """``multipaxos simulate --recipes``: a campaign in which programs contend for the recipes."""
 
+import logging
 from collections import Counter
 from contextlib import closing
 from dataclasses import dataclass
@@ -10,7 +11,11 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.workers import Workers
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 from multipaxos.instruments.simulation.recipes.run import RecipeRun
+from multipaxos.recipes.steps import log
 from multipaxos.trace import printable
+
+_UNHEARD = logging.NullHandler()
+"""Keeps the warnings of simulated programs off the terminal."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +54,7 @@ def simulate_recipes(page: Page, *, seed: int, runs: int, jobs: int, bug: str | 
 def play(task: tuple[int, str | None]) -> Report:
     """Play the run of a seed, with the bug of that name if there is one."""
     seed, bug = task
+    log.addHandler(_UNHEARD)
     with closing(RecipeRun(seed, None if bug is None else MISTAKES[bug])) as run:
         try:
             run.play()

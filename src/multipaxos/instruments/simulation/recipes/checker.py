@@ -8,16 +8,18 @@ must notice; tokens must grow all the same. FLUSHDB excuses nobody.
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
+from typing import NoReturn
 
 from typing_extensions import override
 
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.recipes.line import WAITERS_MAX
 from multipaxos.recipes.steps import GRACE_SECONDS
 
 EXCLUSION = "Exclusion"
-"""No more callers trust a hold at one instant than its recipe admits."""
+"""No more callers trust a hold at one instant than its recipe admits; no period runs twice."""
 GROWING_TOKENS = "GrowingTokens"
 """Each token is above all earlier ones of its lock, election or item."""
 FAIRNESS = "Fairness"
@@ -28,6 +30,8 @@ PATIENCE = "Patience"
 """A call that waits keeps its deadline, and is not ended by an outage."""
 TRUTH = "Truth"
 """Reads see acknowledged writes, views end equal to the store, and every item gets done."""
+NO_LEFTOVERS = "NoLeftovers"
+"""What nobody holds or waits for leaves no key."""
 
 PROMPT_SECONDS = 1.0
 """Much longer than a few requests take without faults, and shorter than any lease."""
@@ -41,7 +45,8 @@ class Claim:
     One caller's claim on *resource*: it waits *since* a true time, and then holds a *token*.
 
     *trusts* tells whether the caller would act on its hold now. *renewed_at* is the true time at
-    which it made the last call that confirmed the hold.
+    which it made the last call that confirmed the hold. One that *is crowded out* of the line
+    has so many before it in its own program that other programs may overtake it.
     """
 
     program: Program
@@ -51,6 +56,7 @@ class Claim:
     since: float
     renewed_at: float
     highest_before: int
+    is_crowded_out: bool
     token: int | None = None
     trusts: Callable[[], bool] | None = None
 
@@ -89,7 +95,7 @@ class Checker:
         """The true time."""
         return self.feed.cluster.time.now
 
-    def fail(self, name: str, explanation: str) -> None:
+    def fail(self, name: str, explanation: str) -> NoReturn:
         """Report that the promise *name* is broken."""
         raise InvariantViolation(name, None, f"at {self.now:.3f} s, {explanation}")
 
@@ -112,6 +118,7 @@ class Checker:
             since=self.now,
             renewed_at=self.now,
             highest_before=max(resource.tokens, default=0),
+            is_crowded_out=sum(each.program is program for each in resource.claims) >= WAITERS_MAX,
         )
         resource.claims.append(claim)
         return claim
@@ -172,7 +179,8 @@ class Checker:
     def _check_fairness(self, granted: Claim) -> None:
         for claim in self._calm_waiters(granted.resource):
             is_overtaken = claim.since + PROMPT_SECONDS < granted.since
-            if is_overtaken and self._blocks(granted, claim):
+            is_in_line = claim.program is granted.program or not claim.is_crowded_out
+            if is_overtaken and is_in_line and self._blocks(granted, claim):
                 self.fail(FAIRNESS, f"{granted} overtook {claim} at {granted.resource.name}")
 
     def _blocks(self, holder: Claim, waiter: Claim) -> bool:

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Callable
-from itertools import pairwise
+from itertools import chain, pairwise
 from math import inf
 
 from immutables import Map
@@ -12,6 +12,7 @@ from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.machines.expiry import text_at
 from multipaxos.machines.lines import rings
+from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, State
 
 
@@ -34,9 +35,15 @@ class Feed:
         self._next_link = 0
 
     @property
+    def state(self) -> Map[str, State]:
+        """The state after the newest chosen link."""
+        state: Map[str, State] = self.cluster.invariants.applied.model.prefixes[-1].value
+        return state
+
+    @property
     def texts(self) -> dict[str, str | None]:
         """The value of each key after the newest chosen link."""
-        return _texts_of(self.cluster.invariants.applied.model.prefixes[-1].value)
+        return _texts_of(self.state)
 
     def place_of(self, link: int) -> int:
         """Return the place in *changes* of the first change from *link* on."""
@@ -72,8 +79,8 @@ class Feed:
             keys = sorted(before.keys() | after.keys())
             found: list[tuple[str | None, State]]
             found = [(key, after.get(key)) for key in keys if before.get(key) != after.get(key)]
-            for command in commands:
-                found += rings(old, new, command) if command[0] == "UNLOCK" else ()
+            for command in chain.from_iterable(map(commands_of, commands)):
+                found += rings(old, new, command) if command[0] in ("RELEASE", "UNLOCK") else ()
             self.changes += [Change(link=link, index=0, key=key, value=text) for key, text in found]
 
 

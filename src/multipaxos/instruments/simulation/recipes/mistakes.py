@@ -59,7 +59,16 @@ class EndlessLease(AsyncLock):
         return found
 
 
-class CountedTokens(AsyncLock):
+class LastingRecord(AsyncLock):
+    """A free lock keeps its newest token in its key."""
+
+    @override
+    def _let_go(self, hold: Hold) -> Steps[bool]:
+        self._succession.has_record = True
+        return super()._let_go(hold)
+
+
+class CountedTokens(LastingRecord):
     """Tokens are counted in the lock's key, which FLUSHDB deletes and a restore sets back."""
 
     @override
@@ -68,6 +77,14 @@ class CountedTokens(AsyncLock):
         if isinstance(found, Hold):
             found.token = above + 1
         return found
+
+
+class NoPeriod(AsyncLock):
+    """A job only takes the lock, which a quick run has released before a later host starts."""
+
+    @override
+    def _begin_job(self, job: object, _: Any, timeout_seconds: Any) -> Steps[Hold | None]:
+        return super()._begin_job(job, None, timeout_seconds)
 
 
 class ImpatientStandby(AsyncLock):
@@ -181,6 +198,8 @@ MISTAKES: Mapping[str, Mistake] = {
     "waiters-lease": Mistake(Kit(lock=WaitersLease), "lock", checker.EXCLUSION),
     "object-owns-lock": Mistake(Kit(lock=ObjectOwnsLock), "lock", checker.EXCLUSION),
     "endless-lease": Mistake(Kit(lock=EndlessLease), "cron", checker.HAND_OVER),
+    "lasting-record": Mistake(Kit(lock=LastingRecord), "cron", checker.NO_LEFTOVERS),
+    "no-period": Mistake(Kit(lock=NoPeriod), "once", checker.EXCLUSION),
     "counted-tokens": Mistake(Kit(lock=CountedTokens), "lock", checker.GROWING_TOKENS),
     "impatient-standby": Mistake(Kit(lock=ImpatientStandby), "lock", checker.PATIENCE),
     "silent-loss": Mistake(Kit(lock=SilentLoss), "lock", checker.EXCLUSION),

@@ -36,12 +36,12 @@ def _suspend() -> Generator[None, None, None]:
 class Task:
     """One coroutine of *program*. State: whether it was stopped or has returned."""
 
-    def __init__(self, program: "Program", work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def __init__(self, program: "Program", work: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Run nothing yet."""
         self.is_stopped = False
         self._program = program
         self._work = work
-        self._coroutine: Coroutine[Any, Any, None] | None = None
+        self._coroutine: Coroutine[Any, Any, object] | None = None
 
     def start(self) -> None:
         """Begin to run, unless the program is dead."""
@@ -130,7 +130,7 @@ class Program(AsyncRunner):
         """Whether no message passes between it and the servers now."""
         return self.time.now < self.cut_off_until
 
-    def start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def start(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Run *work* in a new task."""
         Task(self, work).start()
 

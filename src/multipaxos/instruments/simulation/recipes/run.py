@@ -1,13 +1,17 @@
 """
 A whole run of the recipes from one seed.
 
-First servers fail, an operator flushes, restores and recovers, and programs pause, are cut off and
-die. Then only programs die, and the checker also demands fairness and prompt hand-overs. At the
-end all work must be done, and every view must equal the store.
+First servers fail, an operator flushes, restores, recovers and fills the store, and programs pause,
+are cut off and die. Then only programs die, and the checker also demands fairness and prompt
+hand-overs. Then all work must get done, even in a full store, and every view must equal the store.
+At the end all programs die, and must leave no key but their data.
 """
 
 from collections import Counter
+from collections.abc import Callable, Coroutine
+from functools import partial
 from random import Random
+from typing import Any
 
 from typing_extensions import override
 
@@ -15,16 +19,26 @@ from multipaxos.instruments.simulation.operations.runbook import Runbook
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
-from multipaxos.instruments.simulation.recipes.checker import LEASE_MARGIN, TRUTH, Checker
+from multipaxos.instruments.simulation.recipes.checker import (
+    LEASE_MARGIN,
+    NO_LEFTOVERS,
+    TRUTH,
+    Checker,
+)
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.instruments.simulation.recipes.mistakes import Mistake
 from multipaxos.instruments.simulation.recipes.programs import Program
 from multipaxos.instruments.simulation.recipes.workloads import (
+    SETTINGS,
     SUBJECTS,
+    VIEWED,
     Kit,
     Workload,
     World,
 )
+from multipaxos.machines.charter import MULTIPAXOS
+from multipaxos.machines.quota import MIB, size_of
+from multipaxos.recipes.periods import PERIOD
 
 SECONDS = 25.0
 CALM_SECONDS = 12.0
@@ -38,6 +52,9 @@ CLOCK_ERROR = 0.01
 MISHAP_SECONDS = 2.5
 """The average time from one mishap of a program to the next."""
 LEVELS = ("none", "calm", "rough", "rough")
+ROOMS = (-2000, 0, 300, 1000)
+"""The bytes that are left below the quota of 1 MiB once the store was filled."""
+BALLAST = "ballast"
 DISASTERS = (StepKind.BACK_UP, StepKind.RESTORE, StepKind.RECOVER, StepKind.RESTART)
 
 
@@ -77,7 +94,9 @@ class RecipeRun(RandomRun):
         self.subjects = drawn if mistake is None else [mistake.subject]
         self.checker = Checker(self._feed)
         self.world = World(checker=self.checker, kit=Kit() if mistake is None else mistake.kit)
+        self.world.may_be_full = mistake is None and rng.random() < 1 / 3
         self.programs: list[Program] = []
+        self._operator = Program(self._feed, "operator", rate=1, timeout_seconds=max(TIMEOUTS))
         self.mishaps = Counter[str]()
 
     @override
@@ -90,12 +109,16 @@ class RecipeRun(RandomRun):
             self.cluster.time.call_at(
                 at, self._rng.choice((self._kill, self._pause, self._cut_off))
             )
+        for at in self._moments(3 * self.world.may_be_full):
+            self.cluster.time.call_at(at, self._fill)
         self._look()
         super()._disturb()
 
     @override
     def _check_results(self) -> None:
         cluster = self.cluster
+        if self.world.may_be_full:
+            self._operate(lambda operator: operator.execute("DEL", BALLAST))
         # What the faults have left behind must first expire.
         ends = [max(each.paused_until, each.cut_off_until) for each in self.programs]
         cluster.time.run_until(max(cluster.time.now, *ends) + LEASE_MARGIN * max(LEASES) + 1)
@@ -103,10 +126,13 @@ class RecipeRun(RandomRun):
         cluster.time.call_at(cluster.time.now + self._rng.uniform(0, 3), self._kill)
         cluster.run_for(CALM_SECONDS)
         self.world.begins = False
+        if self.world.may_be_full:
+            self._fill()
         cluster.run_for(max(TIMEOUTS))
         if not cluster.run_until(lambda: not self._open_items(), limit_seconds=DRAIN_SECONDS_MAX):
             self.checker.fail(TRUTH, f"nobody has worked on the items {self._open_items()}")
         self._check_views()
+        self._check_leftovers()
 
     def counts(self) -> Counter[str]:
         """Return how often each thing of interest has happened."""
@@ -123,7 +149,7 @@ class RecipeRun(RandomRun):
 
     def close(self) -> None:
         """End all programs, whose tasks would otherwise be left suspended."""
-        for program in self.programs:
+        for program in (*self.programs, self._operator):
             program.die()
 
     def _moments(self, count: int) -> list[float]:
@@ -149,6 +175,16 @@ class RecipeRun(RandomRun):
             if wrong and not program.is_dead:
                 what = f"a view of {program.name} differs from the store in {sorted(wrong)}"
                 self.checker.fail(TRUTH, what)
+
+    def _check_leftovers(self) -> None:
+        cluster, feed = self.cluster, self._feed
+        cluster.run_until(lambda: "queue/last" not in feed.texts, limit_seconds=DRAIN_SECONDS_MAX)
+        self.close()
+        cluster.run_for(LEASE_MARGIN * max(LEASES) + 2)
+        # The keys of periods expire only minutes later.
+        kept = ("count", BALLAST, SETTINGS, VIEWED, f"once{PERIOD}")
+        if left := sorted(key for key in feed.texts if not key.startswith(kept)):
+            self.checker.fail(NO_LEFTOVERS, f"the programs have left the keys {left}")
 
     # -- mishaps -----------------------------------------------------------------------------------
 
@@ -186,9 +222,24 @@ class RecipeRun(RandomRun):
 
     def _flush(self) -> None:
         self.mishaps["flushes"] += 1
-        program = self._rng.choice(self.programs)
+        self._operate(lambda operator: operator.execute("FLUSHDB"))
 
-        async def flush() -> None:
-            await program.execute("FLUSHDB")
+    def _fill(self) -> None:
+        self.mishaps["fillings"] += 1
+        room = self._rng.choice(ROOMS)
 
-        program.start(flush)
+        async def set_quota(operator: Program, mib: str) -> None:
+            since = str(getattr(self.cluster.charter, "since", 0))
+            await operator.execute(MULTIPAXOS, "RULES", "SET", since, "quota_mib", mib)
+
+        async def fill(operator: Program) -> None:
+            await set_quota(operator, "2")
+            used = size_of(self._feed.state.set(BALLAST, ""))
+            await operator.execute("SET", BALLAST, "x" * (MIB - used - room))
+            await set_quota(operator, "1")
+
+        self._operate(fill)
+
+    def _operate(self, work: Callable[[Program], Coroutine[Any, Any, object]]) -> None:
+        """Do *work* in a program that has no mishaps."""
+        self._operator.start(partial(work, self._operator))

@@ -4,10 +4,17 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Any
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.simulation.recipes.checker import PATIENCE, TRUTH, Checker, Claim
+from multipaxos.instruments.simulation.recipes.checker import (
+    EXCLUSION,
+    PATIENCE,
+    TRUTH,
+    Checker,
+    Claim,
+)
 from multipaxos.instruments.simulation.recipes.programs import Program
 from multipaxos.recipes import (
     AsyncConfiguration,
@@ -21,8 +28,9 @@ from multipaxos.recipes import (
     LockLostError,
 )
 from multipaxos.recipes.leases import Hold
+from multipaxos.recipes.line import WAITERS_MAX
 from multipaxos.recipes.ownership import Owned
-from multipaxos.recipes.steps import is_outage
+from multipaxos.recipes.steps import is_outage, is_refusal
 from multipaxos.recipes.ties import NAMED_MAX
 
 TIMEOUTS = (0.0, 0.3, 1.5, 5.0, None)
@@ -30,11 +38,14 @@ POLLED_SHARE = 0.97
 """The share of its lease for which a poller acts on a true answer, counted from the call."""
 RUSH_SECONDS = 3.0
 """The time from one rush for a lock to the next."""
+CROWD_SECONDS = 15.0
+"""The time from one crowd of a program to its next."""
+PERIOD_SECONDS = 1.0
 PERMITS = 2
 ROWS = 5
 ROW_SECONDS = 8.0
 """Sessions hoard this many locks, each for up to this long."""
-SETTINGS = "config/"
+SETTINGS, VIEWED = "config/", "viewed/"
 OPENING_SECONDS = 0.025
 """About as long as a view takes to read its keys."""
 
@@ -56,12 +67,15 @@ class World:
     What all programs share: the *checker* and the *kit*.
 
     State: whether programs still *begin* new work; the true times at which the acknowledged
-    *additions* and *items* were requested; the items that were *worked* on; the open *views*.
+    *additions* and *items* were requested; the items that were *worked* on; the open *views*;
+    when each of the *periods* was asked for by its job; whether the store *may be full*.
     """
 
     checker: Checker
     kit: Kit
     begins: bool = True
+    may_be_full: bool = False
+    periods: dict[float, float] = field(default_factory=dict)
     additions: list[float] = field(default_factory=list)
     items: dict[str, float] = field(default_factory=dict)
     worked: set[str] = field(default_factory=set)
@@ -130,6 +144,36 @@ class Workload:
         async def turn() -> None:
             await self._poll_lock(self._make(self._world.kit.lock, key="cron"), timeout_seconds=1.2)
             await self._program.sleep(self._rng.uniform(1, 4))
+
+        return [turn]
+
+    def once(self) -> list["Turn"]:
+        """Return a job that all programs start in each period."""
+        checker, periods = self._checker, self._world.periods
+
+        async def turn() -> None:
+            lock, asked_at = self._make(self._world.kit.lock, key="once"), checker.now
+            period = asked_at // PERIOD_SECONDS
+
+            async def job(_token: int) -> None:
+                if periods.get(period, -inf) > checker.feed.replaced_at:
+                    checker.fail(EXCLUSION, f"{self._program.name} runs the period {period} again")
+                periods[period] = asked_at
+                await self._program.sleep(self._work_seconds() / 4)
+
+            with suppress(MultipaxosError):
+                await lock.run_once(job, period_seconds=PERIOD_SECONDS)
+
+        return [turn]
+
+    def crowd(self) -> list["Turn"]:
+        """Return a task that starts more waiters at once than a line takes from one program."""
+
+        async def turn() -> None:
+            for _ in range(WAITERS_MAX + 8):
+                lock = self._make(self._world.kit.lock, key="crowd")
+                self._program.start(partial(self._hold_in_block, lock, work_seconds=0.01))
+            await self._program.sleep(CROWD_SECONDS)
 
         return [turn]
 
@@ -218,7 +262,9 @@ class Workload:
         try:
             yield claim
         except MultipaxosError as error:
-            self._checker.fail(PATIENCE, f"a call of {claim} for {name} raised {error!r}")
+            # A full store may refuse a new hold, but nothing that ends one.
+            if not (self._world.may_be_full and is_refusal(error) and claim.trusts is None):
+                self._checker.fail(PATIENCE, f"a call of {claim} for {name} raised {error!r}")
         finally:
             self._checker.end(claim)
 
@@ -302,7 +348,10 @@ class Workload:
 
     async def _work(self, queue: AsyncQueue) -> None:
         timeout_seconds, asked_at = self._rng.choice(TIMEOUTS[2:]), self._checker.now
-        item = await queue.take(timeout_seconds=timeout_seconds)
+        try:
+            item = await queue.take(timeout_seconds=timeout_seconds)
+        except MultipaxosError as error:
+            self._checker.fail(PATIENCE, f"a worker of {self._program.name} got {error!r}")
         self._checker.returned(self._program, asked_at, timeout_seconds)
         if item is None:
             return
@@ -343,7 +392,7 @@ class Workload:
             await program.execute("SET", key, "new")
 
         if self._rng.random() < 2 / 3:
-            prefix = f"{program.new_id()}/"
+            prefix = f"{VIEWED}{program.new_id()}/"
             keys = [f"{prefix}{number}" for number in range(4)]
             await program.execute("MSET", *(word for key in keys for word in (key, "old")))
             for key in keys:
@@ -362,5 +411,6 @@ SUBJECTS: dict[str, Callable[[Workload], list[Turn]]] = {
     for each in (
         *(Workload.lock, Workload.rush, Workload.cron, Workload.hoard, Workload.election),
         *(Workload.semaphore, Workload.queue, Workload.counter, Workload.configuration),
+        *(Workload.once, Workload.crowd),
     )
 }
