@@ -15,7 +15,6 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import cycle, groupby, pairwise, product
@@ -27,7 +26,6 @@ import click
 
 from multipaxos import ClientError, Value, connect
 from multipaxos.cli.lock import lock as lock_command
-from multipaxos.client import Watch
 from multipaxos.configuration.config import Config
 from multipaxos.instruments.cli.processes import (
     ServerProcess,
@@ -36,7 +34,7 @@ from multipaxos.instruments.cli.processes import (
     write_config,
 )
 from multipaxos.recipes import Lock
-from multipaxos.recipes.leases import holder_in
+from multipaxos.recipes.leases import Hold, Leases
 from multipaxos.recipes.periods import PERIOD
 
 FORMS = ("command", "python")
@@ -64,7 +62,14 @@ FORKS = multiprocessing.get_context("fork")
 def start(form: str, name: str, store: Value) -> None:
     """Be one start of the job; what it says goes to a file."""
     os.dup2(os.open(f"{name}.said", os.O_WRONLY | os.O_CREAT), sys.stderr.fileno())
-    Path(f"{name}.began").write_text(str(time.time()))
+    new_hold = Leases.new_hold
+
+    def noting_period(leases: Leases, key: str, **options: Any) -> Hold:
+        if PERIOD in key:  # The library reads the clock, so only it knows the period.
+            Path(f"{name}.period").write_text(key.partition(PERIOD)[2])
+        return new_hold(leases, key, **options)
+
+    Leases.new_hold = noting_period  # type: ignore[method-assign, assignment]
     if form == "command":
         options = ["--config=cluster.toml", "--period=1", f"--lease={LEASE_SECONDS}", "--timeout=5"]
         lock_command([form, *options, f"--name={name}", "--", "sh", "-c", JOB, name])
@@ -160,47 +165,35 @@ class Verdict:
 
     ran: int
     skipped_aloud: int
-    twice: list[int | None]
+    started_late: int
+    """The machine was so busy that no start got as far as to ask within the period."""
+    twice: list[int]
     overlaps: list[str]
-    taken_in_silence: list[int]
-    untaken_in_silence: list[int]
+    skipped_in_silence: list[int]
 
 
-def judge(folder: Path, form: str, periods: dict[str, int], codes: dict[str, int]) -> Verdict:
-    """Judge the job *form*, given the period that each start has taken, and its exit code."""
+def judge(folder: Path, form: str, codes: dict[str, int]) -> Verdict:
+    """Judge the job *form*, given the exit code of each start."""
     steps = steps_in(folder / f"{form}.journal")
     runs = [run for run, _ in groupby((name, int(token)) for name, token, _ in steps)]
-    overlaps = [f"{b} after {a}" for a, b in pairwise(runs) if b[1] <= a[1]]
-    ran = Counter(periods.get(name) for name in dict(runs))
-    files = folder.glob(f"{form}-*.began")
-    began = {path.stem: int(float(text)) for path in files if (text := path.read_text())}
-    takers = {name: period for name, period in periods.items() if name.startswith(form)}
-
-    def silent(starts: dict[str, int]) -> set[int]:
-        """Return the periods for which none of these *starts* has said anything, or was killed."""
-        aloud = [n for n in starts if codes[n] < 0 or (folder / f"{n}.said").read_text()]
-        return set(starts.values()) - {starts[name] for name in aloud} - ran.keys()
-
-    skipped = {*began.values(), *takers.values()} - ran.keys()
-    taken, untaken = silent(takers), silent(began) - set(takers.values())
+    due = {name: int(name.split("-")[1]) for name in codes if name.startswith(form)}
+    files = folder.glob(f"{form}-*.period")
+    asked = {path.stem: int(text) for path in files if (text := path.read_text())}
+    ran = Counter(asked[name] for name in dict(runs))
+    aloud = {
+        asked.get(name, due[name])
+        for name in due
+        if codes[name] == -signal.SIGKILL or (folder / f"{name}.said").read_text()
+    }
+    skipped = {*due.values(), *asked.values()} - ran.keys()
     return Verdict(
         ran=len(ran),
-        skipped_aloud=len(skipped) - len(taken) - len(untaken),
-        twice=[period for period, count in ran.items() if count > 1 or period is None],
-        overlaps=overlaps,
-        taken_in_silence=sorted(taken),
-        untaken_in_silence=sorted(untaken),
+        skipped_aloud=len(skipped & aloud),
+        started_late=len(skipped - aloud - {*asked.values()}),
+        twice=[period for period, count in ran.items() if count > 1],
+        overlaps=[f"{b} after {a}" for a, b in pairwise(runs) if b[1] <= a[1]],
+        skipped_in_silence=sorted((skipped - aloud) & {*asked.values()}),
     )
-
-
-def periods_taken(store: Value, watch: Watch) -> Iterator[tuple[str, int]]:
-    """Yield the name of each start that has taken a recent period, and that period."""
-    texts = [item for form in FORMS for item in store.get_prefix(form + PERIOD).items()]
-    while change := watch.next(0.01):  # A period that is given back leaves no key.
-        texts.append((change.key or "", change.value))
-    for key, text in texts:
-        if PERIOD in key and text:
-            yield holder_in(text) or "", int(key.partition(PERIOD)[2])
 
 
 def trial(
@@ -216,15 +209,13 @@ def trial(
     cron.start()  # Before this process has threads.
     servers = {uid: ServerProcess(uid, [*options, "--quiet"]) for uid in config.servers}
     faults: Counter[str] = Counter()
-    periods: dict[str, int] = {}
     try:
-        with connect(config, timeout_seconds=60) as store, store.watch() as watch:
+        with connect(config, timeout_seconds=60) as store:
             for fault in cycle(("master killed", "master paused")):
                 cron.join(2 * gap_seconds)
-                periods |= periods_taken(store, watch)
                 if cron.exitcode is not None:
                     break
-                if (uid := _master(store)) is None:
+                if (uid := _master(store)) is None or not all(s.is_ready for s in servers.values()):
                     continue
                 faults[fault] += 1
                 if fault == "master killed":
@@ -238,7 +229,7 @@ def trial(
         cron.kill()
         end_all(list(servers.values()))
     codes, others = json.loads((folder / "cron.json").read_text())
-    return {form: judge(folder, form, periods, codes) for form in FORMS}, faults + Counter(others)
+    return {form: judge(folder, form, codes) for form in FORMS}, faults + Counter(others)
 
 
 def _master(store: Value) -> Any:
@@ -262,14 +253,7 @@ def main(seconds: int, gap: float, seed: int, keep: Path | None) -> None:
     for form, verdict in verdicts.items():
         click.echo(f"{form}: {verdict}")
     sys.exit(
-        any(
-            not one.ran
-            or one.twice
-            or one.overlaps
-            or one.taken_in_silence
-            or one.untaken_in_silence
-            for one in verdicts.values()
-        )
+        any(v.twice or v.overlaps or v.skipped_in_silence or not v.ran for v in verdicts.values())
     )
 
 

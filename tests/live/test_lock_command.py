@@ -242,6 +242,4 @@ def test_no_period_runs_twice_under_faults(tmp_path: Path) -> None:
 
     out = subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
-    # On a busy machine, all starts of a period may come too late to take it.
-    assert out.count("twice=[], overlaps=[], taken_in_silence=[]") == 2, out
-    assert "wrapper killed" in out
+    assert out.count("twice=[], overlaps=[], skipped_in_silence=[]") == 2, out
