@@ -105,6 +105,7 @@ class Cron:
 
     def run(self) -> None:
         """Write the exit codes and the faults to a file in the end."""
+        os.setsid()  # As cron has. If it is killed, the kernel hangs up the paused starts.
         os.chdir(self.folder)
         store = connect("cluster.toml", timeout_seconds=600)
         store.get("ready")

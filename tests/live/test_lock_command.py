@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -129,8 +130,10 @@ def test_the_list_follows_changes(store: BlockingReplicatedValue, config_path: P
 def test_a_period_runs_once_and_leaves_no_process(start: Start) -> None:
     """What the command has left in the background ends before the lock is released."""
     once = ("--period", "99999d", "--busy-code", "0")
+    script = "setsid sleep 600 & echo $!"
+    deaf = partial(signal.signal, signal.SIGCHLD, signal.SIG_IGN)  # Some parents leave it so.
 
-    code, pid, _ = end_of(start("period", "setsid sleep 600 & echo $!", *once))
+    code, pid, _ = end_of(start("period", script, *once, preexec_fn=deaf))
 
     assert (code, runs(pid.strip())) == (0, False)
     assert end_of(start("period", "echo again", *once)) == (0, "", "")

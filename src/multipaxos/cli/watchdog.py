@@ -26,6 +26,8 @@ from pathlib import Path
 from typing import Any
 
 POLL_SECONDS = 0.02
+FLUSHING_SECONDS = 0.5
+"""What the command leaves behind gets this long to end by itself, as a tee of its output does."""
 TO_ALL = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 """The signals that are passed on to the command's whole process group, as a terminal does."""
 PASSED_ON = (*TO_ALL, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
@@ -43,6 +45,7 @@ def handle_signals(handler: Callable[[int, Any], object]) -> None:
 
 def adopt_orphans() -> None:
     """On Linux, keep even a daemon that the command starts among this process's descendants."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # If it is ignored, no exit is reported.
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
 
@@ -72,10 +75,11 @@ def signal_all(group: int | None, number: int) -> bool:
     """Signal the process *group* and all descendants, once each; return whether any is left."""
     is_left = group is not None and _signal_group(group, number)
     children: dict[int, list[tuple[int, int]]] = {}
-    for path in Path("/proc").glob("[0-9]*/stat"):
-        with suppress(OSError, ValueError):
-            _, parent, its_group, *_ = path.read_bytes().rpartition(b")")[2].split()
-            children.setdefault(int(parent), []).append((int(path.parent.name), int(its_group)))
+    for folder in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError, ValueError):  # It has just ended.
+            status = (folder / "stat").read_bytes()
+            _, parent, its_group, *_ = status.rpartition(b")")[2].split()
+            children.setdefault(int(parent), []).append((int(folder.name), int(its_group)))
     family = children.pop(os.getpid(), [])
     for pid, _ in family:
         family += children.pop(pid, [])
@@ -179,10 +183,14 @@ class Watchdog:
         return False
 
     def _end_all(self) -> None:
-        kill_at = min(self._now(), self.stop_at) + self.first["grace_seconds"]
-        number: int = signal.SIGTERM
-        while signal_all(self.pid, number if self._now() < kill_at else signal.SIGKILL):
-            number = signal.SIGCONT
+        term_at = min(self._now() + FLUSHING_SECONDS, self.stop_at)
+        kill_at = term_at + self.first["grace_seconds"]
+        asking = iter([signal.SIGTERM])
+        while True:
+            now = self._now()
+            number = 0 if now < term_at else next(asking, signal.SIGCONT)
+            if not signal_all(self.pid, number if now < kill_at else signal.SIGKILL):
+                return
             time.sleep(POLL_SECONDS)
             self._reap()
 
