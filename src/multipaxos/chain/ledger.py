@@ -42,12 +42,13 @@ class Effect:
     """
     What a link does: the *snapshot* after it, and the *outcomes* of its requests.
 
-    *applied* are the commands that changed the state machine's state, in order.
+    *applied* are the commands that changed the state, in order; *machine* has applied them.
     """
 
     snapshot: Snapshot
     outcomes: tuple[tuple[RequestID, Outcome], ...] = ()
     applied: tuple[Command, ...] = ()
+    machine: StateMachine | None = None
 
 
 def apply_link(
@@ -152,7 +153,7 @@ def _apply_updates(
     )
     if charter is not None and charter is not snapshot.charter:
         after = _amended(after, charter, machine.version, newest)
-    return Effect(after, tuple(outcomes), tuple(applied))
+    return Effect(after, tuple(outcomes), tuple(applied), machine)
 
 
 def _amended(after: Snapshot, charter: Charter, version: int, newest: StateMachine) -> Snapshot:

@@ -329,7 +329,7 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks):
             link=self.instance,
             commands=effect.applied,
             before=before.value,
-            machine=self.machine.at(after.time),
+            machine=effect.machine or self.machine,
             # New rules may have converted the state.
             after=after.value if after.charter is before.charter else None,
         )

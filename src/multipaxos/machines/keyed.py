@@ -91,6 +91,8 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None:
             return super().refusal(command)
+        if len(command) == declared.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
+            return None
         try:
             declared.syntax.parse(command)
         except FailedError as error:
@@ -238,11 +240,10 @@ class KeyedMachine(StateMachine):
         """Return the expiry times of keys."""
         if not isinstance(state, Map):
             return ()
-        entries = state.items() if keys is None else ((key, state.get(key)) for key in keys)
         return [
             (end, key)
-            for key, entry in entries
-            if type(entry) is tuple and (end := due(state.get, entry)) is not None
+            for key in (state if keys is None else keys)
+            if type(entry := state.get(key)) is tuple and (end := due(state.get, entry)) is not None
         ]
 
     @override

@@ -91,7 +91,7 @@ class Register(KeyedMachine):
 
     @override
     def entries_of(self, state: State) -> Entries:
-        return by_key(state)
+        return state if type(state) is Map else by_key(state)
 
     @override
     def state_of(self, entries: Entries) -> State:
@@ -153,7 +153,7 @@ def is_bare(command: Command) -> bool:
 
 def with_key(command: Command) -> Command:
     """Return *command* in the dictionary's form, with the empty key if it names none."""
-    if not is_bare(command):
+    if len(command) > _BARE.get(command[0], 0):
         return command
     name, *arguments = command
     if name == "CAS" and len(arguments) == 1:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import chain, filterfalse
 from math import inf
 from operator import itemgetter
+from typing import cast
 
 from typing_extensions import override
 
@@ -216,10 +217,12 @@ def apply_within(
     Return the state after it, its result, and those of its commands that were applied. A
     transaction is refused as a whole. Each command of a pipeline is refused or applied by itself.
     """
-    size, keyed = size_of(state), inner(machine)
+    size = size_of(state)
     room = max(0, quota_mib * MIB - size) if quota_mib else inf
-    if is_bounded(machine) and isinstance(keyed, KeyedMachine) and _can_run(machine, command):
-        after, result, keys = _apply_unit(keyed, state, command)
+    # A single command is checked as it runs.
+    is_runnable = command[0] not in NAMES or machine.refusal(command) is None
+    if is_runnable and is_bounded(machine):
+        after, result, keys = _apply_unit(cast("KeyedMachine", inner(machine)), state, command)
         # A pipeline must fit at every step. A register's only value counts more as an entry.
         is_stepwise = (
             command[0] == PIPELINE and after is not state and keys.peak + ENTRY_BYTES > room
@@ -242,11 +245,6 @@ def apply_within(
         results.append(result)
         applied += done
     return state, tuple(results), tuple(applied)
-
-
-def _can_run(machine: StateMachine, command: Command) -> bool:
-    """Tell whether *command* is a valid pipeline, or none: a single one is checked as it runs."""
-    return command[0] not in NAMES or machine.refusal(command) is None
 
 
 def _announced(machine: KeyedMachine, state: State, transaction: Command) -> Iterator[Change]:

@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Iterator
-from itertools import chain
 from typing import Any, ClassVar
 
 from immutables import Map
@@ -116,5 +115,4 @@ def characters_of(link: Link) -> int:
     """Estimate how many characters *link* takes in a message; its values make it long."""
     if not isinstance(link, Updates):
         return 160
-    arguments = chain.from_iterable(update.command for update in link.updates)
-    return 160 * len(link.updates) + sum(map(len, arguments))
+    return sum([160 + sum(map(len, update.command)) for update in link.updates])

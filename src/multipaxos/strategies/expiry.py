@@ -187,7 +187,7 @@ class Expiring(BaseReplicatedValue):
     def _follow_ends(self, learned: Updates) -> None:
         """Track the expiry of the keys in *learned*. A value without a key never expires."""
         if self.machine.keeps_time and (self._ends or isinstance(self.snapshot.value, Map)):
-            keys = self.machine.keys_of_all(update.command for update in learned.updates)
+            keys = self.machine.keys_of_all([update.command for update in learned.updates])
             ends = self.machine.ends(self.snapshot.value, keys)
             if ends or self._ends or self._tied:
                 self._note_ends((*self._ends, *self._tied) if keys is None else keys, ends)

@@ -294,9 +294,10 @@ class _OpenFile:
 
     def is_at(self, path: Path) -> bool:
         try:
-            return os.path.samestat(path.stat(), self._status)
+            found = os.stat(str(path))  # noqa: PTH116 - this is asked twice for each save
         except OSError:
             return False
+        return (found.st_ino, found.st_dev) == (self._status.st_ino, self._status.st_dev)
 
     def is_deleted(self) -> bool:
         return os.fstat(self._descriptor).st_nlink == 0
