@@ -150,7 +150,7 @@ def test_signals_are_passed_on(start: Start, store: BlockingReplicatedValue) -> 
     wrapper.terminate()
 
     assert end_of(wrapper) == (128 + signal.SIGTERM, "", "")
-    assert Lock(store, key="signals").holder() is None
+    assert store.keys("signals*") == []
 
 
 @pytest.mark.parametrize("fault", ["killed", "paused", "revoked", "watchdog killed"])

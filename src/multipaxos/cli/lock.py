@@ -8,10 +8,8 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -40,7 +38,6 @@ STOP_SHARE, KILL_SHARE = 1 / 4, 1 / 8
 """The command gets SIGTERM when only this share of the lease is left, and SIGKILL at this one."""
 LEASE_SECONDS_MIN = 1.0
 TELLING_SECONDS = 0.05
-LEAVING_SECONDS = 2.0
 USAGE = "multipaxos lock KEY -- COMMAND"
 UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
@@ -126,7 +123,6 @@ def lock(
         with (
             asking(targets, key, name or "", key=key, is_read=True) as value,
             refusing(ValueError),
-            _leaving_line(),
         ):
             if period and time.time() // period > began_at // period:
                 click.echo("A period may be skipped: it ended before a server answered.", err=True)
@@ -158,18 +154,6 @@ def _check_program(name: str) -> None:
     if os.sep in name and Path(name).exists():
         raise FailedError(f"{shortened(name)} cannot be executed.", watchdog.EXIT_NOT_EXECUTABLE)
     raise FailedError(f"{shortened(name)} is not found.", watchdog.EXIT_NOT_FOUND)
-
-
-@contextmanager
-def _leaving_line() -> Iterator[None]:
-    """If a signal ends the wait, give the lock's threads a moment to give up our place."""
-    try:
-        yield
-    except SystemExit:
-        deadline = time.monotonic() + LEAVING_SECONDS
-        for thread in set(threading.enumerate()) - {threading.current_thread()}:
-            thread.join(max(0.0, deadline - time.monotonic()))
-        raise
 
 
 class _Job:
