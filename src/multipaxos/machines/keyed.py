@@ -91,8 +91,6 @@ class KeyedMachine(StateMachine):
         declared = self.commands.get(command[0])
         if declared is None:
             return super().refusal(command)
-        if len(command) == declared.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
-            return None
         try:
             declared.syntax.parse(command)
         except FailedError as error:

@@ -180,6 +180,8 @@ class Syntax:
 
         Each pair of brackets gives one: None if it was left out, else its argument or its word.
         """
+        if len(command) == self.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
+            return command[1:]
         command, now = self.undated(command) if self.takes_moment else (command, None)
         arguments: list[Any] = []
         for kind, word in self._words_in(command):

@@ -85,19 +85,24 @@ class Rules:
 
     Each argument may take up to *value_bytes_max* bytes as JSON. If *password* is None, clients
     need not authenticate. *names* maps the common spellings of the machine's commands to their
-    canonical names.
+    canonical names, and to the number of words with which one that has a short key needs no check.
     """
 
     machine: StateMachine
     value_bytes_max: int
     password: str | None = field(default=None, repr=False)
     connections_max: int = 0
-    names: Mapping[bytes, str] = field(init=False, repr=False)
+    names: Mapping[bytes, tuple[str, int]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         """Index the machine's commands by their upper-case and lower-case names."""
-        plain = self.machine.forms.keys() - TELLING_STATUS - DRAWN
-        cases = {written.encode(): name for name in plain for written in (name, name.lower())}
+        declared = COMMANDS if self.machine.is_built_in else {}
+        words = {name: one.plain_words for name, one in declared.items() if not one.syntax.supplied}
+        cases = {
+            written.encode(): (name, words.get(name, 0))
+            for name in self.machine.forms.keys() - TELLING_STATUS - DRAWN
+            for written in (name, name.lower())
+        }
         object.__setattr__(self, "names", cases)
 
 

@@ -12,6 +12,7 @@ from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.patterns import matcher
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.state_machine import Command, CommandForm
+from multipaxos.machines.syntax import KEY_CHARACTERS_MAX
 from multipaxos.machines.texts import text_of
 from multipaxos.machines.units import command_from
 from multipaxos.runtime.redis.commands import resp
@@ -54,6 +55,7 @@ from multipaxos.runtime.redis.commands.subscriptions import (
 )
 from multipaxos.runtime.redis.commands.transactions import AT_ONCE, TRANSACTION_COMMANDS, queue
 
+_UNKNOWN = "", 0
 _OF_BROWSERS = frozenset({"POST", "HOST:"})
 
 
@@ -168,15 +170,17 @@ def interpret(request: Sequence[bytes], *, session: ConnectionState, rules: Rule
 
 def plain_command(request: Sequence[bytes], rules: Rules) -> Command | None:
     """Return the state machine's command in *request*; None if it needs a closer look."""
-    name, whole = rules.names.get(request[0]), b"".join(request)
+    (name, words), whole = rules.names.get(request[0], _UNKNOWN), b"".join(request)
     # As JSON, no character takes more bytes than a control character, which takes six.
-    if name is None or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
+    if not name or name in TABLE or 6 * len(whole) > rules.value_bytes_max:
         return None
     # Nearly all requests are plain ASCII, which is decoded faster.
     if whole.isascii() and 0 not in whole:
         command = (name, *map(bytes.decode, request[1:]))
     else:
         command = command_from(rules.machine, name, request[1:])
+    if len(command) == words and len(command[1]) <= KEY_CHARACTERS_MAX:
+        return command
     command = rules.machine.bounded(command, rules.value_bytes_max)
     return command if rules.machine.refusal(command) is None else None
 

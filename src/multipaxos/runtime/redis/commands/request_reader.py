@@ -41,6 +41,8 @@ PASSED_BYTES_MAX = 512 * 1024 * 1024
 _HEADER_BYTES_MAX = 32
 PIECE_BYTES = 4096
 """How much the parser is fed at a time without checking the headers."""
+_LINES = {b"%d\r" % count: 2 * count for count in range(1, 10)}
+"""How many lines precede the last argument of a request, by the start of its header."""
 ALONE_BYTES = 16 * 1024
 """A request up to this size is first tried with :func:`read_alone`."""
 
@@ -295,9 +297,10 @@ def read_alone(received: bytes) -> list[bytes] | None:
     Return the arguments if *received* is clearly one complete request, otherwise None.
 
     Most clients send one request at a time, and splitting it into lines is five times faster than
-    parsing it. If an argument contains a line ending, the headers will not match.
+    parsing it. The last argument may be long, and is not searched. If another contains a line
+    ending, the headers will not match.
     """
-    arguments = received.split(b"\r\n")[2::2]
+    arguments = received[:-2].split(b"\r\n", _LINES.get(received[1:3], -1))[2::2]
     return arguments if arguments and _pack(tuple(arguments)) == received else None
 
 
