@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Generator, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Self, TypeVar
 
@@ -23,7 +24,7 @@ from multipaxos.client.reconfiguration import Reconfiguration, member_list, reco
 from multipaxos.client.servers import Identity, check_timeout
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps
-from multipaxos.client.streams import Subscription
+from multipaxos.client.streams import Stream, Subscription
 from multipaxos.client.value import TIMEOUT_SECONDS
 from multipaxos.client.watching import Change, link_before, newest_link
 
@@ -229,14 +230,16 @@ class AsyncWatch(AsyncIterator[Change]):
 
     async def _next(self, subscription: Subscription) -> Change:
         try:
-            while not isinstance(
-                found := subscription.take((woken := asyncio.Event()).set), Change
-            ):
-                if found is None:
-                    await woken.wait()
-                else:
-                    with subscription.reading(found) as read:
-                        read.append(await found.slot.shell.run(found.watching.next_change()))
+            while not isinstance(found := subscription.take(asyncio.Event), Change):
+                if not isinstance(found, Stream):
+                    await found.wait()
+                    continue
+                change = None
+                try:
+                    with suppress(ClosedError):  # It was interrupted; the subscription knows why.
+                        change = await found.slot.shell.run(found.watching.next_change())
+                finally:
+                    subscription.has_read(found, change)
             return found
         finally:
             subscription.rest()

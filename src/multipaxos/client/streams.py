@@ -8,11 +8,11 @@ No thread or task reads in the background. A caller that waits for a change read
 its members, and the others wait until it wakes them.
 """
 
-from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections import defaultdict, deque
+from collections.abc import Callable
+from itertools import takewhile
 from os.path import commonprefix
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol, TypeVar
 from weakref import WeakSet
 
 from multipaxos.client.calls import Text, as_texts
@@ -28,6 +28,16 @@ KEPT_MAX = 1024
 """The most changes kept for a slow watch, and for watches that begin a moment in the past."""
 KEPT_VALUE_MAX = 4096
 """A longer value is not kept for later watches."""
+
+
+class Event(Protocol):
+    """An event of ``threading`` or ``asyncio``."""
+
+    def set(self) -> None:
+        """End the wait."""
+
+
+E = TypeVar("E", bound=Event)
 
 
 class Target(NamedTuple):
@@ -62,7 +72,7 @@ class Stream:
     ) -> None:
         """Begin after *position*, without members or a connection."""
         self.pool, self.is_wide = pool, is_wide
-        self.members: dict[str | None, WeakSet[Subscription]] = {}
+        self.members = defaultdict[str | None, WeakSet[Subscription]](WeakSet)
         self.newcomers: WeakSet[Subscription] = WeakSet()
         self._start(target, position)
         self.after_fork()
@@ -71,7 +81,7 @@ class Stream:
     def after_fork(self) -> None:
         """Forget the callers of the parent."""
         self.reader: Subscription | None = None
-        self.waiting: dict[Subscription, Callable[[], None]] = {}
+        self.waiting: dict[Subscription, Event] = {}
 
     def _start(self, target: Target, position: Position) -> None:
         self.target, self.position, self.begin = target, position, position
@@ -103,14 +113,14 @@ class Stream:
             self.newcomers.add(one)
             self.interrupt()
             return
-        self.members.setdefault(one.target.key, WeakSet()).add(one)
-        if one.position < self.position:
-            for position, change in self.recent:
-                one.offer(position, change)
+        self.members[one.target.key].add(one)
+        newer = takewhile(lambda each: each[0] > one.position, reversed(self.recent))
+        for position, change in reversed([*newer]):
+            one.offer(position, change)
 
     def remove(self, one: "Subscription") -> None:
         """Let *one* go on elsewhere; close the connection if nobody is left."""
-        members = self.members.get(one.target.key, WeakSet())
+        members = self.members[one.target.key]
         if one in members:
             one.position = max(one.position, self.position)
             members.remove(one)
@@ -128,8 +138,8 @@ class Stream:
 
     def wake(self, one: "Subscription") -> None:
         """End the wait of *one*, if it waits."""
-        if wake := self.waiting.pop(one, None):
-            wake()
+        if event := self.waiting.pop(one, None):
+            event.set()
 
     def interrupt(self) -> None:
         """Close the connection, which stops the reader. The next one starts again."""
@@ -215,8 +225,8 @@ class Subscription:
             self.changes.append(change)
         return is_due
 
-    def take(self, wake: Callable[[], None]) -> Change | Stream | None:
-        """Return the next change; or the stream to read; or None, and call *wake* later."""
+    def take(self, new_event: Callable[[], E]) -> Change | Stream | E:
+        """Return the next change; or the stream to read; or a new event to wait for."""
         with self._pool.lock:
             if self._is_closed or self._pool.is_closed:
                 raise ClosedError("this client is closed")
@@ -224,27 +234,20 @@ class Subscription:
             if self.changes or stream is None:
                 return self.changes.popleft()
             if stream.reader is not None:
-                stream.waiting[self] = wake
-                return None
+                event = stream.waiting[self] = new_event()
+                return event
             if stream.is_interrupted:
                 stream.restart()
             stream.reader = self
             return stream
 
-    @contextmanager
-    def reading(self, stream: Stream) -> Iterator[list[Change | None]]:
-        """Give a list for what the caller reads from *stream*, and pass that on."""
-        read: list[Change | None] = [None]
-        try:
-            yield read
-        except ClosedError:
-            pass  # It was interrupted; the next call of take() knows why.
-        finally:
-            with self._pool.lock:
-                stream.reader = None
-                stream.pass_on(read[-1])
-                if self.stream is not stream:
-                    _find_reader(stream)
+    def has_read(self, stream: Stream, change: Change | None) -> None:
+        """End the caller's reading of *stream*, however it went, and pass on its *change*."""
+        with self._pool.lock:
+            stream.reader = None
+            stream.pass_on(change)
+            if self.stream is not stream:
+                _find_reader(stream)
 
     def rest(self) -> None:
         """Stop waiting, and let another member read."""

@@ -4,6 +4,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, Self, TypeVar
@@ -24,7 +25,7 @@ from multipaxos.client.reconfiguration import Reconfiguration, member_list, reco
 from multipaxos.client.servers import Identity, check_timeout, shown
 from multipaxos.client.session import ClientSession
 from multipaxos.client.steps import Endpoint, Steps, cut_short
-from multipaxos.client.streams import Subscription
+from multipaxos.client.streams import Stream, Subscription
 from multipaxos.client.thread_coalescing import ThreadCoalescer, run
 from multipaxos.client.watching import Change, link_before, newest_link
 
@@ -264,22 +265,25 @@ class Watch(Iterator[Change]):
         subscription, seconds = self._subscription, self._pool.seconds
         deadline = inf if timeout_seconds is None else seconds() + check_timeout(timeout_seconds)
         try:
-            while not isinstance(
-                found := subscription.take((woken := threading.Event()).set), Change
-            ):
-                if found is None:
-                    woken.wait(min(deadline - seconds(), threading.TIMEOUT_MAX))
+            while not isinstance(found := subscription.take(threading.Event), Change):
+                if isinstance(found, Stream):
+                    self._read(found, deadline)
                 else:
-                    steps = cut_short(
-                        found.watching.next_change(), deadline=deadline, seconds=seconds
-                    )
-                    with subscription.reading(found) as read:
-                        read.append(found.slot.shell.run(steps))
-                if seconds() >= deadline and not subscription.changes:
+                    found.wait(min(deadline - seconds(), threading.TIMEOUT_MAX))
+                if not subscription.changes and seconds() >= deadline:
                     return None
             return found
         finally:
             subscription.rest()
+
+    def _read(self, stream: Stream, deadline: float) -> None:
+        change, seconds = None, self._pool.seconds
+        try:
+            with suppress(ClosedError):  # It was interrupted, and the subscription knows why.
+                steps = cut_short(stream.watching.next_change(), deadline=deadline, seconds=seconds)
+                change = stream.slot.shell.run(steps)
+        finally:
+            self._subscription.has_read(stream, change)
 
     def close(self) -> None:
         """End the watch."""

@@ -7,8 +7,7 @@ connections, renewals and time-outs do not grow with the crowd.
 
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Callable
 from math import inf
 from typing import Any, TypeVar
 
@@ -19,12 +18,15 @@ from multipaxos.recipes.steps import Execute, Signal, Steps, Wait
 
 A = TypeVar("A")
 
+_ADMITTED = threading.Event()
+_ADMITTED.set()
+
 
 class Gate:
     """
     Admits *width* callers at a time, in order.
 
-    State: the signals of those *inside* and *waiting*; when one inside was last *answered*.
+    State: how many are *inside*; the signals of those *waiting*; when one was last *answered*.
     """
 
     def __init__(self, width: int, new_signal: Callable[[], Signal]) -> None:
@@ -32,30 +34,29 @@ class Gate:
         self.answered_at = -inf
         self._width = width
         self._new_signal = new_signal
-        self._inside: set[Signal] = set()
+        self._inside = 0
         self._waiting: OrderedDict[Signal, None] = OrderedDict()
         self._lock = threading.RLock()  # Collecting an abandoned call may leave the gate.
 
-    @contextmanager
-    def place(self) -> Iterator[Signal]:
-        """Give a signal that is set once the caller is admitted; the end of the block leaves."""
-        signal = self._new_signal()
-        try:
-            with self._lock:
-                self._waiting[signal] = None
-                self._admit()
-            yield signal
-        finally:
-            with self._lock:
-                self._waiting.pop(signal, None)
-                self._inside.discard(signal)
-                self._admit()
+    def enter(self) -> Signal:
+        """Return a signal that is set once the caller is inside. It must :meth:`leave` with it."""
+        with self._lock:
+            if self._inside < self._width:
+                self._inside += 1
+                return _ADMITTED
+            signal = self._new_signal()
+            self._waiting[signal] = None
+            return signal
 
-    def _admit(self) -> None:
-        while self._waiting and len(self._inside) < self._width:
-            signal, _ = self._waiting.popitem(last=False)
-            self._inside.add(signal)
-            signal.set()
+    def leave(self, place: Signal) -> None:
+        """Stop waiting, or pass this *place* on."""
+        with self._lock:
+            if place in self._waiting:
+                del self._waiting[place]
+            elif self._waiting:
+                self._waiting.popitem(last=False)[0].set()
+            else:
+                self._inside -= 1
 
 
 def paced(steps: Steps[A], gate: Gate, now: Callable[[], float], seconds_max: float) -> Steps[A]:
@@ -65,23 +66,10 @@ def paced(steps: Steps[A], gate: Gate, now: Callable[[], float], seconds_max: fl
     A request waits for its turn until its own timeout, or until nobody has had an answer for
     *seconds_max*. So overload only delays it.
     """
-
-    def in_turn(step: Execute, place: Signal) -> Steps[Any]:
-        began = now()
-        while (left := step.timeout_seconds - (now() - began)) > 0:
-            if place.is_set():
-                outcome = yield Execute(step.command, left)
-                gate.answered_at = now() if isinstance(outcome, Chosen) else gate.answered_at
-                return outcome
-            if (patience := max(began, gate.answered_at) + seconds_max - now()) <= 0:
-                break
-            yield Wait(place, min(left, patience))
-        raise NotReachableError("this program's earlier requests are still unanswered")
-
     answer: Any = None
     error: MultipaxosError | None = None
     place = None
-    with closing(steps), ExitStack() as inside:
+    try:
         while True:
             try:
                 step = steps.send(answer) if error is None else steps.throw(error)
@@ -90,11 +78,31 @@ def paced(steps: Steps[A], gate: Gate, now: Callable[[], float], seconds_max: fl
                 return result
             try:
                 if isinstance(step, Execute):
-                    place = place or inside.enter_context(gate.place())
-                    answer, error = (yield from in_turn(step, place)), None
+                    place = place or gate.enter()
+                    answer, error = (yield from _in_turn(step, gate, place, now, seconds_max)), None
                 else:
-                    inside.close()
-                    place = None
+                    if place is not None:
+                        gate.leave(place)
+                        place = None
                     answer, error = (yield step), None
             except MultipaxosError as met:
                 error = met
+    finally:
+        if place is not None:
+            gate.leave(place)
+        steps.close()
+
+
+def _in_turn(
+    step: Execute, gate: Gate, place: Signal, now: Callable[[], float], seconds_max: float
+) -> Steps[Any]:
+    began = now()
+    while (left := step.timeout_seconds - (now() - began)) > 0:
+        if place.is_set():
+            outcome = yield step if left == inf else Execute(step.command, left)
+            gate.answered_at = now() if isinstance(outcome, Chosen) else gate.answered_at
+            return outcome
+        if (patience := max(began, gate.answered_at) + seconds_max - now()) <= 0:
+            break
+        yield Wait(place, min(left, patience))
+    raise NotReachableError("this program's earlier requests are still unanswered")

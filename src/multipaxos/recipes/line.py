@@ -124,24 +124,26 @@ class Line(Generic[A]):
         """Return the result of the first attempt that succeeds; None after the deadline."""
         runner, deadline = self._leases.runner, self._deadline
         waiter = Waiter(deadline, patience_seconds=self._leases.lease_seconds)
+        gate = runner.shared(self._line_key, lambda: Gate(WAITERS_MAX, runner.signal))
+        place = gate.enter()
         try:
-            with runner.shared(self._line_key, Gate(WAITERS_MAX, runner.signal)).place() as place:
-                if not place.is_set():
-                    if before_each_look is not None:
-                        yield from persist(before_each_look, deadline)
-                    yield Wait(place, max(0.0, deadline.seconds_left))
-                while True:
-                    found = yield from persist(partial(self._look, before_each_look), deadline)
-                    if not isinstance(found, Blocked):
-                        return found
-                    if found.seen and deadline.is_over:
-                        break
-                    yield from waiter.wait(found)
+            if not place.is_set():
+                if before_each_look is not None:
+                    yield from persist(before_each_look, deadline)
+                yield Wait(place, max(0.0, deadline.seconds_left))
+            while True:
+                found = yield from persist(partial(self._look, before_each_look), deadline)
+                if not isinstance(found, Blocked):
+                    return found
+                if found.seen and deadline.is_over:
+                    break
+                yield from waiter.wait(found)
             ticket, self._ticket = self._ticket, None
             if ticket is not None:
                 yield from self._leases.release(ticket, deadline=deadline)
             return None
         finally:
+            gate.leave(place)
             self._leave()
 
     def _look(self, prepare: Callable[[], Steps[object]] | None) -> Steps[A | Blocked]:

@@ -78,7 +78,8 @@ class Recipe:
         self.on_lost: OnLost = on_lost or (self.session.on_lost if self.session else _warn_of_loss)
         self.runner: Any = self.leases.runner
         if self.shares_leases and not (self.session or on_doubt or clock):
-            self.leases = self.runner.shared((name, lease_seconds, clock_rate_error), self.leases)
+            terms = (name, lease_seconds, clock_rate_error)
+            self.leases = self.runner.shared(terms, lambda: self.leases)
         self.value = self.runner.store
         if isinstance(self.runner, AsyncRunner) != self.is_async:
             own = type(self).__name__

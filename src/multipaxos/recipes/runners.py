@@ -74,9 +74,9 @@ class Runner(ABC):
         self._calls, self._jobs = Gate(CALLS_MAX, self.signal), Gate(JOBS_MAX, self.signal)
         self._shared: WeakValueDictionary[object, Any] = WeakValueDictionary()
 
-    def shared(self, name: object, new: A) -> A:
-        """Return what the store's recipes share under *name*; *new* if nobody has such a thing."""
-        return cast("A", self._shared.setdefault(name, new))
+    def shared(self, name: object, make: Callable[[], A]) -> A:
+        """Return what the store's recipes share under *name*; *make* it if nobody has it."""
+        return cast("A", self._shared.get(name) or self._shared.setdefault(name, make()))
 
     def paced(self, steps: Steps[A], *, is_job: bool = False) -> Steps[A]:
         """Return *steps* that take turns with others. No crowd of calls delays a renewal."""

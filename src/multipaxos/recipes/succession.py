@@ -160,7 +160,7 @@ class HeirLine(Line[Hold]):
 
     def _listen(self, name: str, link: int, ahead: int) -> Steps[int | None]:
         runner, key = self._leases.runner, bell_key(self._key, name)
-        bell = runner.shared(key, Bell(key))
+        bell = runner.shared(key, lambda: Bell(key))
         was_idle, bell.link = not bell.link, link
         if was_idle:
             with suppress(RuntimeError):  # The program or its event loop is ending.
