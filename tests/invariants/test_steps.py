@@ -6,10 +6,13 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from tests.invariants.traces import split, write
 
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.invariants.conformance import judge
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.trace import write_trace
@@ -64,3 +67,23 @@ def test_the_trace_of_a_run_with_faults_is_held_to_the_rules(tmp_path: Path) -> 
 
     assert verdict.violation is None
     assert STEPS_ALLOWED in verdict.judged
+
+
+def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None:
+    """A dies with its own vote on its disk, and the others adopt that value after its restart."""
+    cluster = SimulatedCluster(seed=3)
+    cluster.start()
+    cluster.run_for(3.0)
+    cluster.submit("A", ("SET", "x"))
+    cluster.servers["A"].disk.cut = Cut.AFTER_SAVE
+    cluster.run_until(lambda: not cluster.servers["A"].up, limit_seconds=1.0)
+    cluster.restart("A")
+    cluster.run_for(5.0)
+    files = split(cluster.trace.events)
+    restart = max(place for place, line in enumerate(files["A"]) if line["kind"] == "trace")
+    assert files["A"].pop(restart - 1)["kind"] == "saved"
+
+    verdict = judge(write(tmp_path, files))
+
+    assert (verdict.violation, STEPS_ALLOWED in verdict.judged) == (None, True)
+    assert any("takes 1 link on trust" in remark for remark in verdict.remarks)

@@ -88,7 +88,6 @@ class TracedServer:
         self.invariants = invariants
         self.steps = steps
         self._lives = 0
-        self._lease_at = 0
         self.disk = disk
         self.check: ServerCheck | None = None
         self.may_hold_more = False
@@ -104,7 +103,6 @@ class TracedServer:
         """Take the next event; *now* tells the time of the newest one."""
         fields = line.event.fields
         kind = line.event.kind
-        self._check_lease(kind)
         match kind:
             case "started":
                 self._start(line, memory=fields["memory"])
@@ -149,13 +147,6 @@ class TracedServer:
             value = _link_or_text(fields["value"])
             self.invariants.votes.accepted(link, number, value, self.uid, life=self.disk.life)
 
-    def _check_lease(self, kind: str) -> None:
-        """Check a new lease once its event is complete, with the votes that decided it."""
-        if self._lease_at and kind not in SAID:
-            number, self._lease_at = self._lease_at, 0
-            if self.trusts_until:
-                self.steps.take(self.steps.trusts, self.uid, number, self.trusts_until)
-
     def _take_other(self, line: Line, now: Callable[[], float]) -> None:
         fields = line.event.fields
         match line.event.kind:
@@ -163,7 +154,6 @@ class TracedServer:
                 self.trusts_until = fields["until"]
                 link = fields["instance"] - 1
                 self.invariants.leases.look(self.uid, lambda: now() < self.trusts_until, link=link)
-                self._lease_at = link + 1
             case "lease ended" | "stopped" | "halted" | "crashed":
                 self.trusts_until = 0.0
             case "forgot":

@@ -22,28 +22,27 @@ class TracedSteps(ServiceSteps):
     """
     Follows a chain for as long as its traces show all that the rules speak of.
 
-    State: *is_timed* is true if the traces share a clock; the links on which a save may be missing;
-    and the life that each birth was first used by.
+    State: *is_timed* is true if the traces share a clock; the links on which a save may be missing,
+    and those of them where a step was *trusted*; and the life that each birth was first used by.
     """
 
     def __init__(self, applied: Applied, now: Callable[[], float]) -> None:
         """Begin with clocks that keep true time."""
         super().__init__(applied, now, rate_error=0.0)
         self.is_timed = True
+        self.trusted: set[int] = set()
         self._unseen = applied.votes.unseen
         self._doubted: list[range] = []
         self._lives: dict[tuple[PeerID, str], str] = {}
 
     @override
     def take(self, action: Callable[[*Ts], None], *arguments: *Ts) -> None:
-        """End the check at a breach that a gap may explain."""
+        """End the check if a gap hides which link was decided."""
         try:
             super().take(action, *arguments)
-        except InvariantViolation as violation:
-            link = violation.link or 0
-            if not (self._unseen(link) or any(link in links for links in self._doubted)):
+        except InvariantViolation:
+            if not self.lost:
                 raise
-            self.lost = f"a save may be missing at link {link}"
 
     def doubt(self, first: int) -> None:
         """Allow for a save that was not traced, by a server that was seen at the link *first*."""
@@ -53,8 +52,18 @@ class TracedSteps(ServiceSteps):
 
     @override
     def require(self, rule: str, condition: bool, /) -> None:
-        if not condition and (self.is_timed or rule not in TIMED_RULES):
-            super().require(rule, condition)
+        if condition or (rule in TIMED_RULES and not self.is_timed):
+            return
+        is_decision = rule == "accept-quorum"
+        number = len(self.chain) if is_decision else self.action[1]
+        if self._unseen(number) or any(number in links for links in self._doubted):
+            # Without a quorum in sight, only a link that has no rival is known to be the one.
+            rivals = self.chain[-1].children
+            if not is_decision or (len(rivals) == 1 and rivals[0].content):
+                self.trusted.add(number)
+                return
+            self.lost = f"a save may be missing at link {number}"
+        super().require(rule, condition)
 
     @override
     def life_named(self, number: int, s: rules.Server) -> str:

@@ -167,6 +167,11 @@ class _Checker:
             self._check_history()
         if feed.steps.lost:
             verdict.not_judged[STEPS_ALLOWED] = feed.steps.lost
+        elif feed.steps.trusted:
+            verdict.remarks.append(
+                f"{STEPS_ALLOWED} takes {counted(len(feed.steps.trusted), 'link')} on trust, from "
+                f"link {min(feed.steps.trusted)} on: a kill may have left a save untraced."
+            )
         self._limit_to_saves()
         self._count()
         return verdict
