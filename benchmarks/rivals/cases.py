@@ -39,7 +39,7 @@ class Case:
         return (OURS, *([SHARED] if self.load.pipeline == 1 else []), *self.systems)
 
 
-CASES = (
+CASES: tuple[Case, ...] = (
     Case(
         name="one",
         title="1 client writes",

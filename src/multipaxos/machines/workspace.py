@@ -62,6 +62,10 @@ class Effects(NamedTuple):
     reads_time: bool
     counts_from_time: bool
 
+    def needs_link(self, *, has_lease: bool) -> bool:
+        """Tell whether a link must show that the time was current; a master's lease may do."""
+        return self.counts_from_time or (self.reads_time and not has_lease)
+
 
 def keys_in(entries: Entries, time: int, *, are_held: bool) -> list[str]:
     """Return the keys that exist at *time*, or only those that decide what FLUSHDB leaves."""

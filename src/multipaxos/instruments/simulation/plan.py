@@ -30,7 +30,9 @@ from multipaxos.instruments.simulation.workloads.schedule import (
     draw_requests,
     filling_requests,
 )
+from multipaxos.instruments.simulation.workloads.scripts import with_scripts
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
+from multipaxos.machines.pipelines import knows_fingerprints
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import printable
@@ -159,6 +161,12 @@ class RunPlan:
         return self.spares > 0 or self.operations
 
     @property
+    def runs_scripts(self) -> bool:
+        """Whether clients run scripts: that is the focus, and one chain can, from start to end."""
+        is_possible = knows_fingerprints(self.asked_machine) and not self.operations
+        return self.focus == "scripts" and is_possible
+
+    @property
     def demands_progress(self) -> bool:
         """Whether every request must be answered in the end, which takes resolution and sync."""
         return not {"resolution", "sync"} & set(self.without)
@@ -239,6 +247,8 @@ class RunPlan:
             reads=self.reads,
             seconds=self.seconds,
         )
+        if self.runs_scripts:
+            drawn = tuple(with_scripts(drawn, self.seed))
         swarm = self.draw_swarm_config()
         if swarm is not None:
             if swarm.churns:

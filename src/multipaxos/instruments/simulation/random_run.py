@@ -38,6 +38,8 @@ from multipaxos.instruments.simulation.servers.addresses import MessengerFactory
 from multipaxos.instruments.simulation.workloads.clients import SimulatedClient, history_of
 from multipaxos.instruments.simulation.workloads.commands import Commands, commands_of
 from multipaxos.instruments.simulation.workloads.schedule import Request
+from multipaxos.instruments.simulation.workloads.scripts import ScriptClient
+from multipaxos.instruments.simulation.workloads.timed_history import check_timed
 from multipaxos.runtime.driver import Driver
 
 __all__ = ["PEACE_SECONDS_MAX", "RandomRun", "RunPlan", "RunResult", "collecting_seldom"]
@@ -159,14 +161,18 @@ class RandomRun:
             messengers=messengers if plan.operations else None,
         )
         self.cluster.expects_stray_chains = plan.changes_members
+        usual = partial(
+            SimulatedClient,
+            echo_of=self._echo_of,
+            on_heard=self._spread_news,
+            stays_with=self._deserves_loyalty,
+        )
+        make_client = ScriptClient if plan.runs_scripts else usual
         self.clients = [
-            SimulatedClient(
+            make_client(
                 self.cluster,
                 f"client-{number + 1}",
-                (request for request in self.requests if request.draw % plan.clients == number),
-                echo_of=self._echo_of,
-                on_heard=self._spread_news,
-                stays_with=self._deserves_loyalty,
+                [request for request in self.requests if request.draw % plan.clients == number],
             )
             for number in range(plan.clients)
         ]
@@ -436,7 +442,10 @@ class RandomRun:
     def _check_results(self) -> None:
         """I11: what the clients saw fits one order of single steps."""
         try:
-            check_linearizable(history_of(self.cluster), self.cluster.machine)
+            if scripted := [one for one in self.clients if isinstance(one, ScriptClient)]:
+                check_timed(unit for client in scripted for unit in client.units())
+            else:
+                check_linearizable(history_of(self.cluster), self.cluster.machine)
         except UndecidedError as error:
             self.undecided = str(error)
 

@@ -119,6 +119,24 @@ FOCUSES: Final[Mapping[str, Focus]] = {
         outages=(0.01, 0.3, 0.3),
         plan={"seconds": 1.5, "rate": 80.0, "clients": 6},
     ),
+    "scripts": Focus(
+        settings={
+            "lease_seconds": 0.25,
+            "renewal_head_start_seconds": 0.1,
+            "retransmit_seconds": 0.1,
+            "takeover_seconds": 0.1,
+            "election_seconds_max": 0.01,
+            "catch_up_seconds": 0.1,
+            "rejoin_seconds": 0.05,
+        },
+        messages=(Accept, Forward),
+        delay_seconds=0.1,
+        aimed=0.5,
+        triggers=(Trigger.ASKS_TO_ACCEPT, Trigger.ACCEPTS, Trigger.HANDS_OVER),
+        faults=(FaultKind.PAUSE, FaultKind.PAUSE, FaultKind.CRASH, FaultKind.PARTITION),
+        outages=(0.2, 0.5, 0.8),
+        plan={"state": "dictionary", "inherited": False, "seconds": 3.0, "rate": 20.0},
+    ),
 }
 """The focuses by name."""
 

@@ -223,6 +223,8 @@ class Lane:
         sources = self._sources_of(attempt)
         named = dict.fromkeys(key for job in jobs for key in job.keys)
         entries = _some_entries(attempt.entries, named)
+        if has_lease:  # No link will show the time, and the last event may be long past.
+            replica.now = driver.clock.seconds()
         time, wall = replica.time_to_read_at(), wall_microseconds()
         count, version = len(attempt.entries), replica.machine.version
         attempt.time = time
@@ -300,8 +302,7 @@ class Lane:
         self._put_back(attempt.jobs[len(done.replies) :])
         del attempt.jobs[len(done.replies) :]
         effects, current = done.effects, attempt.jobs[0].current
-        needs_link = effects.counts_from_time or (effects.reads_time and not attempt.has_lease)
-        if needs_link and current < Current.TIME:
+        if effects.needs_link(has_lease=attempt.has_lease) and current < Current.TIME:
             self._ask(attempt, _TIME, Current.TIME)
             return
         attempt.has_run, attempt.touched = True, effects.keys

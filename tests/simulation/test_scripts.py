@@ -1,0 +1,111 @@
+"""Scripts and transactions against expiry, pauses and failovers, and the check that judges them."""
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.nemesis.fault_plan import FaultKind
+from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
+from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
+from multipaxos.instruments.simulation.workloads.timed_history import Unit, check_timed
+from multipaxos.machines import units
+from multipaxos.machines.workspace import Effects, Workspace
+
+Method = Callable[..., Any]
+
+
+def run_of(seed: int) -> RandomRun:
+    """Return a run with scripts, as a campaign would play it."""
+    plan = FOCUSES["scripts"].plan
+    return RandomRun(RunPlan(seed=seed, focus="scripts", master=True, founded=True, **plan))
+
+
+def without(name: str) -> Method:
+    """Return a wrong way to find a workspace's effects, which leaves the list *name* empty."""
+    return lambda right, workspace: right(workspace)._replace(**{name: []})
+
+
+def stop_halfway(right: Method, machine: Any, pipeline: Any, perform: Method) -> Any:
+    """Perform only the first command of a transaction, but give the results of all."""
+
+    def first(commands: Any) -> Any:
+        return [*perform(commands[:1]), *[True] * len(commands[1:])]
+
+    is_script = "EXPECT" in pipeline
+    return right(machine, pipeline, first if is_script else perform)
+
+
+MISTAKES: dict[str, tuple[Any, str, Method]] = {
+    "a stale time": (Effects, "needs_link", lambda *_, **__: False),
+    "a half-applied unit": (units, "_results", stop_halfway),
+    "no conditions": (Workspace, "effects", without("conditions")),
+    "a stale read": (Workspace, "effects", without("keys")),
+}
+
+
+def test_scripts_meet_pauses_and_failovers() -> None:
+    """What their clients saw is linearizable."""
+    run = run_of(1)
+
+    result = run.play()
+
+    assert run.undecided is None
+    assert result.happened[FaultKind.PAUSE]
+    prefixes = run.cluster.invariants.applied.model.prefixes
+    assert len({prefix.master.uid for prefix in prefixes if prefix.master}) > 1
+
+
+@pytest.mark.parametrize("name, first_seed", [*zip(MISTAKES, (12, 1, 0, 4), strict=True)])
+def test_a_planted_mistake_is_caught(name: str, first_seed: int) -> None:
+    """The same run without the mistake passes."""
+    owner, method, wrong = MISTAKES[name]
+    right = getattr(owner, method)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(owner, method, lambda *words, **named: wrong(right, *words, **named))
+        found = ((seed, run_of(seed).violation()) for seed in range(first_seed, first_seed + 99))
+        seed, violation = next(each for each in found if each[1] is not None)
+
+    assert "fits nowhere" in str(violation)
+    assert run_of(seed).violation() is None
+
+
+def unit(at: float, *seen: Any, lost: float = 0.0) -> Unit:
+    """Return a unit of a tenth of a second, on a chain whose clock has *lost* some seconds."""
+    return Unit(
+        name=str(at),
+        seen=seen,
+        link=round(10 * at),
+        called_at=at,
+        returned_at=at + 0.1,
+        clock_from=at - lost,
+        clock_to=at + 0.1 - lost,
+    )
+
+
+@pytest.mark.parametrize(
+    "later, is_allowed",
+    [
+        (unit(0.5, (("PTTL", "k"), 500)), True),
+        (unit(0.5, (("PTTL", "k"), 300)), False),
+        (unit(0.5, (("PTTL", "k"), 700)), False),
+        (unit(0.5, (("PTTL", "k"), 700), lost=0.2), True),
+        (unit(0.5, (("PTTL", "k"), 500), (("PTTL", "k"), 499)), False),
+        (unit(0.5, (("GET", "k"), None)), False),
+        (unit(1.0, (("GET", "k"), None)), True),
+        (unit(1.0, (("GET", "k"), "v")), True),
+        (unit(1.0, (("GET", "k"), "v"), (("GET", "k"), None)), False),
+        (unit(1.2, (("GET", "k"), "v")), False),
+    ],
+)
+def test_a_key_expires_within_the_times_that_clients_saw(later: Unit, *, is_allowed: bool) -> None:
+    """It was set for a second. It may live longer by what the chain's clock has lost."""
+    history = [unit(0.0, (("SET", "k", "v", "PX", "1000"), True)), later]
+
+    if is_allowed:
+        check_timed(history)
+    else:
+        with pytest.raises(InvariantViolation, match="fits nowhere"):
+            check_timed(history)
