@@ -25,7 +25,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         (
             "A value, as a JSON string with quotes and escapes: "
             "<runtime.codec.VALUE_BYTES_DEFAULT> bytes. `limits.value_bytes_max` can raise this to "
-            "<configuration.limits.VALUE_BYTES_MAX> bytes."
+            "<configuration.limits.VALUE_BYTES_MAX> bytes. A binary value counts its bytes here, "
+            "and a third more in its command."
         ),
         (
             "All arguments of a command or a transaction, as JSON: "
@@ -142,6 +143,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "The store in which it may call `KEYS`, `SCAN`, `RANDOMKEY` or `GETPREFIX`: "
             "<runtime.redis.commands.script_messages.LISTED_KEYS_MAX> keys, with "
             "<runtime.redis.commands.script_messages.LISTED_CHARACTERS_MAX> characters."
+        ),
+        (
+            "The silence after which a worker is given up: "
+            "<runtime.redis.scripting.process.SILENCE_SECONDS_MAX> s."
         ),
         "The script cache: <runtime.redis.commands.script_sources.CACHED_BYTES_MAX> bytes.",
         (

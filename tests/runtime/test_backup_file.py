@@ -139,7 +139,7 @@ class Endless(io.BytesIO):
 @pytest.mark.parametrize(
     "more, entries, words",
     [
-        (b"x", 3, "a line of more than 80 MiB"),
+        (b"x", 3, "a line of more than 96 MiB"),
         (b"\n", 3, "more lines than its 3 entries need"),
         (b'["k","v"]\n', 3, "more lines than its 3 entries need"),
         (b'["k","v"]\n', 10**15, "too large for this server's .* MiB of memory"),

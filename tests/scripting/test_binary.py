@@ -8,10 +8,13 @@ from immutables import Map
 from tests.runtime.clients import Transport, request
 from tests.scripting.servers import Cluster
 
+from multipaxos.configuration.limits import VALUE_BYTES_MAX
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register, by_key
 from multipaxos.machines.texts import text_of, value_of
 from multipaxos.machines.units import command_from
+from multipaxos.runtime.peers.frames import MESSAGE_BYTES_MAX
+from multipaxos.runtime.storage.backup_file import LINE_BYTES_MAX
 from multipaxos.strategies.upgrade import Upgrading
 
 KEY, DATA = b"\xffkey", b"\x80\0data"
@@ -95,3 +98,8 @@ def test_a_lock_with_binary_holders_is_handed_over() -> None:
 
     assert after["k"][0] == PACKED
     assert machine.changes(before, after, unlock)[-2] == (f"k#bell/{heir[0]}", heir)
+
+
+def test_the_longest_binary_value_can_be_sent_and_backed_up() -> None:
+    """APPEND can build it, and an earlier release may have stored it."""
+    assert min(MESSAGE_BYTES_MAX, LINE_BYTES_MAX) >= VALUE_BYTES_MAX * 4 // 3 + 2**20

@@ -11,11 +11,11 @@ from multipaxos.runtime.peers.seals import SEAL_BYTES
 
 DATAGRAM_BYTES_MAX = 65_507
 """The largest UDP payload over IPv4: 65,535 bytes minus the IP (20) and UDP (8) headers."""
-MESSAGE_BYTES_MAX = 80 * 2**20
+MESSAGE_BYTES_MAX = 96 * 2**20
 """
 The size limit of a message, excluding its seal.
 
-It fits a catch-up with the largest value and the longest result in every session.
+It fits a catch-up with the largest value, packed, and the longest result in every session.
 """
 
 FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + SEAL_BYTES

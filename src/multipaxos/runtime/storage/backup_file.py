@@ -33,7 +33,7 @@ HEADER_BYTES_MAX = 4096
 GZIP = b"\x1f\x8b"
 BLOCK_BYTES = 2**20
 """The size of each read."""
-LINE_BYTES_MAX = 80 * 2**20
+LINE_BYTES_MAX = 96 * 2**20
 """The limit on an entry's line. No server holds a longer value."""
 LINE_SHARE = 1 / 8
 """For a machine of one's own, a line may take this part of the memory, if that is more."""
