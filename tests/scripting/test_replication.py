@@ -349,3 +349,14 @@ def test_a_script_whose_client_has_left_does_not_run(cluster: Cluster) -> None:
     leaving.connection.connectionLost()
 
     assert staying.eval(ADD, "k") == 1
+
+
+def test_a_script_at_an_idle_master_reads_its_clock(cluster: Cluster) -> None:
+    """The time of the server's last event would be stale."""
+    client = cluster.connect(cluster.master)
+    client.ask("SET", "k", "v", "PX", 100_000)
+    cluster.run(0.3)
+
+    left = client.eval("return redis.call('pttl', 'k')")
+
+    assert 0 <= left - client.ask("PTTL", "k") < 10
