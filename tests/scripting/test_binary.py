@@ -1,6 +1,7 @@
 """Binary values and keys, from the client's port to the state and back."""
 
 from collections.abc import Callable
+from typing import Any
 
 import hiredis
 import pytest
@@ -21,7 +22,7 @@ KEY, DATA = b"\xffkey", b"\x80\0data"
 ESCAPED_KEY, ESCAPED, PACKED = text_of(KEY), text_of(DATA), value_of(DATA)
 ID = ("MULTIPAXOS", "PROPOSE", "c", "1", "0")
 TOGETHER = f'[["SET", "{ESCAPED_KEY}", "%s"]]'
-WAYS = {
+WAYS: dict[str, list[tuple[str | bytes, ...]]] = {
     "alone": [("SET", KEY, DATA)],
     "in pieces": [("APPEND", KEY, DATA[:1]), ("SETRANGE", KEY, "2", DATA[2:])],
     "multi": [("MULTI",), ("MSET", "other", "", KEY, DATA), ("DEL", "other"), ("EXEC",)],
@@ -35,7 +36,7 @@ WAYS = {
 def asking(cluster: Cluster) -> Callable[..., object]:
     """Return a function that sends a request to *cluster*, and returns the reply in bytes."""
     transport, reader = Transport(), hiredis.Reader(notEnoughData=...)
-    connection = cluster.servers["A"].port.buildProtocol(None)
+    connection: Any = cluster.servers["A"].port.buildProtocol(None)
     connection.makeConnection(transport)
 
     def ask(*words: str | bytes) -> object:
