@@ -17,7 +17,7 @@ from rich.console import Console
 
 from composable_paxos import Accept
 from multipaxos.chain.links import Founding, Snapshot
-from multipaxos.chain.messages import Decided, Envelope, Stamp
+from multipaxos.chain.messages import Decided, Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
 from multipaxos.instruments.simulation.campaigns.campaign import (
@@ -29,7 +29,7 @@ from multipaxos.instruments.simulation.campaigns.campaign import (
 from multipaxos.instruments.simulation.campaigns.search import Search
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.machines.charter import Charter
-from multipaxos.runtime.old_copies import OldCopyAlarm
+from multipaxos.runtime.old_copies import OldCopyAlarm, Stamp
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.express import Express
 from multipaxos.speed.group_commit import GroupCommit

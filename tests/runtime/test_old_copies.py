@@ -12,7 +12,7 @@ from typing_extensions import override
 
 from composable_paxos import Accept, Accepted, Prepare, ProposalID
 from multipaxos.chain.links import Chosen, Nothing
-from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, Stamp, WhereAreYou
+from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.strategy import Strategy
@@ -24,7 +24,7 @@ from multipaxos.instruments.simulation.observation import ClusterObserver
 from multipaxos.instruments.simulation.servers.server import Equipment
 from multipaxos.instruments.simulation.stage import Stage
 from multipaxos.runtime.codec import envelopes, templates
-from multipaxos.runtime.old_copies import RUNS_KEPT
+from multipaxos.runtime.old_copies import RUNS_KEPT, Stamp
 
 STACKS = pytest.mark.parametrize(
     "strategies",

@@ -2,23 +2,12 @@
 
 from typing import Any
 
-from composable_paxos import (
-    PeerID,
-)
+from composable_paxos import PeerID
 from multipaxos.chain.effects import LocalRead, Timer
-from multipaxos.chain.links import (
-    Chosen,
-    Link,
-)
-from multipaxos.chain.messages import (
-    Answered,
-    Envelope,
-    Forward,
-)
+from multipaxos.chain.links import Chosen, Link
+from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.request_queue import RequestQueue
-from multipaxos.machines.charter import (
-    named_by,
-)
+from multipaxos.machines.charter import named_by
 from multipaxos.machines.state_machine import Command
 
 

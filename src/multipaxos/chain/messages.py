@@ -10,7 +10,7 @@ As in :mod:`composable_paxos.paxos`, a verb asks or tells, a participle answers.
 import re
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Annotated, Any, ClassVar, NamedTuple, Protocol, get_args
+from typing import Annotated, Any, ClassVar, Protocol, get_args
 
 from composable_paxos import Message, PeerID, ProposalID
 from multipaxos.chain.fields import Limits, Natural
@@ -154,14 +154,6 @@ def snake_name(kind: type) -> str:
     return re.sub(r"(?<=.)(?=[A-Z])", "_", kind.__name__).lower()
 
 
-class Stamp(NamedTuple):
-    """In this *run* of its process, a server's *life* has completed so many *saves*."""
-
-    life: str
-    run: str
-    saves: int
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Envelope:
     """
@@ -179,4 +171,4 @@ class Envelope:
     receiver: PeerID
     message: Message | ChainMessage
     decided_by: ProposalID | None = None
-    stamp: Stamp | None = field(default=None, compare=False)
+    stamp: tuple[str, str, int] | None = field(default=None, compare=False)

@@ -31,19 +31,10 @@ from multipaxos.chain.links import (
     RequestID,
     Snapshot,
 )
-from multipaxos.chain.messages import (
-    ChainMessage,
-    Envelope,
-)
+from multipaxos.chain.messages import ChainMessage, Envelope
 from multipaxos.chain.settings import Membership, Settings
-from multipaxos.machines.charter import (
-    Rules,
-    quorums_of,
-    version_of_machine,
-)
-from multipaxos.machines.state_machine import (
-    StateMachine,
-)
+from multipaxos.machines.charter import Rules, quorums_of, version_of_machine
+from multipaxos.machines.state_machine import StateMachine
 
 LOWEST_ORDINARY_NUMBER = 2
 """Rounds begin at this proposal number; the one below it belongs to the master."""

@@ -38,18 +38,10 @@ from multipaxos.chain.links import (
     Updates,
     acceptor_on_entering,
 )
-from multipaxos.chain.messages import (
-    Answered,
-    ChainMessage,
-    Envelope,
-    OtherChain,
-    snake_name,
-)
+from multipaxos.chain.messages import Answered, ChainMessage, Envelope, OtherChain, snake_name
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.strategy import Strategy, StrategyError
-from multipaxos.machines.state_machine import (
-    UnknownVersionError,
-)
+from multipaxos.machines.state_machine import UnknownVersionError
 
 MASTERS_NUMBER = 1
 """The proposal number that only the master named by the chain may use, in every instance."""

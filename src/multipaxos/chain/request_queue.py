@@ -4,9 +4,7 @@ from abc import abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 
-from composable_paxos import (
-    PeerID,
-)
+from composable_paxos import PeerID
 from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import (
     FORGOTTEN,
@@ -22,9 +20,7 @@ from multipaxos.chain.links import (
 )
 from multipaxos.chain.position import ChainPosition
 from multipaxos.machines.sizes import fits_message
-from multipaxos.machines.state_machine import (
-    Command,
-)
+from multipaxos.machines.state_machine import Command
 
 
 class RequestQueue(ChainPosition):

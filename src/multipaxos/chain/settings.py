@@ -38,7 +38,7 @@ class Settings:
     catch_up_seconds: float = 0.5
     """How long a server that is behind waits before it asks for help again."""
     rejoin_seconds: float = 0.5
-    """How often a server without a vote (new, restarted or expected) asks the others."""
+    """How often a server without a vote asks the others; how long a restart waits for them."""
     founding_grace_seconds: float = 1.0
     """How long a server without state listens for members of an existing chain before founding."""
     settle_seconds: float = 0.1

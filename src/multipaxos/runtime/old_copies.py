@@ -11,15 +11,24 @@ are left out. It is no guarantee: those who know may be down, or have restarted 
 
 from dataclasses import replace
 from math import inf
+from typing import NamedTuple
 
 from composable_paxos import PeerID
 from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import DurableState
-from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, Stamp, WhereAreYou
+from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 RUNS_KEPT = 16
 """For how many of each peer's last runs the highest stamp is remembered."""
+
+
+class Stamp(NamedTuple):
+    """In this *run* of its process, a server's *life* has completed so many *saves*."""
+
+    life: str
+    run: str
+    saves: int
 
 
 class OldCopyAlarm:

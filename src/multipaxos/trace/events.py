@@ -70,7 +70,7 @@ class TraceObserver:
         self.server = server
         self.seconds = seconds
         self.sinks = tuple(sinks)
-        self._began = began or seconds
+        self.began = began or seconds
         self._instant = instant
         self._running: dict[Timer, tuple[float, float]] = {}
 
@@ -186,7 +186,7 @@ class TraceObserver:
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
         """Record ``timer set``."""
-        began = self._began()
+        began = self.began()
         self._running[timer] = (self._instant(began), began + seconds)
         self.record("timer set", {"timer": timer.value, "after": seconds})
 
@@ -208,7 +208,7 @@ class TraceObserver:
         """Return the interval in which a lease is considered valid, if *event* starts one."""
         if event.kind not in _CLAIMS:
             return {}
-        began, seconds = self._began(), event.details["seconds"]
+        began, seconds = self.began(), event.details["seconds"]
         assert isinstance(seconds, float | int)
         # A timer set in this same event is not reported yet; it counts from the event's start.
         since, end = self._instant(began), began + seconds

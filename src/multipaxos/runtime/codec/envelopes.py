@@ -11,7 +11,7 @@ import composable_paxos as paxos
 from composable_paxos import ProposalID
 from multipaxos.chain import links, messages
 from multipaxos.chain.fields import fault_in_message
-from multipaxos.chain.messages import Envelope, Stamp
+from multipaxos.chain.messages import Envelope
 from multipaxos.machines.values import result_to_plain
 from multipaxos.runtime.codec import wire
 from multipaxos.runtime.codec.derived import Format, format_of
@@ -118,7 +118,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         receiver=datagram.receiver,
         message=_message_from_wire(datagram),
         decided_by=None if datagram.decided is None else ProposalID(*datagram.decided),
-        stamp=None if datagram.from_stamp is None else Stamp(*datagram.from_stamp),
+        stamp=datagram.from_stamp,
     )
 
 

@@ -13,7 +13,7 @@ from functools import lru_cache
 from composable_paxos import Accept, Accepted, PeerID, ProposalID
 from multipaxos.chain.fields import INTEGER_MAX
 from multipaxos.chain.links import Nothing
-from multipaxos.chain.messages import Envelope, Stamp
+from multipaxos.chain.messages import Envelope
 from multipaxos.runtime.codec import envelopes
 from multipaxos.runtime.codec.parts import MalformedDatagramError, decode_link, encode_link
 
@@ -40,7 +40,7 @@ def encode_envelope(envelope: Envelope) -> bytes:
     else:
         return envelopes.encode_envelope(envelope)
     route = envelope.cluster, envelope.chain_id, envelope.sender, envelope.receiver
-    run, saves = (None, b"") if stamp is None else (stamp[:2], b"%d" % stamp.saves)
+    run, saves = (None, b"") if stamp is None else (stamp[:2], b"%d" % stamp[2])
     head, middle, tail = _written(route, run, envelope.decided_by, message.proposal_id, acceptor)
     return b"".join((head, b"%d" % envelope.instance, middle, saves, tail, value, b"}"))
 
@@ -71,7 +71,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
         receiver=known.receiver,
         message=message,
         decided_by=known.decided_by,
-        stamp=known.stamp and Stamp(known.stamp.life, known.stamp.run, int(saves)),
+        stamp=known.stamp and (*known.stamp[:2], int(saves)),
     )
 
 
@@ -93,7 +93,7 @@ def _written(
         receiver=receiver,
         message=Accept(proposal_id=proposal_id, value=Nothing()),
         decided_by=decided_by,
-        stamp=run and Stamp(*run, 0),
+        stamp=run and (*run, 0),
     )
     if acceptor is not None:
         vote = Accepted(acceptor=acceptor, proposal_id=proposal_id, value=None)

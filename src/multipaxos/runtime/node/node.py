@@ -164,6 +164,7 @@ class Node:
                 is_restored=options.is_restored,
             ),
         )
+        observer.began = lambda: self.driver.event_began
         is_watched = is_monitored or options.is_managed
         self._majority = Majority(
             self.replica,
