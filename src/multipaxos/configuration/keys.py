@@ -16,7 +16,10 @@ class Key(NamedTuple):
 
 KEYS = {
     "cluster": Key("required", "Its name: letters, digits, `_`, `-` or `.`."),
-    "client_password_file": Key("none", "The password, on one line. A change needs a restart."),
+    "client_password_file": Key(
+        "none",
+        "The password, on one line; blanks beside it are optional. A change needs a restart.",
+    ),
     "cluster_key_file": Key("none", "The servers' key. It is reloaded within two seconds."),
     "servers.UID.peer": Key(
         "required", '`"host:port"` for other servers. A uid has letters, digits, `_` or `-`.'
