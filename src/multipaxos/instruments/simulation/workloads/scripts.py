@@ -152,7 +152,8 @@ class ScriptClient(SimulatedClient):
                 return
             replica, has_lease = server.replica, server.trusts_lease
             before, link = by_key(replica.snapshot.value), replica.instance - 1
-            seen, effects = _play(request.command, server)
+            began.script_time = _time_at(server)
+            seen, effects = _play(request.command, server, began.script_time)
             yield WORK_SECONDS[request.number % len(WORK_SECONDS)]
             question = _TIME if effects.needs_link(has_lease=has_lease) else None
             if question is None or question in shown:
@@ -194,7 +195,13 @@ class ScriptClient(SimulatedClient):
 
 
 class _Beginning:
-    """The moment at which a client called, and how far the chain's clock had certainly come."""
+    """
+    The moment at which a client called, and how far the chain's clock had certainly come.
+
+    A script counts from its *script_time*, which is ahead of its link if the proposer lost time.
+    """
+
+    script_time = 0
 
     def __init__(self, cluster: SimulatedCluster, name: str) -> None:
         self._cluster, self._name, self._at = cluster, name, cluster.time.now
@@ -225,7 +232,7 @@ class _Beginning:
             called_at=self._at,
             returned_at=returned_at,
             clock_from=max(self._clock, self._clock_of_master if returned_at < inf else 0),
-            clock_to=self._model.prefix(link + 1).time / SECOND,
+            clock_to=max(self._model.prefix(link + 1).time, self.script_time) / SECOND,
         )
 
     def unit_of(self, call: ClientCall, seen_in: Callable[[Result], Seen]) -> Unit | None:
@@ -253,9 +260,9 @@ class _State:
         """Allow any size."""
 
 
-def _play(command: Command, server: SimulatedServer) -> tuple[Seen, Effects]:
-    """Run the script of *command* on the state of *server*."""
-    entries, time = by_key(server.replica.snapshot.value), _time_at(server)
+def _play(command: Command, server: SimulatedServer, time: int) -> tuple[Seen, Effects]:
+    """Run the script of *command* on the state of *server*, at that *time* of the chain."""
+    entries = by_key(server.replica.snapshot.value)
     machine = inner(server.replica.machine).at(time)
     assert isinstance(machine, KeyedMachine), "only the built-in machines have scripts"
     workspace, seen = Workspace(machine, _State(entries, time), {}, len(entries)), []

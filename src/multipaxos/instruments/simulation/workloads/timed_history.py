@@ -34,7 +34,7 @@ class Unit:
     What a client has *seen* of commands that took effect together in *link*, or as of it.
 
     *called_at* and *returned_at* are true times. The chain's clock, in seconds, had reached
-    *clock_from* at the call, and showed *clock_to* in the link.
+    *clock_from* at the call, and showed at most *clock_to* for the commands.
     """
 
     name: str
