@@ -126,7 +126,7 @@ def test_a_stray_chain_halts_and_its_server_rejoins() -> None:
 
     assert len(cluster.chains.known) == 2
     assert cluster.servers["A"].replica.chain_id == cluster.chains.current.name
-    assert cluster.servers["A"].disk.life == 2
+    assert cluster.servers["A"].disk.life == 3  # It was wiped twice, and gave up its vote once.
 
 
 @pytest.mark.parametrize("seed, master", [(1, False), (2, True)])
