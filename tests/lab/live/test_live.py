@@ -176,7 +176,7 @@ def test_the_page_polls_from_its_last_position(stage: Stage) -> None:
     assert stage.live.events_since(99)["events"] == []
 
 
-def test_old_events_are_dropped_and_counted(stage: Stage) -> None:
+def test_old_events_are_dropped(stage: Stage) -> None:
     """Memory is bounded, however long the cluster runs."""
     stage.write(*(event(number / 10_000) for number in range(KEPT_MAX + 50)))
     stage.live.events_since(0)
@@ -184,7 +184,6 @@ def test_old_events_are_dropped_and_counted(stage: Stage) -> None:
     told = stage.live.events_since(1)
 
     assert told["first"] == 50
-    assert told["missing"] == 49
     assert stage.stream.oldest == 50
 
 

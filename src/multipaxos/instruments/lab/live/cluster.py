@@ -76,11 +76,7 @@ class LiveCluster:
         self._lock = Lock()
 
     def events_since(self, number: int) -> Mapping[str, Any]:
-        """
-        Return the events from *number* on, and the status of the servers.
-
-        *missing* counts the requested events that are no longer kept.
-        """
+        """Return the events from *number* on that are still kept, and the servers' status."""
         with self._lock:
             stream = self._stream
             stream.look()
@@ -92,7 +88,6 @@ class LiveCluster:
                 "first": first,
                 "events": [plain_event(event) for event in events],
                 "next": first + len(events),
-                "missing": max(0, first - wanted),
                 "servers": {uid: self._processes.state(uid) for uid in self.uids},
                 "faults": self.faults.plain(),
             }

@@ -50,7 +50,6 @@ function liveStart(element, store, actions) {
 }
 
 function liveTake(live, told) {
-  live.gap = told.missing > 0;
   live.next = told.next;
   live.servers = told.servers;
   live.faults = told.faults;

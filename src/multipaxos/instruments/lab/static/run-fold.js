@@ -2,7 +2,7 @@
 // which shares with the one before all that the event left alone.
 
 import { runIsUnnamed, runMembersOf } from "./run-members.js";
-import { runChangeWords, runLinkWords, runStateWords } from "./run-words.js";
+import { runLinkWords, runStateWords } from "./run-words.js";
 
 const RUN_NONE = "0.";
 
@@ -29,14 +29,14 @@ function runCompareNumbers(one, other) {
 function runNewServer(status) {
   return {
     ...RUN_PROCESS_GONE, status, disk: { ...RUN_UNKNOWN, link: null, file: true },
-    clock: 1, diskFault: "", value: null, resolved: null, isUnnamed: false, early: [],
+    clock: 1, diskFault: "", resolved: null, isUnnamed: false, early: [],
   };
 }
 
 /** Make the picture in which nothing has happened; of the *unseen* servers nobody tells how they are. */
 export function runBlankPicture(servers, unseen) {
   const cards = Object.fromEntries(servers.map((uid) => [uid, runNewServer(unseen.has(uid) ? "unknown" : "down")]));
-  return { time: 0, servers: cards, blocked: [], chosen: {}, broken: {}, calls: {}, members: null };
+  return { time: 0, servers: cards, blocked: [], broken: {}, members: null };
 }
 
 function runStarted(server, event, isSimulated) {
@@ -80,15 +80,13 @@ function runAcceptedEarly(server, event) {
 }
 
 function runClosed(server, event) {
-  const words = runLinkWords(event.link);
-  const closed = { value: words, resolved: { link: event.instance, value: words } };
+  const closed = { resolved: { link: event.instance, value: runLinkWords(event.link) } };
   const next = event.instance + 1;
   return server.link !== null && server.link >= next ? closed : { ...closed, link: next, memory: RUN_BLANK };
 }
 
 function runCaughtUp(server, event) {
-  const words = runStateWords(event.value);
-  const closed = { value: words, resolved: { link: event.instance - 1, value: words } };
+  const closed = { resolved: { link: event.instance - 1, value: runStateWords(event.value) } };
   return server.link !== null && server.link >= event.instance ? closed : { ...closed, link: event.instance, memory: RUN_BLANK };
 }
 
@@ -123,7 +121,7 @@ function runServerPatch(server, event, isSimulated) {
     case "halted":
       return { ...RUN_PROCESS_GONE, status: "halted" };
     case "wiped":
-      return { disk: RUN_NO_FILE, value: null, resolved: null, early: [] };
+      return { disk: RUN_NO_FILE, resolved: null, early: [] };
     case "forgot":
       return { early: [] };
     case "paused":
@@ -172,13 +170,6 @@ function runServerAfter(server, event, isSimulated) {
   return isWhole ? { ...after, disk: { ...after.disk, link: after.link } } : after;
 }
 
-function runCallAfter(known, event) {
-  const command = [event.operation, ...(Array.isArray(event.arguments) ? event.arguments : [])];
-  const words = (runChangeWords(command) ?? command.join(" ")).slice(0, 200);
-  const status = event.kind === "called" ? "open" : event.status;
-  return { ...known, client: event.client, server: event.server, operation: event.operation, status, text: words };
-}
-
 /** Return the *picture* in which the server *uid* tells nothing more: what it was then is all that is known. */
 export function runSilenced(picture, uid) {
   return { ...picture, servers: { ...picture.servers, [uid]: { ...picture.servers[uid], status: "silent" } } };
@@ -194,8 +185,5 @@ export function runFold(picture, event, isSimulated) {
   }
   if (event.kind === "wires") next.blocked = event.blocked;
   if (event.kind === "members" && event.charter.since >= (picture.members?.from ?? 0)) next.members = runMembersOf(event);
-  if (event.kind === "called" || event.kind === "returned") {
-    next.calls = { ...picture.calls, [event.request]: runCallAfter(picture.calls[event.request], event) };
-  }
   return next;
 }

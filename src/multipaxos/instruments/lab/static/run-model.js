@@ -13,12 +13,9 @@ export class RunModel {
     this.payload = payload;
     this.events = payload.events;
     this.engine = String(this.events[0]?.engine ?? "");
-    this.steps = this.events[0]?.clock === "steps";
     this.evidence = runEvidence(payload);
     this.checkpoints = [runBlankPicture(payload.servers, this.evidence.unseen)];
     this.known = { at: 0, picture: this.checkpoints[0] };
-    this.decisionsAt = this.#byEvent(payload.decisions);
-    this.violationsAt = this.#byEvent(payload.violations);
   }
 
   /** The picture after the first *at* events. */
@@ -45,15 +42,6 @@ export class RunModel {
     return found;
   }
 
-  #byEvent(entries) {
-    const places = new Map();
-    (entries ?? []).forEach((entry, index) => {
-      const place = Math.max(0, Math.min(this.events.length - 1, entry.event));
-      places.set(place, [...(places.get(place) ?? []), index]);
-    });
-    return places;
-  }
-
   #reach(at) {
     while (this.checkpoints.length <= at / RUN_CHECKPOINT_EVENTS) {
       let place = (this.checkpoints.length - 1) * RUN_CHECKPOINT_EVENTS;
@@ -69,14 +57,9 @@ export class RunModel {
     const event = this.events[place];
     const folded = runFold(picture, event, isSimulated);
     const next = this.evidence.ends.has(place) ? runSilenced(folded, event.server) : folded;
-    for (const index of this.decisionsAt.get(place) ?? []) {
-      const { link, proposal, value, acceptors, event } = this.payload.decisions[index];
-      if (!Object.hasOwn(next.chosen, link)) next.chosen = { ...next.chosen, [link]: { proposal, value, acceptors, event } };
-    }
-    for (const index of this.violationsAt.get(place) ?? []) {
-      const { name } = this.payload.violations[index];
-      if (!Object.hasOwn(next.broken, name)) next.broken = { ...next.broken, [name]: index };
-    }
+    this.payload.violations.forEach(({ name, event }, index) => {
+      if (event === place && !Object.hasOwn(next.broken, name)) next.broken = { ...next.broken, [name]: index };
+    });
     return next;
   }
 

@@ -174,5 +174,4 @@ export function createSpacetimeView(element, store, actions, { compared = false 
   new ResizeObserver(redraw).observe(scroller);
   createSpacetimePointer(scroller, scene, store, actions, () => spacetimeShown(store.state, compared));
   redraw();
-  return { redraw };
 }

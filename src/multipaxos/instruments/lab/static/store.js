@@ -41,7 +41,6 @@ export function createStore() {
     },
     subscribe(listener) {
       listeners.add(listener);
-      return () => listeners.delete(listener);
     },
   };
   return store;
