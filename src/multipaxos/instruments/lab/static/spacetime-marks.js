@@ -44,18 +44,7 @@ const SPACETIME_WORDS = {
   "timer cancelled": (event) => ["clock", `cancels ${event.timer}`, "quiet"],
   answered: () => ["dot", "answers", "quiet"],
 };
-const SPACETIME_UNMARKED = new Set([
-  "sent",
-  "delivered",
-  "dropped",
-  "called",
-  "returned",
-  "chosen",
-  "violated",
-  "wires",
-  "members",
-  "trace",
-]);
+const SPACETIME_UNMARKED = new Set(["sent", "delivered", "dropped"]); // the ends of arrows
 
 function spacetimeRate(rate) {
   return Number.isFinite(rate) ? String(Number(rate.toFixed(3))) : String(rate);

@@ -35,23 +35,14 @@ function spacetimeOfMessage(layout, index) {
   return keys;
 }
 
-/** Find the messages of *kind* for a proposal that reached one of *receivers* before event *until*. */
-function spacetimeArrived(layout, { kind, proposal, link, receivers, until }) {
-  const keys = [];
+function spacetimeOfDecision(layout, decision) {
+  const { event: until, proposal, link, acceptors: receivers } = decision;
+  const keys = [`e${until}`];
   layout.payload.messages.forEach((message, index) => {
-    if (message.kind !== kind || message.proposal !== proposal || message.link !== link) return;
+    if (message.kind !== "Accept" || message.proposal !== proposal || message.link !== link) return;
     if (message.ended !== null && message.ended <= until && receivers.includes(message.receiver))
       keys.push(`m${index}`);
   });
-  return keys;
-}
-
-function spacetimeOfDecision(layout, decision) {
-  const { event: until, proposal, link, acceptors: receivers } = decision;
-  const keys = [
-    `e${until}`,
-    ...spacetimeArrived(layout, { kind: "Accept", proposal, link, receivers, until }),
-  ];
   layout.payload.events.forEach((event, index) => {
     if (event.kind !== "accepted" || event.proposal_id !== proposal || event.instance !== link) return;
     if (receivers.includes(event.server) && index <= until + 3) keys.push(`e${index}`);
@@ -59,16 +50,10 @@ function spacetimeOfDecision(layout, decision) {
   return keys;
 }
 
-function spacetimeOfProposal(layout, made) {
-  const { proposal, link, proposer, event: until } = made;
-  const keys = spacetimeArrived(layout, { kind: "Promise", proposal, link, receivers: [proposer], until });
-  return [...spacetimeOfEvent(layout, until), ...keys];
-}
-
 /** Return the keys of the items that belong to *selection*, the selected one first. */
 export function spacetimeRelated(selection, layout) {
   if (!selection || selection.index === undefined) return [];
-  const { events, messages, decisions, proposals, violations } = layout.payload;
+  const { events, messages, decisions, violations } = layout.payload;
   const { kind, index } = selection;
   if (kind === "event" && events[index]) {
     const decision = decisions.find((each) => each.event === index);
@@ -76,7 +61,6 @@ export function spacetimeRelated(selection, layout) {
   }
   if (kind === "message" && messages[index]) return spacetimeOfMessage(layout, index);
   if (kind === "decision" && decisions[index]) return spacetimeOfDecision(layout, decisions[index]);
-  if (kind === "proposal" && proposals[index]) return spacetimeOfProposal(layout, proposals[index]);
   if (kind === "violation" && violations[index]) return spacetimeOfEvent(layout, violations[index].event);
   return [];
 }

@@ -46,10 +46,6 @@ export function whyFacts(state) {
     const decision = payload.decisions[selection.index];
     return { ...none, event: decision.event, decision };
   }
-  if (selection?.kind === "proposal" && payload.proposals[selection.index]) {
-    const proposal = payload.proposals[selection.index];
-    return { ...none, event: proposal.event, proposal };
-  }
   if (selection?.kind === "violation" && payload.violations[selection.index]) {
     const violation = payload.violations[selection.index];
     return { ...none, event: violation.event, violation };
