@@ -1,8 +1,9 @@
 // Where two runs part: the first event that is not the same in both.
 
+import { domOncePerObject } from "./dom.js";
 import { runCommandsCaption } from "./run-words.js";
 
-const BRANCH_DIFFERENCES = new WeakMap();
+const branchDifferences = domOncePerObject((one) => domOncePerObject((other) => branchFirstDifference(one, other)));
 
 /** Find the first event in which *one* and *other* differ; null if one of them only goes on longer, or both are equal. */
 function branchFirstDifference(one, other) {
@@ -17,10 +18,7 @@ function branchFirstDifference(one, other) {
 export function branchDifference(state) {
   const other = state.branches[state.compare]?.run;
   if (!other || !state.run) return null;
-  let known = BRANCH_DIFFERENCES.get(state.run);
-  if (!known) BRANCH_DIFFERENCES.set(state.run, (known = new WeakMap()));
-  if (!known.has(other)) known.set(other, branchFirstDifference(state.run.payload, other.payload));
-  return known.get(other);
+  return branchDifferences(state.run.payload)(other.payload);
 }
 
 /** Return the commands of the script behind a run; none behind a trace. */

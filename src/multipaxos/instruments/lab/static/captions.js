@@ -1,6 +1,7 @@
 // The captions of a run: the comments in its script, each with the event at which its commands end.
 
-const CAPTIONS_KNOWN = new WeakMap();
+import { domOncePerObject } from "./dom.js";
+
 const CAPTIONS_START_KINDS = new Set(["trace", "started", "members", "timer set", "sent"]);
 const CAPTIONS_FIRST = "The servers are running. Nothing has happened yet.";
 
@@ -28,8 +29,7 @@ function captionsJoin(first, second) {
  * Return each `caption` of the run in *payload*, and the position `at` which it ends. A step without events, such as
  * a crash that is yet to come, is told with the next one.
  */
-export function captionsOf(payload) {
-  if (CAPTIONS_KNOWN.has(payload)) return CAPTIONS_KNOWN.get(payload);
+export const captionsOf = domOncePerObject((payload) => {
   const captions = [{ at: captionsStart(payload), caption: CAPTIONS_FIRST }];
   let waiting = null;
   for (const group of captionsGroups(payload)) {
@@ -38,9 +38,8 @@ export function captionsOf(payload) {
     if (!waiting) captions.push(joined);
   }
   if (waiting && captions.length > 1) captions.push(captionsJoin(captions.pop(), waiting));
-  CAPTIONS_KNOWN.set(payload, captions);
   return captions;
-}
+});
 
 /** Return the caption of the step that the position *at* is in. */
 export function captionsAt(payload, at) {

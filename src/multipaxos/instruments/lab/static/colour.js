@@ -1,12 +1,12 @@
 // Colour stands for a value, as in the story. A proposal has the colour of the value that it proposes.
 
+import { domOncePerObject } from "./dom.js";
 import { runBareWords } from "./run-words.js";
 
 const COLOUR_NAMES = ["x", "z", "y", "w"];
-const COLOUR_RUNS = new WeakMap();
 
 /** Name the colour of each proposal in *events*. The story's values keep theirs; others take turns with the rest. */
-function colourOfProposals(events) {
+const colourOfProposals = domOncePerObject((events) => {
   const values = new Map();
   for (const { instance, message } of events) {
     if (message?.value) values.set(`${instance} ${message.proposal_id}`, runBareWords(message.value));
@@ -16,11 +16,10 @@ function colourOfProposals(events) {
   const others = all.filter((value) => !COLOUR_NAMES.includes(value));
   const names = new Map(others.map((value, place) => [value, free[place % free.length]]));
   return new Map([...values].map(([key, value]) => [key, names.has(value) ? names.get(value) : value]));
-}
+});
 
 function colourName(run, link, proposal) {
-  if (!COLOUR_RUNS.has(run)) COLOUR_RUNS.set(run, colourOfProposals(run.payload.events));
-  return COLOUR_RUNS.get(run).get(`${link} ${proposal}`);
+  return colourOfProposals(run.payload.events).get(`${link} ${proposal}`);
 }
 
 /** Return the CSS colour for lines and print about *proposal* in *link*; plain ink if it proposes no value. */

@@ -40,6 +40,15 @@ export function domFit(forms, length) {
   return forms.find((form) => form.length <= length) ?? domCut(forms.at(-1), length);
 }
 
+/** Return a function that gives what *find* does, and calls it only once for each object. */
+export function domOncePerObject(find) {
+  const known = new WeakMap();
+  return (object) => {
+    if (!known.has(object)) known.set(object, find(object));
+    return known.get(object);
+  };
+}
+
 /** Call *draw* once in the next frame, however often it is asked for. */
 export function domOncePerFrame(draw) {
   let asked = false;

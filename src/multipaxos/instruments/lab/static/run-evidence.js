@@ -1,10 +1,10 @@
 // Whose trace it is: which servers tell something in it, and where one stops telling without a word.
 
+import { domOncePerObject } from "./dom.js";
+
 /** Kinds of events that are derived from the traces, not reported by a server. */
 const RUN_WORKED_OUT = new Set(["chosen", "violated"]);
 const RUN_LAST_WORDS = new Set(["crashed", "stopped", "halted"]);
-const RUN_EVIDENCE = new WeakMap();
-const RUN_EVIDENCE_WHOLE = { tellers: [], unseen: new Set(), ends: new Set() };
 
 /**
  * Find the `tellers` among the servers of *payload*, the `unseen` ones, which tell nothing, and the
@@ -12,14 +12,8 @@ const RUN_EVIDENCE_WHOLE = { tellers: [], unseen: new Set(), ends: new Set() };
  *
  * An engine sees all servers, and a stretch of a running cluster ends for all of them at once.
  */
-export function runEvidence(payload) {
-  if (payload.events[0]?.engine !== "server") return RUN_EVIDENCE_WHOLE;
-  let known = RUN_EVIDENCE.get(payload);
-  if (!known) RUN_EVIDENCE.set(payload, (known = runFindEvidence(payload)));
-  return known;
-}
-
-function runFindEvidence({ events, servers, source }) {
+export const runEvidence = domOncePerObject(({ events, servers, source }) => {
+  if (events[0]?.engine !== "server") return { tellers: [], unseen: new Set(), ends: new Set() };
   const newest = new Map();
   const ends = new Set();
   const running = new Set();
@@ -43,7 +37,7 @@ function runFindEvidence({ events, servers, source }) {
     unseen: new Set(servers.filter((uid) => !newest.has(uid))),
     ends: source === "trace" ? ends : new Set(),
   };
-}
+});
 
 /** Say on whose evidence an invariant holds where some servers are unseen; empty where none is. */
 export function runEvidenceWords(payload) {

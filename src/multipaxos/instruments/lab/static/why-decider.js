@@ -1,5 +1,6 @@
 // Which event decided a step: that is the one to explain, and not the timer that was set last.
 
+import { domOncePerObject } from "./dom.js";
 import { spacetimeSteps } from "./spacetime-visible.js";
 
 /** Kinds of events, most significant first. A request is represented by its message. */
@@ -9,17 +10,12 @@ const WHY_KINDS = [
 ];
 const WHY_QUIET = new Set(["trace", "saved", "sent", "answered", "members", "timer set", "timer cancelled"]);
 const WHY_COMMAND_EVENTS_MAX = 40; // what a longer command did, no one event tells
-const WHY_STEPS = new WeakMap();
+const whyStepsOf = domOncePerObject(spacetimeSteps);
 
 function whyWeight(event) {
   const place = WHY_KINDS.indexOf(event.kind === "sent" ? event.message?.type : event.kind);
   if (place >= 0) return WHY_KINDS.length - place + 1;
   return WHY_QUIET.has(event.kind) ? 0 : 1;
-}
-
-function whyStepsOf(events) {
-  if (!WHY_STEPS.has(events)) WHY_STEPS.set(events, spacetimeSteps(events));
-  return WHY_STEPS.get(events);
 }
 
 /** Find where the step begins that ends after *at* events; null if none ends there. */
