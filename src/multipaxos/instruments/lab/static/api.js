@@ -48,15 +48,7 @@ function apiOfFile(run) {
       "This run was saved as a file: it can be looked at, and not changed. Start `multipaxos lab`.",
     );
   };
-  const names = [
-    "play", "fork", "scenarios", "scenario", "catalogue", "exported", "asScenario", "asTest",
-    "explore", "exercises", "check", "live", "liveFault", "liveFreeze", "touch",
-  ];
-  const api = { offline: true, holdsRun: true, start: () => {}, whyWaiting: () => "", opened: async () => run };
-  for (const name of names) {
-    api[name] = nobody;
-  }
-  return api;
+  return { ...apiOf(nobody), offline: true, holdsRun: true, opened: async () => run };
 }
 
 /** Return the page with *run* in it as a file, between the two parts that the server knows. */
