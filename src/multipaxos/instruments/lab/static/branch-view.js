@@ -71,9 +71,8 @@ export function createBranchView(element, store, actions) {
   draw(store.state);
 }
 
-function branchTotals(run, other) {
-  const totals = run.payload.totals;
-  const rows = [
+function branchCounts({ payload: { totals } }) {
+  return [
     ["messages", totals.messages],
     ["lost", totals.lost],
     ["rounds", totals.rounds],
@@ -81,20 +80,14 @@ function branchTotals(run, other) {
     ["decisions", totals.decisions],
     ["time", domSeconds(totals.seconds)],
   ];
-  const others = other
-    ? [
-        other.payload.totals.messages,
-        other.payload.totals.lost,
-        other.payload.totals.rounds,
-        other.payload.totals.wasted_rounds,
-        other.payload.totals.decisions,
-        domSeconds(other.payload.totals.seconds),
-      ]
-    : [];
-  return rows.map(([name, value], place) =>
+}
+
+function branchTotals(run, other) {
+  const others = new Map(branchCounts(other));
+  return branchCounts(run).map(([name, value]) =>
     domNode(
       "div",
-      { class: other && others[place] !== value ? "differs" : "" },
+      { class: others.get(name) !== value ? "differs" : "" },
       domNode("dt", { text: name }),
       domNode("dd", { text: String(value) }),
     ),

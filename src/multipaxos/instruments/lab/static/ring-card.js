@@ -100,16 +100,17 @@ function ringStatus(server) {
 /** Memory above, disk below: what differs between them is lit, for a crash would lose it. */
 function ringVotes(colourOf, server) {
   const { memory, disk } = server;
-  if (server.status === "unknown") return ringRows(["memory", "disk"].map((name) => [name, "unknown"]));
+  const label = (text, y) => domSvg("text", { class: "ring-label", x: 12, y, text });
+  const none = (text, y) => domSvg("text", { class: "ring-none", x: 94, y, text });
+  if (server.status === "unknown") return [label("memory", 94), none("unknown", 94), label("disk", 119), none("unknown", 119)];
   const isGone = server.status === "down" || server.status === "halted";
   const rows = [["memory", isGone ? null : memory, 94], ["disk", disk.file === false ? undefined : disk, 119]];
   return [...ringHeads(...RING_COLUMNS, 76), ...rows.flatMap(([name, votes, y]) => {
-    const label = domSvg("text", { class: "ring-label", x: 12, y, text: name });
-    if (!votes) return [label, domSvg("text", { class: "ring-none", x: 94, y, text: votes === null ? "gone" : "no file" })];
+    if (!votes) return [label(name, y), none(votes === null ? "gone" : "no file", y)];
     const differs = !isGone && (memory.promised !== disk.promised || memory.accepted !== disk.accepted) && (server.link === disk.link);
     const [first, second] = RING_COLUMNS;
     return [
-      label,
+      label(name, y),
       ringVote(colourOf, first, y, votes.promised, "", differs && memory.promised !== disk.promised),
       ringVote(colourOf, second, y, votes.accepted, votes.value, differs && memory.accepted !== disk.accepted),
     ];
@@ -118,13 +119,6 @@ function ringVotes(colourOf, server) {
 
 function ringHeads(promised, accepted, y) {
   return [["promised", promised], ["accepted", accepted]].map(([text, x]) => domSvg("text", { class: "ring-head", x, y, text }));
-}
-
-function ringRows(rows) {
-  return rows.flatMap(([name, words], row) => [
-    domSvg("text", { class: "ring-label", x: 12, y: 94 + 25 * row, text: name }),
-    domSvg("text", { class: "ring-none", x: 94, y: 94 + 25 * row, text: words }),
-  ]);
 }
 
 /** Write a vote: its *number*, and the *value* that was accepted under it. */

@@ -3,6 +3,7 @@
 import { domCut, domInstant, domNode } from "./dom.js";
 import { spacetimeArrowSaid } from "./spacetime-arrow.js";
 import { spacetimeSearch } from "./spacetime-rows.js";
+import { spacetimeZoom } from "./spacetime-toolbar.js";
 
 function spacetimeSelectionOf(item) {
   if (item.type === "arrow") return { kind: "message", index: item.index };
@@ -147,8 +148,7 @@ export function createSpacetimePointer(scroller, scene, store, actions, shown) {
     (event) => {
       if (!event.ctrlKey) return;
       event.preventDefault();
-      const zoom = store.state.diagram.zoom * Math.exp(-event.deltaY * 0.002);
-      actions.setDiagram({ isZoomed: true, zoom: Math.min(6, Math.max(0.12, zoom)) });
+      spacetimeZoom(store, actions, Math.exp(-event.deltaY * 0.002));
     },
     { passive: false },
   );

@@ -6,21 +6,20 @@ function whyByEvent(list, index) {
   return list.find((each) => each.event === index) ?? null;
 }
 
+function whyMade({ proposals }, link, number) {
+  return proposals.find((made) => made.proposal === number && made.link === link) ?? null;
+}
+
 /** Find the proposal that *event* sends or accepts first; the event is at most a few before or after. */
 function whyProposalOf(payload, index) {
   const event = payload.events[index];
-  const number = event.kind === "sent" && event.message?.type === "Accept" ? event.message.proposal_id : null;
-  if (number === null) return whyByEvent(payload.proposals, index);
-  return payload.proposals.find((made) => made.proposal === number && made.link === event.instance) ?? null;
+  const isAccept = event.kind === "sent" && event.message?.type === "Accept";
+  return isAccept ? whyMade(payload, event.instance, event.message.proposal_id) : whyByEvent(payload.proposals, index);
 }
 
 function whyMessageFacts(payload, index) {
   const message = payload.messages[index];
-  const proposal =
-    message.kind === "Accept"
-      ? (payload.proposals.find((made) => made.proposal === message.proposal && made.link === message.link) ??
-        null)
-      : null;
+  const proposal = message.kind === "Accept" ? whyMade(payload, message.link, message.proposal) : null;
   const ended = message.ended !== null && message.fate === "delivered" ? message.ended : null;
   let event = message.ended ?? message.sent ?? 0;
   if (ended !== null && message.refused) {
