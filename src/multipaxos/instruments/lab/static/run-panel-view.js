@@ -82,7 +82,7 @@ function runButtons(text, store, actions) {
   };
   const button = (name, words, title, onclick, more = "") => domNode("button", { type: "button", class: `tool ${more}`, text: words, title, "data-run": name, onclick });
   return [
-    button("play", "Play", "Play this script, in place of what is shown; a trace stays open beside it", play, "is-first"),
+    button("play", "Play", "Play this script, in place of what is shown; a trace stays open beside it", play, "is-main"),
     button("compare", "Compare", "Play this script beside the run that is shown: same seed, two settings", () => beside(true)),
     button("branch", "Play as a branch", "Play this script, and keep the run that is shown", () => beside(false)),
     button("sandbox", "A cluster of your own", "Three servers, clients and a calm network, to begin with", sandbox),
