@@ -56,7 +56,7 @@ export function createRunPanelView(element, store, actions) {
   }
   api.catalogue().then((told) => {
     catalogue = told;
-    names = new Set(told.commands.filter((command) => command.is_setting).map((command) => command.name));
+    names = new Set(told.settings);
     switches.after(createRunExplore(store, actions, () => runScriptChoices(runScriptParts(text.value, names).settings).bug));
     redraw();
   }, (error) => actions.notice(error.message));
