@@ -8,7 +8,7 @@ import pytest
 from tests.browser.page import Page
 
 from multipaxos.instruments.lab.gallery import find, scenarios
-from multipaxos.instruments.lab.play import play
+from multipaxos.instruments.lab.play import play, read_lines
 from multipaxos.instruments.lab.run import run_of
 
 FIRST_DECISION = """
@@ -308,7 +308,7 @@ def test_a_scenario_asks_its_question_before_it_shows_the_answer(page: Page) -> 
     page.press_on_page("n", "n", "b")
 
     assert story.answer in page.text(".scenario-question")
-    caption = next(line.caption for line in story.lines if line.caption)
+    caption = next(line.caption for line in read_lines(story.script) if line.caption)
     page.wait(lambda: page.text("#caption .caption-words") == caption, caption)
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from multipaxos.instruments.lab.gallery import UnknownScenarioError, find, scenarios, story_of
+from multipaxos.instruments.lab.play import read_lines
 
 
 def test_every_scenario_has_an_introduction() -> None:
@@ -14,14 +15,16 @@ def test_every_scenario_has_an_introduction() -> None:
         assert story.question.count("?") >= 1, story.name
         assert story.answer, story.name
         assert story.number == story.name.partition("_")[0].lstrip("0")
-        assert story.lines
+        assert read_lines(story.script)
 
 
 def test_every_caption_is_backed_by_a_check() -> None:
     """A scenario claims nothing that no line of its script checks: most captions, and each end."""
     for story in scenarios():
-        captions = [line.caption for line in story.lines if line.caption]
-        expectations = [line for line in story.lines if line.command.startswith("expect ")]
+        captions = [line.caption for line in read_lines(story.script) if line.caption]
+        expectations = [
+            line for line in read_lines(story.script) if line.command.startswith("expect ")
+        ]
 
         assert len(captions) >= 4, story.name
         assert all(len(caption) <= 200 for caption in captions), story.name
@@ -42,7 +45,7 @@ def test_a_section_may_span_several_lines() -> None:
     assert story.title == "Why the highest: A or B. It is told here"
     assert story.why == "one two: three"
     assert (story.question, story.answer) == ("what?", "that.")
-    assert [line.caption for line in story.lines] == ["", "A caption."]
+    assert [line.caption for line in read_lines(story.script)] == ["", "A caption."]
 
 
 def test_an_unknown_scenario_gives_a_clear_error() -> None:

@@ -10,7 +10,7 @@ import hiredis
 from typing_extensions import override
 
 from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
-from multipaxos.instruments.bench.plan import KEY_PREFIX, Content, Endpoint
+from multipaxos.instruments.bench.plan import Content, Endpoint
 from multipaxos.instruments.bench.requests import encode, filling
 
 ANSWER_SECONDS_MAX = 60.0
@@ -70,11 +70,6 @@ class AdminClient(AbstractContextManager["AdminClient"]):
         for first in range(0, content.keys, DELETED_TOGETHER):
             last = min(first + DELETED_TOGETHER, content.keys)
             self.ask(b"DEL", *(content.key(number) for number in range(first, last)))
-
-    def keys(self) -> list[bytes]:
-        """Return the keys that belong to the benchmark."""
-        found: list[bytes] = self.ask(b"KEYS", KEY_PREFIX.encode() + b"*")
-        return found
 
     @property
     def is_master(self) -> bool:

@@ -62,11 +62,6 @@ class LoadProcess(AbstractContextManager["LoadProcess"]):
             self._process.wait()
         self._reader.join()
 
-    @property
-    def pid(self) -> int:
-        """The child's process id."""
-        return self._process.pid
-
     def wait_until_ready(self, seconds: float) -> None:
         """Wait until all clients are connected, or raise LoadFailedError."""
         if not self._ready.wait(seconds):

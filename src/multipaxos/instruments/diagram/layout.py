@@ -12,7 +12,6 @@ from multipaxos.instruments.diagram.steps import Scene
 from multipaxos.trace.words.values import brief_name
 
 WIDTH_MIN = 60
-WIDTH_MAX = 400
 SERVER_GAP_MIN = 6
 CLIENT_GAP_MIN = 12
 CLIENT_GAP_WANTED = 16

@@ -53,7 +53,6 @@ BANNER_STYLES = {
     BannerKind.BROKEN: f"bold {RED}",
     BannerKind.WIRES: f"bold {AMBER}",
     BannerKind.MEMBERS: f"bold {GREEN}",
-    BannerKind.LINK: "dim",
     BannerKind.SKIPPED: "dim",
 }
 LEGEND: Sequence[tuple[Callable[[DiagramStep], bool], str]] = (
@@ -75,8 +74,6 @@ FILLS = {
     BannerKind.BROKEN: "!",
     BannerKind.WIRES: "~",
     BannerKind.MEMBERS: "-",
-    BannerKind.LINK: " ",
-    BannerKind.SKIPPED: " ",
 }
 
 

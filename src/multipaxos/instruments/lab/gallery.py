@@ -7,7 +7,6 @@ from importlib.resources import files
 from itertools import takewhile
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.instruments.lab.play import Line, read_lines
 from multipaxos.instruments.simulation.scenario import script_in
 
 PARTS = ("Why", "Look at", "Question", "Answer")
@@ -36,11 +35,6 @@ class Story:
     question: str
     answer: str
     script: str
-
-    @property
-    def lines(self) -> tuple[Line, ...]:
-        """The commands, with their captions."""
-        return read_lines(self.script)
 
     def plain(self) -> dict[str, str]:
         """Return the story as JSON data, without its script."""

@@ -37,11 +37,10 @@ class StreamPort(Factory):
 
     noisy = False
 
-    def __init__(self, arrivals: Arrivals, *, connections_max: int = CONNECTIONS_MAX) -> None:
-        """Pass incoming messages to *arrivals*; allow at most *connections_max* connections."""
+    def __init__(self, arrivals: Arrivals) -> None:
+        """Pass incoming messages to *arrivals*."""
         self.arrivals = arrivals
         self.connections: set[StreamConnection] = set()
-        self.connections_max = connections_max
         self._port: Any = None
         self._reactor: Reactor | None = None
 
@@ -68,8 +67,8 @@ class StreamPort(Factory):
             reason = "a connection from an address that no other server of this cluster has"
             self.arrivals.refuse(Refusal.WRONG_ADDRESS, reason, source)
             return None
-        if len(self.connections) >= self.connections_max:
-            reason = f"more than {self.connections_max} connections"
+        if len(self.connections) >= CONNECTIONS_MAX:
+            reason = f"more than {CONNECTIONS_MAX} connections"
             self.arrivals.refuse(Refusal.CROWDED, reason, source)
             return None
         assert self._reactor is not None, "connections arrive only while listening"

@@ -10,7 +10,7 @@ from multipaxos.instruments.lab.story.history import History, round_of
 from multipaxos.instruments.lab.story.scene import Scene
 from multipaxos.instruments.lab.story.words import VALUES, word_of
 from multipaxos.trace import TraceEvent
-from multipaxos.trace.words.values import capitalized
+from multipaxos.trace.words.values import capitalized, phrase
 
 DUEL_NUMBER = 5
 """A duel is won when a server tries this number, and nothing is chosen."""
@@ -255,8 +255,7 @@ def _known(scene: Scene) -> set[int]:
 
 
 def _listed(uids: Iterable[str]) -> str:
-    *others, last = sorted(uids)
-    return f"{', '.join(others)} and {last}" if others else last
+    return phrase(sorted(uids))
 
 
 def _value(link: object) -> str:

@@ -12,7 +12,6 @@ TYPES = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
     "js": "text/javascript; charset=utf-8",
-    "svg": "image/svg+xml",
 }
 LAB, STORY = "index.html", "story.html"
 STATIC = "/static/"
@@ -25,14 +24,14 @@ def folder() -> Traversable:
 
 def names() -> tuple[str, ...]:
     """Return the names of all files of the page."""
-    return tuple(sorted(f.name for f in folder().iterdir() if _kind(f.name)))
+    return tuple(sorted(f.name for f in folder().iterdir() if _ending(f.name) in TYPES))
 
 
 def read(name: str) -> tuple[bytes, str] | None:
     """Return the file *name* and its type; None if the page has no such file."""
     if name not in names():
         return None
-    return folder().joinpath(name).read_bytes(), TYPES[_kind(name)]
+    return folder().joinpath(name).read_bytes(), TYPES[_ending(name)]
 
 
 def page(name: str) -> bytes:
@@ -42,6 +41,5 @@ def page(name: str) -> bytes:
     return contents[name].replace(STATIC.encode(), f"{STATIC}{version}/".encode())
 
 
-def _kind(name: str) -> str:
-    ending = name.rpartition(".")[2]
-    return ending if ending in TYPES else ""
+def _ending(name: str) -> str:
+    return name.rpartition(".")[2]

@@ -103,8 +103,7 @@ class Pages(Resource):
 
         def finish(reply: Reply) -> None:
             if not gone:
-                _send(request, reply, head=False)
-                request.write(reply.body)  # type: ignore[no-untyped-call]
+                request.write(_send(request, reply))  # type: ignore[no-untyped-call]
                 request.finish()  # type: ignore[no-untyped-call]
 
         self._defer(partial(answer_to, self._service, name, body), finish)
@@ -116,10 +115,10 @@ def _header(request: Request, name: bytes) -> str | None:
     return values[0].decode("latin-1") if len(values) == 1 else None
 
 
-def _send(request: Request, reply: Reply, *, head: bool = True) -> bytes:
+def _send(request: Request, reply: Reply) -> bytes:
     request.setResponseCode(reply.status, reply.status.phrase.encode())
     own = {"Content-Type": reply.content_type, "Content-Length": str(len(reply.body))}
     kept = KEPT if reply.never_changes else {}
     for name, value in (HEADERS | own | kept).items():
         request.responseHeaders.setRawHeaders(name, [value])
-    return b"" if head and request.method == b"HEAD" else reply.body
+    return b"" if request.method == b"HEAD" else reply.body
