@@ -5,8 +5,9 @@ from typing import Any
 
 import hiredis
 
+from multipaxos.client.wire import pack
 from multipaxos.instruments.bench.plan import Content, Load
-from multipaxos.instruments.bench.requests import Entry, counting_entry, encode, filling, tape
+from multipaxos.instruments.bench.requests import Entry, counting_entry, filling, tape
 
 
 def parsed(data: bytes) -> list[Any]:
@@ -109,4 +110,4 @@ def test_counting_clients_have_no_expected_replies() -> None:
 
 def test_commands_are_encoded_as_redis_wants_them() -> None:
     """Lengths count bytes."""
-    assert encode(b"SET", b"k", "é".encode()) == b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\xc3\xa9\r\n"
+    assert pack(b"SET", b"k", "é".encode()) == b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\xc3\xa9\r\n"

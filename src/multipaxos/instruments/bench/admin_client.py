@@ -9,9 +9,10 @@ from typing import Any
 import hiredis
 from typing_extensions import override
 
+from multipaxos.client.wire import pack
 from multipaxos.instruments.bench.access import NO_CREDENTIALS, Access
 from multipaxos.instruments.bench.plan import Content, Endpoint
-from multipaxos.instruments.bench.requests import encode, filling
+from multipaxos.instruments.bench.requests import filling
 
 ANSWER_SECONDS_MAX = 60.0
 DELETED_TOGETHER = 1000
@@ -41,7 +42,7 @@ class AdminClient(AbstractContextManager["AdminClient"]):
 
     def ask(self, *arguments: bytes) -> Any:
         """Return the reply to a command; raise AdminError on an error reply or a timeout."""
-        return self.send(encode(*arguments))
+        return self.send(pack(*arguments))
 
     def send(self, request: bytes) -> Any:
         """Return the reply to an already encoded command."""

@@ -4,6 +4,7 @@ import random
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from multipaxos.client.wire import pack
 from multipaxos.instruments.bench.plan import Content, Load
 
 ENTRIES_MAX = 2048
@@ -32,13 +33,6 @@ class Entry(NamedTuple):
         return self.reads + self.writes
 
 
-def encode(*arguments: bytes) -> bytes:
-    """Encode a Redis command."""
-    parts = [b"*%d\r\n" % len(arguments)]
-    parts += [b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments]
-    return b"".join(parts)
-
-
 def tape(load: Load, content: Content, rng: random.Random) -> list[Entry]:
     """Return the entries that the clients of *load* cycle through, drawn from *rng*."""
     bytes_max = TAPE_BYTES_MAX // max(1, content.value_bytes * load.pipeline)
@@ -48,19 +42,19 @@ def tape(load: Load, content: Content, rng: random.Random) -> list[Entry]:
 
 def counting_entry(pipeline: int, key: bytes) -> Entry:
     """Return *pipeline* increments of *key*."""
-    return Entry(encode(b"INCR", key) * pipeline, None, None, 0, pipeline)
+    return Entry(pack(b"INCR", key) * pipeline, None, None, 0, pipeline)
 
 
 def filling(content: Content, bytes_max: int = 1 << 19) -> Iterator[bytes]:
     """Yield the commands that write every key once, in batches."""
     if content.state == "register":
-        yield encode(b"SET", content.value(0))
+        yield pack(b"SET", content.value(0))
         return
     together = max(1, bytes_max // (content.value_bytes + 64))
     for first in range(0, content.keys, together):
         numbers = range(first, min(first + together, content.keys))
         pairs = [(content.key(number), content.value(number)) for number in numbers]
-        yield encode(b"MSET", *(part for pair in pairs for part in pair))
+        yield pack(b"MSET", *(part for pair in pairs for part in pair))
 
 
 def _entry(load: Load, content: Content, rng: random.Random) -> Entry:
@@ -71,11 +65,11 @@ def _entry(load: Load, content: Content, rng: random.Random) -> Entry:
         value = content.value(number)
         if rng.random() < load.reads:
             reads += 1
-            requests.append(encode(b"GET", *target))
+            requests.append(pack(b"GET", *target))
             expected.append(b"$%d\r\n%b\r\n" % (len(value), value))
             replies.append(value)
         else:
-            requests.append(encode(b"SET", *target, value))
+            requests.append(pack(b"SET", *target, value))
             expected.append(OK)
             replies.append(OK_REPLY)
     writes = load.pipeline - reads

@@ -173,8 +173,7 @@ class Bench:
                 with AdminClient(endpoint, self.options.access) as admin:
                     admin.ask(b"ROLE")  # Raises the reason if the server cannot be asked.
             raise FailedError("None of the servers in --via is the master.")
-        with AdminClient(master, self.options.access) as admin:
-            admin.fill(self.options.content)
+        self._fill(master)
         try:
             for load in self.options.loads:
                 self._measure(Target(), self._plan(load, (master,)))
@@ -196,7 +195,7 @@ class Bench:
         )
 
     def _fill(self, endpoint: Endpoint) -> None:
-        with AdminClient(endpoint) as admin:
+        with AdminClient(endpoint, self.options.access) as admin:
             admin.fill(self.options.content)
 
     def _measure(self, target: Target, plan: LoadPlan, kill: Kill | None = None) -> None:
