@@ -2,6 +2,7 @@
 
 import socket
 from collections.abc import Callable, Mapping
+from functools import partial
 from ipaddress import ip_address
 from threading import Thread
 from typing import TypeAlias
@@ -127,12 +128,14 @@ class PeerAddresses:
         self._looked_up_at = reactor.seconds()
         for uid, address in names.items() - self._under_way:
             self._under_way.add((uid, address))
-            self._run_in_thread(_lookup_of(uid, address, family, reactor, self))
+            self._run_in_thread(partial(self._find, uid, address, family, reactor))
         self._again = reactor.callLater(
             RESOLVE_SECONDS, lambda: self._look_up_all(reactor, family, names)
         )
 
-    def learn(self, uid: str, address: Address, found: tuple[SocketAddress, ...] | OSError) -> None:
+    def _learn(
+        self, uid: str, address: Address, found: tuple[SocketAddress, ...] | OSError
+    ) -> None:
         """Record the result of resolving *address*, unless *uid* has another one by now."""
         self._under_way.discard((uid, address))
         if address != self._peers[uid]:
@@ -144,22 +147,14 @@ class PeerAddresses:
             used = [each for each in self.known[uid][:1] if each in found]
             self.known[uid] = tuple(dict.fromkeys([*used, *found]))
 
-    def find(self, address: Address, family: int) -> tuple[SocketAddress, ...] | OSError:
+    def _find(self, uid: str, address: Address, family: int, reactor: Reactor) -> None:
         """Resolve *address*, blocking. Only this method runs in a thread; it changes no state."""
+        found: tuple[SocketAddress, ...] | OSError
         try:
-            return self._look_up(address, family)
+            found = self._look_up(address, family)
         except OSError as error:
-            return error
-
-
-def _lookup_of(
-    uid: str, address: Address, family: int, reactor: Reactor, addresses: PeerAddresses
-) -> Callable[[], None]:
-    def look_up_and_tell() -> None:
-        found = addresses.find(address, family)
-        reactor.callFromThread(lambda: addresses.learn(uid, address, found))
-
-    return look_up_and_tell
+            found = error
+        reactor.callFromThread(partial(self._learn, uid, address, found))
 
 
 def _is_numeric(address: Address) -> bool:
