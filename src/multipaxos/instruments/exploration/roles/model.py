@@ -109,14 +109,7 @@ class RolesModel(Model[int, Event]):
 
     def _local_states(self, position: int) -> LocalStates:
         server = self.new_server(self.uids[position], learners_apart=self.learners_apart)
-        shift = CRASH_BITS + BITS * position
-        states = LocalStates(server, self.network, position=position, shift=shift)
-        states.allow(
-            values=self.values,
-            proposes=position < self.bounds.proposers,
-            crashes=self.bounds.crashes > 0,
-        )
-        return states
+        return LocalStates(server, self.network, self.bounds, shift=CRASH_BITS + BITS * position)
 
     @override
     def __reduce__(self) -> tuple[object, ...]:

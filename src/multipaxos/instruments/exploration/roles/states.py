@@ -6,7 +6,7 @@ from functools import cached_property
 from typing import TypeAlias
 
 from composable_paxos import AcceptorState
-from multipaxos.instruments.exploration.roles.bounds import BoundsError
+from multipaxos.instruments.exploration.roles.bounds import VALUES, BoundsError, RoleBounds
 from multipaxos.instruments.exploration.roles.checker import View
 from multipaxos.instruments.exploration.roles.network import RoleNetwork, single_bits
 from multipaxos.instruments.exploration.roles.server import (
@@ -72,28 +72,27 @@ class LocalStates:
     """
 
     def __init__(
-        self, server: RoleServer, network: RoleNetwork, *, position: int, shift: int
+        self, server: RoleServer, network: RoleNetwork, bounds: RoleBounds, *, shift: int
     ) -> None:
-        """Begin empty. *position* is the server's index in the *network*."""
+        """Begin empty; *bounds* decide which events need no message."""
         self.server = server
         self.network = network
-        self.position = position
+        uid = server.uid
+        self.position = network.uids.index(uid)
         self.shift = shift
+        self.values = tuple(VALUES[: bounds.values])
+        self.crashes = bounds.crashes > 0
         self.own_events: tuple[Event, ...] = ()
-        self.values: Sequence[str] = ()
-        self.crashes = False
+        if self.position < bounds.proposers:
+            self.own_events = (
+                *(Begin(uid, each) for each in self.values),
+                Timeout(uid),
+                Repeat(uid),
+            )
         self.entries: list[Entry] = []
         self.breaking: set[int] = set()
         self._numbers: dict[Local, int] = {}
         self._unpacked: dict[bytes, int] = {}
-
-    def allow(self, *, values: Sequence[str], proposes: bool, crashes: bool) -> None:
-        """Set the events that need no message. *values* lists all values of the model."""
-        uid = self.server.uid
-        self.values = values
-        self.crashes = crashes
-        if proposes:
-            self.own_events = (*(Begin(uid, value) for value in values), Timeout(uid), Repeat(uid))
 
     def number_of(self, local: Local) -> int:
         """Return the number of *local*, assigning one if it is new."""
