@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from functools import cache
-from typing import Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.instruments.lab.catalogue import catalogue
@@ -15,6 +15,9 @@ from multipaxos.instruments.lab.play import play
 from multipaxos.instruments.lab.recording import scenario_of, source_of_test
 from multipaxos.instruments.lab.run import Run, run_of
 from multipaxos.instruments.lab.story.telling import told, touched
+
+if TYPE_CHECKING:
+    from multipaxos.instruments.lab.live import LiveCluster
 
 Body: TypeAlias = Mapping[str, Any]
 
@@ -29,19 +32,6 @@ class NoSuchPageError(MultipaxosError, LookupError):
     """No request has that name."""
 
 
-class Live(Protocol):
-    """A running cluster of real processes that the page can watch and disrupt."""
-
-    def events_since(self, number: int) -> Mapping[str, Any]:
-        """Return the events from *number* on, and the status of the servers."""
-
-    def fault(self, request: Body) -> Mapping[str, Any]:
-        """Carry out *request*. Raises ValueError if that is impossible."""
-
-    def freeze(self, since: int, until: int) -> Run:
-        """Return a range of events as a run."""
-
-
 class Service:
     """
     The lab behind the page.
@@ -54,7 +44,7 @@ class Service:
         self,
         *,
         opened: Run | None = None,
-        live: Live | None = None,
+        live: "LiveCluster | None" = None,
         check: Callable[[str, str], Mapping[str, Any]] | None = None,
     ) -> None:
         """
