@@ -152,7 +152,7 @@ class LinkRows:
 
     def load_accepted(self, database: sqlite3.Connection, number: int) -> AcceptedRow:
         """Return the row of the value accepted in instance *number*. Raises DamagedError."""
-        rows = _read(database, "WHERE number = ?", (number,))
+        rows = list(_read_each(database, "WHERE number = ?", (number,)))
         if not rows:
             raise DamagedError("the value that it accepted is missing")
         ((_, text),) = rows
@@ -167,7 +167,8 @@ class LinkRows:
 
         Raises DamagedError if any is missing.
         """
-        rows = _read(database, "WHERE number >= ? AND number < ? ORDER BY number", (since, until))
+        which = "WHERE number >= ? AND number < ? ORDER BY number"
+        rows = list(_read_each(database, which, (since, until)))
         if len(rows) != until - since:
             raise DamagedError(f"it needs the links {since} to {until - 1}, and some are missing")
         return [
@@ -282,17 +283,10 @@ def _accepted_row(state: DurableState, row: AcceptedRow | None) -> AcceptedRow |
     return AcceptedRow(number, link, text, seal(("link", number), text))
 
 
-def _read(
-    database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
-) -> list[tuple[int, bytes]]:
-    """Return the number and text of the rows that match the clause *which*. Raises DamagedError."""
-    return list(_read_each(database, which, parameters))
-
-
 def _read_each(
     database: sqlite3.Connection, which: str, parameters: tuple[int, ...]
 ) -> Generator[tuple[int, bytes], None, None]:
-    """Yield the rows of :func:`_read` lazily."""
+    """Yield the number and text of the rows that match the clause *which*. Raises DamagedError."""
     with closing(_select(database, which, parameters)) as rows:
         for number, text, checksum in rows:
             yield number, unseal(("link", number), text, checksum)
