@@ -1,12 +1,8 @@
 """The base class for additional observers of a simulated cluster, such as statistics or tests."""
 
-from collections.abc import Iterable
-
 from multipaxos.chain.effects import Answer, Outbox, Timer
 from multipaxos.chain.events import Event
 from multipaxos.chain.messages import Envelope
-from multipaxos.runtime.monitoring import observers as observing
-from multipaxos.runtime.monitoring.observers import Call
 
 
 class ClusterObserver:
@@ -52,9 +48,5 @@ class ClusterObserver:
         """Observe that a server halts for *reason*."""
 
 
-_NOTHING: frozenset[object] = frozenset(vars(ClusterObserver).values())
-
-
-def calls_of(name: str, observers: Iterable[object]) -> tuple[Call, ...]:
-    """Return the method *name* of each of the *observers* that overrides it."""
-    return observing.calls_of(name, observers, idle=_NOTHING)
+IDLE: frozenset[object] = frozenset(vars(ClusterObserver).values())
+"""The methods that an observer has not overridden."""

@@ -1,6 +1,7 @@
 """Fans a driver's events out to several observers; an event without listeners costs nothing."""
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 Call = Callable[..., None]
@@ -13,17 +14,18 @@ class Observers:
     Each may implement any subset of the methods of :class:`~multipaxos.runtime.driver.Observer`.
     """
 
-    def __init__(self, *observers: object) -> None:
-        """Look up each event's listeners in advance."""
-        self.delivered: Call = together(calls_of("delivered", observers))
-        self.sent: Call = together(calls_of("sent", observers))
-        self.saved: Call = together(calls_of("saved", observers))
-        self.happened: Call = together(calls_of("happened", observers))
-        self.timer_set: Call = together_with_two(calls_of("timer_set", observers))
-        self.timer_cancelled: Call = together(calls_of("timer_cancelled", observers))
-        self.timer_fired: Call = together(calls_of("timer_fired", observers))
-        self.answered: Call = together(calls_of("answered", observers))
-        self.halted: Call = together(calls_of("halted", observers))
+    def __init__(self, *observers: object, idle: Collection[object] = ()) -> None:
+        """Look up each event's listeners in advance, except the methods in *idle*."""
+        listeners = partial(calls_of, observers=observers, idle=idle)
+        self.delivered: Call = together(listeners("delivered"))
+        self.sent: Call = together(listeners("sent"))
+        self.saved: Call = together(listeners("saved"))
+        self.happened: Call = together(listeners("happened"))
+        self.timer_set: Call = together_with_two(listeners("timer_set"))
+        self.timer_cancelled: Call = together(listeners("timer_cancelled"))
+        self.timer_fired: Call = together(listeners("timer_fired"))
+        self.answered: Call = together(listeners("answered"))
+        self.halted: Call = together(listeners("halted"))
 
 
 def calls_of(

@@ -22,7 +22,7 @@ from multipaxos.instruments.simulation.disks.save_worker import SimulatedWorker
 from multipaxos.instruments.simulation.manual_network import ManualNetwork
 from multipaxos.instruments.simulation.network import SimulatedNetwork
 from multipaxos.instruments.simulation.network_model import CALM, NetworkModel
-from multipaxos.instruments.simulation.observation import calls_of
+from multipaxos.instruments.simulation.observation import IDLE
 from multipaxos.instruments.simulation.servers.addresses import Addresses, MessengerFactory
 from multipaxos.instruments.simulation.servers.calls import ClientCall
 from multipaxos.instruments.simulation.servers.chains import Chain, Chains
@@ -36,7 +36,7 @@ from multipaxos.machines.charter import Charter
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.driver import Driver
-from multipaxos.runtime.monitoring.observers import together, together_with_two
+from multipaxos.runtime.monitoring.observers import calls_of, together, together_with_two
 from multipaxos.trace import Silence, TraceObserver
 from multipaxos.trace.quorums import told_quorums
 
@@ -104,8 +104,8 @@ class ClusterAssembly(ABC):
         self.tags_first_seen: dict[str, float] = {}
         self.disks = disks
         self.observers = tuple(observers)
-        self._on_dropped = together_with_two(calls_of("dropped", self.observers))
-        self._on_duplicated = together(calls_of("duplicated", self.observers))
+        self._on_dropped = together_with_two(calls_of("dropped", self.observers, idle=IDLE))
+        self._on_duplicated = together(calls_of("duplicated", self.observers, idle=IDLE))
         self.transmissions = Transmissions()
         choice = choice_in(self.replica_class, self.founders)
         quorums = choice(self.founders, None)

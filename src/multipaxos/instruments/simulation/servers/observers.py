@@ -1,6 +1,6 @@
-"""The observers of a simulated server's driver: the invariant checks and the trace."""
+"""The observers of a simulated server's driver: its tags and its trace."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from hashlib import sha256
 from typing import Any
 
@@ -10,43 +10,9 @@ from composable_paxos import Accept
 from multipaxos.chain.effects import Outbox
 from multipaxos.chain.links import Link, tag_of
 from multipaxos.chain.messages import Envelope
-from multipaxos.instruments.simulation.observation import calls_of
-from multipaxos.runtime.monitoring.observers import Call, together, together_with_two
 from multipaxos.speed.pipelining import AcceptEarly
 from multipaxos.trace import TraceEvent, TraceObserver
 from multipaxos.trace.file import format_line
-
-
-class ServerObserver:
-    """
-    Tells *trace*, *others* and the checks what a driver does.
-
-    Events without a listener are skipped. The trace is written before a check runs, so that it
-    includes the event that fails.
-    """
-
-    def __init__(
-        self,
-        trace: TraceObserver,
-        others: Sequence[object],
-        *,
-        sent: Call,
-        saved: Call,
-        timer_set: Call,
-        delivered: Call,
-    ) -> None:
-        """Connect the observers; the functions come last."""
-        traces = (trace,) if trace.sinks else ()
-        watching = (*traces, *others)
-        self.sent: Call = together((*calls_of("sent", watching), sent))
-        self.saved: Call = together((*calls_of("saved", watching), saved))
-        self.timer_set: Call = together_with_two((*calls_of("timer_set", watching), timer_set))
-        self.delivered: Call = together((*calls_of("delivered", watching), delivered))
-        self.timer_cancelled: Call = together(calls_of("timer_cancelled", watching))
-        self.timer_fired: Call = together(calls_of("timer_fired", watching))
-        self.happened: Call = together(calls_of("happened", watching))
-        self.answered: Call = together(calls_of("answered", watching))
-        self.halted: Call = together(calls_of("halted", watching))
 
 
 class TagWatch:

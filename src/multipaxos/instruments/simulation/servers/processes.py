@@ -3,6 +3,7 @@
 from functools import partial
 from math import inf
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 from typing_extensions import override
@@ -20,12 +21,14 @@ from multipaxos.instruments.invariants.violation import InvariantViolation, viol
 from multipaxos.instruments.simulation.clock import Action
 from multipaxos.instruments.simulation.disks.disk import PowerCut
 from multipaxos.instruments.simulation.network import LostBecause
+from multipaxos.instruments.simulation.observation import IDLE
 from multipaxos.instruments.simulation.servers.assembly import CLUSTER, ClusterAssembly
 from multipaxos.instruments.simulation.servers.audit import Audit
 from multipaxos.instruments.simulation.servers.chains import Chain
-from multipaxos.instruments.simulation.servers.observers import ServerObserver, TagWatch
+from multipaxos.instruments.simulation.servers.observers import TagWatch
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
 from multipaxos.runtime.driver import Driver
+from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import StorageError
 from multipaxos.speed.pipelining import Pipelining
@@ -230,7 +233,7 @@ class Processes(ClusterAssembly):
             alarm.suspect = None  # The run begins in the middle: nobody has just started.
         return alarm
 
-    def _observer_of(self, server: SimulatedServer) -> ServerObserver:
+    def _observer_of(self, server: SimulatedServer) -> Observers:
         """Return the observer of a new process, whose checkers are those of the chain it saves."""
         uid, on_disk = server.uid, self.chains.on_disk
         check = on_disk(uid, server.disk.state).invariants.observer(uid)
@@ -262,14 +265,15 @@ class Processes(ClusterAssembly):
         others = self.observers
         if issubclass(self.class_of(uid), Pipelining):
             others = (*others, TagWatch(self.tags_first_seen, partial(self._event_began, server)))
-        return ServerObserver(
-            server.trace,
-            others,
+        checks = SimpleNamespace(
             sent=check.sent,
             saved=check_saved,
             timer_set=server.note_timer,
             delivered=check_delivered,
         )
+        # The trace is written before a check runs, so that it includes the event that fails.
+        traces = (server.trace,) if server.trace.sinks else ()
+        return Observers(*traces, *others, checks, idle=IDLE)
 
     def _expect_stray_chain(self, uid: PeerID) -> None:
         """Allow another founding if no server in the configuration of *uid* remembers the last."""
