@@ -3,23 +3,27 @@
 import subprocess
 import sys
 from collections import Counter
+from pathlib import Path
 from typing import Any
 
 import pytest
 from prometheus_client import REGISTRY
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from tests.runtime.watched import HTTP, Watched, samples
+from twisted.internet.testing import MemoryReactorClock
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.settings import Settings
+from multipaxos.configuration.config import built_in_config
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
 from multipaxos.instruments.simulation.servers.observers import TraceList
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
-from multipaxos.runtime.monitoring.choice import Unmonitored
+from multipaxos.runtime.building import build_server
 from multipaxos.runtime.monitoring.metrics import Metrics
-from multipaxos.trace import Silence, TraceEvent, TraceObserver
+from multipaxos.runtime.options import ServerOptions
+from multipaxos.trace import TraceEvent, TraceObserver
 
 INFINITE = float("inf")
 
@@ -375,11 +379,16 @@ def test_trace_and_metrics_both_observe_every_event() -> None:
     assert watching.happened not in (trace.happened, server.monitor.metrics.happened)
 
 
-def test_without_a_metrics_address_no_observer_is_added() -> None:
+def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:
     """Disabled metrics cost nothing."""
-    off = Unmonitored()
+    options = ServerOptions(config=built_in_config(1), uid="A", directory=tmp_path / "state")
+    reactor = MemoryReactorClock()  # type: ignore[no-untyped-call]
 
-    assert off.watching(Silence()) is None
+    server = build_server(options, reactor=reactor, sinks=(), on_halt=print)
+    server.stop()
+
+    assert server.monitor is None
+    assert not server.replica.is_watched
 
 
 def test_a_server_imports_only_what_it_needs() -> None:

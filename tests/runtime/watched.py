@@ -90,7 +90,7 @@ class Watched:
             clock=self.reactor,
             slices=Slices(self.reactor),
             scripts=None,
-            observer=self.monitor.call_observer,
+            observer=self.monitor.metrics,
         )
         self.driver = Driver(
             self.replica,

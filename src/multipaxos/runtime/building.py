@@ -13,7 +13,6 @@ from multipaxos.composition import UnknownStrategyError, compose
 from multipaxos.machines import UnknownMachineError, find_machine, pipelines
 from multipaxos.machines.state_machine import StateMachine, UnknownVersionError
 from multipaxos.runtime.loop.timers import BootTimeClock
-from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.operations.restore import beginning_path, read_beginning
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
@@ -24,6 +23,7 @@ from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 from multipaxos.trace import Sink, TraceObserver
 
 if TYPE_CHECKING:
+    from multipaxos.runtime.monitoring.monitor import Monitor
     from multipaxos.runtime.tls.certificate import ServerCertificate
 
 STORAGES: dict[str, Callable[..., Storage]] = {
@@ -139,9 +139,9 @@ def _open_storage(
 
 def _make_monitor(
     options: ServerOptions, clock: BootTimeClock, machine: StateMachine
-) -> Unmonitored:
+) -> "Monitor | None":
     if options.metrics_address is None:
-        return Unmonitored()
+        return None
     from multipaxos.runtime.monitoring.monitor import Monitor  # noqa: PLC0415 - slow import
 
     return Monitor(options.metrics_address, seconds=clock.seconds, machine=machine)

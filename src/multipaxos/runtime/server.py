@@ -1,14 +1,13 @@
 """One server: a node, with its ports for peers, clients and monitors."""
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted.internet.error import CannotListenError
 from typing_extensions import override
 
 from multipaxos.chain.links import Link
 from multipaxos.configuration.config import Address
-from multipaxos.runtime.monitoring.choice import Unmonitored
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import NotStartedError, ServerOptions
 from multipaxos.runtime.peers.messenger import (
@@ -23,6 +22,9 @@ from multipaxos.runtime.redis.port.port import CONNECTIONS_MAX, ClientPort
 from multipaxos.runtime.redis.scripting.scripts import Scripts
 from multipaxos.trace import TraceObserver
 
+if TYPE_CHECKING:
+    from multipaxos.runtime.monitoring.monitor import Monitor
+
 BACKLOG = 4096
 """The listen backlog: thousands of clients may connect at once."""
 
@@ -36,26 +38,26 @@ FINISHING_LOOKS = 100
 
 
 class Server(Node):
-    """A node that serves clients at its *port*, and reports to its *monitor*."""
+    """A node that serves clients at its *port*, and reports to its *monitor*, if any."""
 
     def __init__(
-        self, options: ServerOptions, *, monitor: Unmonitored, observer: TraceObserver, **parts: Any
+        self,
+        options: ServerOptions,
+        *,
+        monitor: "Monitor | None",
+        observer: TraceObserver,
+        **parts: Any,
     ) -> None:
         """Take the *parts* of a :class:`Node`; nothing happens before :meth:`listen`."""
-        super().__init__(
-            options,
-            observer=observer,
-            watching=monitor.watching(observer),
-            is_monitored=monitor.is_watching,
-            **parts,
-        )
+        watching = monitor.watching(observer) if monitor else None
+        super().__init__(options, observer=observer, watching=watching, **parts)
         self.monitor = monitor
         self.port = ClientPort(
             self,
             clock=self.reactor,
             slices=self.slices,
             scripts=Scripts(self),
-            observer=monitor.call_observer,
+            observer=monitor.metrics if monitor else None,
             connections_max=make_room_for(CONNECTIONS_MAX),
         )
         self._tcp: Any = None
@@ -70,7 +72,8 @@ class Server(Node):
         if self.certificate is not None:
             port = self._encrypted(port, resp.error("ERR this server takes clients with TLS only"))
         self._tcp = self._listen_tcp(self.options.client_address, port)
-        self.monitor.listen(self, self._serve_http, lambda: len(self.port.connections))
+        if self.monitor:
+            self.monitor.listen(self, self._serve_http, lambda: len(self.port.connections))
         self._start_io_workers()
 
     @override
@@ -106,7 +109,7 @@ class Server(Node):
     @override
     def note_save(self, seconds: float) -> None:
         super().note_save(seconds)
-        if self.monitor.is_watching:
+        if self.monitor:
             self.monitor.note_save(seconds)
 
     @override
@@ -123,7 +126,8 @@ class Server(Node):
             self._tcp.stopListening()
         self.port.close()
         self.port.scripts.close()
-        self.monitor.close()
+        if self.monitor:
+            self.monitor.close()
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -161,8 +165,9 @@ class Server(Node):
             return
         obstacle = why_no_io_workers(self.options)
         if obstacle is None:
+            served = self.monitor.metrics.served if self.monitor else lambda *_: None
             try:
-                self.port.io_workers = HandOffs(self.port, on_served=self.monitor.served)
+                self.port.io_workers = HandOffs(self.port, on_served=served)
             except OSError as error:
                 raise NotStartedError(f"cannot start an I/O worker: {error.strerror}") from error
         elif self.options.io_workers:

@@ -1,5 +1,6 @@
 """
 A server's optional HTTP endpoints: metrics, health and readiness.
 
-Read it in this order: choice, metrics, readings, http_port; monitor puts them together.
+Most servers have none, and pay neither for measuring nor for the imports.
+Read it in this order: metrics, readings, http_port; monitor puts them together.
 """

@@ -1,15 +1,12 @@
 """The monitor of a server: serves its metrics and its health over HTTP."""
 
-from collections.abc import Callable, Collection
-from typing import Any, ClassVar
+from collections.abc import Callable
+from typing import Any, TypeAlias
 
 from prometheus_client import ProcessCollector
-from typing_extensions import override
 
-from multipaxos.chain.links import Outcome
 from multipaxos.configuration.address import Address
-from multipaxos.machines.state_machine import Command, StateMachine
-from multipaxos.runtime.monitoring.choice import Serve, Unmonitored
+from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.monitoring.http_port import WITHOUT_TLS, HttpPort
 from multipaxos.runtime.monitoring.metrics import Metrics
 from multipaxos.runtime.monitoring.observers import Observers
@@ -17,42 +14,39 @@ from multipaxos.runtime.monitoring.readings import Readings
 from multipaxos.runtime.node.node import Node
 from multipaxos.trace import TraceObserver
 
+Serve: TypeAlias = Callable[[Address, Any, bytes], Any]
+"""Serves a factory at an address. A client that lacks TLS where it is required gets the bytes."""
 
-class Monitor(Unmonitored):
+
+class Monitor:
     """
     Measures one server, and serves the results at an *address*.
 
     State: the *metrics*; the server, once it listens; and why it halted, if it did.
     """
 
-    is_watching: ClassVar = True
-
     def __init__(
         self, address: Address, *, seconds: Callable[[], float], machine: StateMachine
     ) -> None:
         """Measure from now on, by the clock *seconds*; nothing listens before :meth:`listen`."""
         self.address = address
-        self.metrics = self.call_observer = Metrics(seconds=seconds, machine=machine)
+        self.metrics = Metrics(seconds=seconds, machine=machine)
         self._server: Node | None = None
         self._halted_because = "it was stopped"
         self._http: HttpPort | None = None
         self._tcp: Any = None
 
-    @override
     def watching(self, trace: TraceObserver) -> Observers:
+        """Return the observer of the driver, including *trace*."""
         traces = (trace,) if trace.sinks else ()
         return Observers(*traces, self.metrics, self)
 
-    @override
     def note_save(self, seconds: float) -> None:
+        """Measure a save that took so many *seconds*."""
         self.metrics.save_seconds.observe(seconds)
 
-    @override
-    def served(self, commands: Collection[Command], kind: type[Outcome], seconds: float) -> None:
-        self.metrics.served(commands, kind, seconds)
-
-    @override
     def listen(self, server: Node, serve: Serve, connections: Callable[[], int]) -> None:
+        """Start serving the metrics of *server*; NotStartedError if that fails."""
         self._server = server
         readings = Readings(
             server, is_ready=lambda: self.why_not_ready() is None, connections=connections
@@ -62,8 +56,8 @@ class Monitor(Unmonitored):
         self._http = HttpPort(self, reactor=server.reactor)
         self._tcp = serve(self.address, self._http, WITHOUT_TLS)
 
-    @override
     def close(self) -> None:
+        """Stop listening."""
         if self._tcp is not None:
             self._tcp.stopListening()
         if self._http is not None:

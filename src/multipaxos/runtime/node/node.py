@@ -75,7 +75,6 @@ class Node:
         storage: Storage,
         observer: TraceObserver,
         watching: Observer | None,
-        is_monitored: bool,
         certificate: "ServerCertificate | None",
         clock: BootTimeClock,
         reactor: Any,
@@ -85,7 +84,7 @@ class Node:
         """
         Put the parts together; nothing happens before :meth:`start`.
 
-        *watching* gets the driver's events, and includes the trace's *observer*.
+        *watching* is a monitor's observer of the driver, and includes the trace's *observer*.
         *on_halt* receives the reason if the server stops by itself; *tell* receives warnings for
         the operator.
         """
@@ -118,9 +117,11 @@ class Node:
         self.health = Health(replica, self._saves, self.messenger.refused, clock.seconds)
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
         self.faulty = self._make_faulty() if options.takes_faults else None
-        self._is_monitored = is_monitored
+        self._is_monitored = watching is not None
         self.certificate = certificate
         # Protocol events take time to create, and most servers have no observer.
+        if watching is None and observer.sinks:
+            watching = observer
         replica.is_watched = watching is not None
         self.change_log = ChangeLog(self.replica.instance)
         self.slices = Slices(reactor)
@@ -165,7 +166,7 @@ class Node:
             ),
         )
         observer.began = lambda: self.driver.event_began
-        is_watched = is_monitored or options.is_managed
+        is_watched = self._is_monitored or options.is_managed
         self._majority = Majority(
             self.replica,
             self.last_heard,
