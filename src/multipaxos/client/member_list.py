@@ -11,7 +11,10 @@ from multipaxos.client.servers import Identity
 from multipaxos.client.steps import Endpoint
 from multipaxos.configuration.address import ConfigError, parse_address
 
-NO_MEMBERS = "this chain does not know its members yet: start all servers with this version"
+NO_MEMBERS = (
+    "this chain does not know its members yet: wait until the servers have their state, or start "
+    "all of them with this version"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
