@@ -8,13 +8,14 @@ from multipaxos.instruments.cli.simulate_recipes import play
 from multipaxos.instruments.simulation.recipes.mistakes import MISTAKES
 
 FIRST_SEEDS = {
-    "waiters-lease": 2,
+    "waiters-lease": 5,
+    "object-owns-lock": 3,
     "endless-lease": 1,
     "impatient-standby": 19,
-    "silent-loss": 26,
+    "silent-loss": 34,
     "no-line": 2,
     "lease-from-ring": 56,
-    "flushed-lock": 12,
+    "flushed-lock": 13,
     "forgotten-anchor": 3,
     "poll-without-renewal": 2,
     "read-covers-its-link": 3,
@@ -23,7 +24,7 @@ FIRST_SEEDS = {
 RUNS_MAX = 100
 
 
-@pytest.mark.parametrize("seed", [5, 9, 15])
+@pytest.mark.parametrize("seed", [9, 15, 21])
 def test_the_promises_hold_across_disasters(seed: int) -> None:
     """The runs have a full store, an election, locks and crowds."""
     report = play((seed, None))

@@ -103,8 +103,7 @@ class SilentLoss(AsyncLock):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Drop the callback."""
-        super().__init__(*arguments, **options)
-        self.on_lost = lambda _: None
+        super().__init__(*arguments, **{**options, "on_lost": lambda _: None})
 
 
 class NoLine(AsyncLock):
