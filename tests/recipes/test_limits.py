@@ -17,6 +17,7 @@ from multipaxos.recipes import (
     AsyncQueue,
     AsyncReadLock,
     AsyncSemaphore,
+    line,
 )
 from multipaxos.recipes.line import WAITERS_MAX
 
@@ -78,6 +79,21 @@ def test_a_turn_takes_no_more_requests_in_a_crowd(stage: Stage) -> None:
     assert all(abs(number - place) < WAITERS_MAX for place, number in enumerate(order))
     stage.finish(visit(stage, AsyncLock, 0))
     assert len(order) < 60 + 3 * WAITERS_MAX
+
+
+@pytest.mark.parametrize("kind", [AsyncLock, AsyncElection])
+def test_a_long_line_keeps_its_order_across_a_run_of_dead_waiters(
+    stage: Stage, kind: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That run is longer than what a waiter checks at once."""
+    monkeypatch.setattr(line, "CHECKED_TOGETHER", 3)
+    calls = [visit(stage, kind, seconds) for seconds in (6, *[0] * 9)]
+
+    for program in stage.programs[-7:-2]:
+        program.die()
+
+    tokens = list(map(stage.finish, calls[:3] + calls[-2:]))
+    assert tokens == sorted(tokens)
 
 
 def test_many_locks_of_one_program_share_their_renewals(stage: Stage) -> None:

@@ -152,7 +152,6 @@ class Line(Generic[A]):
         if not self._leases.is_held(self._ticket):
             return (yield from self._arrive())
         assert self._ticket is not None, "it is held"
-        assert self._ticket is not None, "it is held"
         own = self._ticket.key.removeprefix(ticket_key(self._key, ""))
         link, present = yield from self._find([*self._ahead, own], least=2)
         if own not in present:
@@ -246,7 +245,8 @@ class Line(Generic[A]):
         if earlier and len(present) < least:
             # The listing has dropped most of those that are gone.
             _, listing = yield from execute("GET", self._line_key, deadline=self._deadline)
-            earlier = list(filter(set((listing or "").split()).__contains__, earlier))
+            listed = set((listing or "").split())
+            earlier = [name for name in earlier if name in listed]
             return (yield from self._find(earlier + present, least=least))
         return link, earlier + present
 

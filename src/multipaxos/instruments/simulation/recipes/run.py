@@ -145,6 +145,8 @@ class RecipeRun(RandomRun):
             faults=sum(result.happened.values()),
             restores=result.steps_taken.get(StepKind.RESTORE, 0),
             recoveries=result.steps_taken.get(StepKind.RECOVER, 0),
+            **{f"old copies {how}": count for how, count in result.old_copies.items()},
+            harmed=int(result.harm is not None),
         )
 
     def close(self) -> None:
