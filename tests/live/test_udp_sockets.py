@@ -19,6 +19,7 @@ from multipaxos.runtime.loop.timers import BootTimeClock
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
 from multipaxos.runtime.peers.messenger import ListenError, PeerMessenger
+from multipaxos.runtime.peers.stream_sender import WAITING_BYTES_MAX
 
 pytestmark = pytest.mark.live
 
@@ -215,7 +216,7 @@ def test_the_queue_for_a_peer_that_does_not_read_is_bounded(either_pair: Pair) -
             return bool(connections)
 
         either_pair.run_until(is_connected)
-        for number in range(8):
+        for number in range(WAITING_BYTES_MAX // (30 * MEBIBYTE) + 3):
             other = promise(30 * MEBIBYTE + number)
             forwarded = replace(catch_up(30 * MEBIBYTE), message=other)
             either_pair.servers["A"].send(forwarded)
