@@ -204,8 +204,9 @@ class AsyncMethods(ABC):
 
     async def get_many(self, *keys: AnyStr, timeout_seconds: Timeout = None) -> list[AnyStr | None]:
         """Return the values of *keys* at one moment; None for each key that does not exist."""
-        found = await self._result(("MGET", *keys), timeout_seconds, tuple) if keys else ()
-        return [*map(checked_text, found)]
+        if not keys:
+            return []
+        return [*map(checked_text, await self._result(("MGET", *keys), timeout_seconds, tuple))]
 
     async def get_versions(
         self, *keys: AnyStr, timeout_seconds: Timeout = None
@@ -217,8 +218,8 @@ class AsyncMethods(ABC):
         """
         if not keys:
             return {}
-        command = pack_conditional((), [("MGET", *keys), *map(stamping, keys)])  # type: ignore[list-item]
-        values, *stamps = await self._result(command, timeout_seconds, tuple)
+        commands: list[Any] = [("MGET", *keys), *map(stamping, keys)]
+        values, *stamps = await self._result(pack_conditional((), commands), timeout_seconds, tuple)
         return dict(zip(keys, map(Version, values, as_texts(stamps)), strict=True))
 
     async def get_prefix(
