@@ -52,12 +52,15 @@ def check_saved(envelope: Envelope, state: DurableState | None, votes: Votes, ui
 
 def check_vote_saved(envelope: Envelope, saved: AcceptorState, uid: PeerID) -> None:
     """Check that the vote of *uid* that *envelope* reveals is among those that it has *saved*."""
-    match envelope.message:
-        case Accepted(proposal_id=proposal_id) if saved.accepted_id < proposal_id:
+    message = envelope.message
+    if type(message) is Accepted:
+        if saved.accepted_id < message.proposal_id:
             raise _not_accepted(envelope, saved, uid)
-        case Prepare() | Promise() | Accept() as message if saved.promised_id < message.proposal_id:
-            known = no_more_than(saved.promised_id, "promise")
-            raise _violation(uid, envelope, f"its disk knows of {known}")
+    elif (
+        isinstance(message, (Promise, Prepare, Accept)) and saved.promised_id < message.proposal_id
+    ):
+        known = no_more_than(saved.promised_id, "promise")
+        raise _violation(uid, envelope, f"its disk knows of {known}")
 
 
 def check_acceptance_kept(link: int, before: ProposalID, now: ProposalID, uid: PeerID) -> None:

@@ -250,9 +250,10 @@ class Steps(rules.World):
 
     def _propose_with_promises(self, s: rules.Server, b: ProposalID, v: Node) -> None:
         p = self.before(v.place)
-        # A server's promise to itself may never travel.
-        accepted = {t: c for t, promised, c, _ in p.promises if t is s and promised == b}
-        value = {t: w for t, promised, _, w in p.promises if t is s and promised == b}
+        accepted, value = {}, {}
+        for t, promised, c, w in p.promises:
+            if t is s and promised == b:  # A server's promise to itself may never travel.
+                accepted[t], value[t] = c, w
         for uid, promise in self.heard[s.uid].get((v.place, b), {}).items():
             t, c = self.server(uid), promise.accepted_id
             accepted[t] = number_of(c)
@@ -260,7 +261,7 @@ class Steps(rules.World):
         # A proposer may leave out any promises, as long as a quorum remains.
         highest = max((c for t, c in accepted.items() if value[t] is v), default=NONE)
         quorum = frozenset(t for t, c in accepted.items() if c <= highest)
-        if not p.charter.is_promise_quorum(quorum):
+        if len(quorum) < len(accepted) and not p.charter.is_promise_quorum(quorum):
             quorum = frozenset(accepted)
         self.propose(s, b, v, quorum, accepted, value)
 

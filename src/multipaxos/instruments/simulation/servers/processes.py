@@ -27,7 +27,6 @@ from multipaxos.instruments.simulation.servers.audit import Audit
 from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.instruments.simulation.servers.observers import TagWatch
 from multipaxos.instruments.simulation.servers.server import Equipment, SimulatedServer
-from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.monitoring.observers import Observers
 from multipaxos.runtime.old_copies import OldCopyAlarm
 from multipaxos.runtime.ports import StorageError
@@ -304,27 +303,27 @@ class Processes(ClusterAssembly):
                 else:
                     self.crash(server.uid)
         server.clock.in_event = False
-        if driver is not None and server.driver is driver:
-            self._check_leases(server, driver)
+        replica = driver.replica if driver is not None and server.driver is driver else None
+        if replica is not None and (replica.lease or replica.snapshot.master):
+            self._check_leases(server)
         if server.stalled:
             self.resume(server.uid)
 
-    def _check_leases(self, server: SimulatedServer, driver: Driver) -> None:
+    def _check_leases(self, server: SimulatedServer) -> None:
         """I10, I14: check the lease that *server* trusts or respects, if it may have changed."""
-        replica = driver.replica
-        lease = replica.lease
-        if lease is not None:
-            seen = (replica.instance, server.timers.get(lease), replica.paxos.proposal_id)
-            if seen != server.lease_seen and server.trusts_lease:
-                server.lease_seen = seen
-                invariants = self.chain_of(server).invariants
-                invariants.run_check(
-                    invariants.leases.look, server.uid, lambda: server.trusts_lease
-                )
-                if self.audit is not None:
-                    self.audit.trusts(server)
-        elif self.audit is not None and replica.snapshot.master is not None:
-            self.audit.after_event(server)
+        replica = server.replica
+        if replica.lease is None:
+            if self.audit is not None:
+                self.audit.after_event(server)
+            return
+        seen = (replica.instance, server.timers.get(replica.lease), replica.paxos.proposal_id)
+        if seen == server.lease_seen:
+            return
+        server.lease_seen = seen
+        invariants = self.chain_of(server).invariants
+        invariants.run_check(invariants.leases.look, server.uid, lambda: server.trusts_lease)
+        if self.audit is not None and server.trusts_lease:
+            self.audit.trusts(server)
 
     def _end(self, server: SimulatedServer, kind: str) -> None:
         assert server.driver is not None
