@@ -1,7 +1,7 @@
 """
 After how many random runs the specification's rules find each bug, and the invariants alone.
 
-    python benchmarks/rules.py [--runs 100] [BUG ...]
+    python benchmarks/rules.py [--runs 40] [BUG ...]
 
 The runs are those of ``multipaxos simulate --bug NAME``, with the seeds from 0 on.
 """
@@ -56,7 +56,7 @@ def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("bugs", nargs="*", default=list(BUGS))
-    parser.add_argument("--runs", type=int, default=100)
+    parser.add_argument("--runs", type=int, default=40)
     options = parser.parse_args()
     for name in options.bugs:
         found = (first_violation(BUGS[name], options.runs, of_rules=each) for each in (True, False))

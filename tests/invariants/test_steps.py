@@ -6,11 +6,14 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from tests.docs.documents import read
+from tests.docs.tables import rows
 from tests.invariants.traces import split, write
 
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.invariants.conformance import judge
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
+from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -87,3 +90,11 @@ def test_a_save_that_a_kill_left_untraced_breaks_no_rule(tmp_path: Path) -> None
 
     assert (verdict.violation, STEPS_ALLOWED in verdict.judged) == (None, True)
     assert any("takes 1 link on trust" in remark for remark in verdict.remarks)
+
+
+def test_the_manual_tells_how_soon_each_bug_shows() -> None:
+    """It names only rules that exist."""
+    table = rows(read("docs/reference/bugs.md"), ("bug", "the rules", "the invariants"))
+
+    assert [bug.strip("`") for bug, _, _ in table] == list(BUGS)
+    assert {found.split("`")[1] for _, found, _ in table if found != "none"} <= rules.RULES.keys()
