@@ -52,6 +52,7 @@ def test_scripts_meet_pauses_and_failovers() -> None:
     result = run.play()
 
     assert run.undecided is None
+    assert result.failed_conditions
     assert result.happened[FaultKind.PAUSE]
     prefixes = run.cluster.invariants.applied.model.prefixes
     assert len({prefix.master.uid for prefix in prefixes if prefix.master}) > 1

@@ -73,7 +73,7 @@ def with_scripts(requests: Iterable[Request], seed: int) -> Iterator[Request]:
         (a, b), new, ms = rng.sample(KEYS, 2), f"v{request.number}", rng.choice(LIFETIMES)
         writes = [("PTTL", a), ("SET", a, new, "PX", ms), ("APPEND", b, new)]
         others = (
-            *(("GET", a), ("PTTL", a), ("PTTL", b), writes[1], writes[1]),
+            *(("GET", a), ("PTTL", a), ("PTTL", b), writes[1], ("SET", a, new, "NX", "PX", ms)),
             pipelines.pack_transaction({}, writes),
             pipelines.pack_transaction({a: recent[a]}, writes),
         )
