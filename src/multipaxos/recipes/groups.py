@@ -21,8 +21,6 @@ from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
 from multipaxos.recipes.runners import awaiting, blocking
 from multipaxos.recipes.steps import Deadline, ListKeys, Steps, execute, persist
 
-OPEN_SECONDS = 7 * 24 * 3600
-
 
 class BaseParty(KeyedRecipe):
     """Tracks a group. Each member holds ``<key>/<name>``; one without a name uses a random id."""
@@ -137,7 +135,7 @@ class BaseBarrier(KeyedRecipe):
         *,
         key: str,
         parties: int,
-        open_seconds: float = OPEN_SECONDS,
+        open_seconds: float = inf,
         **options: Unpack[Options],
     ) -> None:
         """Create a barrier for *parties* callers, which then stays open for *open_seconds*."""
@@ -188,7 +186,7 @@ class BaseBarrier(KeyedRecipe):
 
 
 class Barrier(BaseBarrier):
-    """Blocks until enough callers have arrived. It then stays open for a week, by default."""
+    """Blocks until enough callers have arrived. By default, it then stays open until deleted."""
 
     wait = blocking(BaseBarrier._wait)
 
