@@ -10,10 +10,14 @@ from tests.docs.documents import read
 from tests.docs.tables import rows
 from tests.invariants.traces import split, write
 
+from composable_paxos import AcceptorState, ProposalID
+from multipaxos.chain.links import DurableState, Nothing, Snapshot
 from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.invariants.conformance import judge
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
+from multipaxos.instruments.invariants.service_steps import ServiceSteps
 from multipaxos.instruments.invariants.specification import rules
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.disks.disk import Cut
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -98,3 +102,17 @@ def test_the_manual_tells_how_soon_each_bug_shows() -> None:
 
     assert [bug.strip("`") for bug, _, _ in table] == list(BUGS)
     assert {found.split("`")[1] for _, found, _ in table if found != "none"} <= rules.RULES.keys()
+
+
+def test_the_vote_that_a_recovery_carries_over_belongs_to_the_founding() -> None:
+    """Nobody has asked for it in the new chain."""
+    cluster = SimulatedCluster(("A",), founded=True)
+    applied, number = cluster.invariants.applied, ProposalID(1, "B")
+    applied.model.begin_at(1000, Snapshot(charter=cluster.charter))
+    vote = AcceptorState(promised_id=number, accepted_id=number, accepted_value=Nothing())
+    steps = ServiceSteps(applied, lambda: 0.0, rate_error=0.0)
+
+    steps.started("A", DurableState(birth="birth-of-A", instance=1000, acceptor=vote))
+
+    with pytest.raises(InvariantViolation, match=r'link 1001: .* "was-asked"'):
+        steps.holds(steps.server("A"), 1001, vote)

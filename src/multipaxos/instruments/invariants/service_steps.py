@@ -141,8 +141,11 @@ class ServiceSteps(Steps):
                 self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS)
 
     def _live(self, s: rules.Server, state: DurableState) -> None:
-        if self.model.first:
-            self.founding.place = self.model.first - 1  # A successor begins far above 0.
+        first = self.model.first
+        if first > self.founding.place + 1:
+            # A successor begins far above 0. A vote that a recovery carries over founds it, too.
+            is_carried = state.instance == first and state.acceptor.accepted_id != NONE
+            self.founding.place = first if is_carried else first - 1
         if state.birth != s.life:
             self.action = s, state.instance, "takes the name of an earlier life", NONE
             self.lose_disk(s, state.birth)
