@@ -72,7 +72,7 @@ def started(monkeypatch: pytest.MonkeyPatch, day: int) -> Store:
     began, seconds = store.cluster.clock.seconds(), store.cluster.clock.seconds
 
     def time_ns() -> int:
-        return (day + round(1000 * (seconds() - began - store.seconds_ago))) * 10**6
+        return int(day + round(1000 * (seconds() - began - store.seconds_ago))) * 10**6
 
     monkeypatch.setattr(time, "time_ns", time_ns)
     store.send([BALLAST])

@@ -214,24 +214,25 @@ def test_a_read_that_is_forwarded_again_waits_once() -> None:
     assert len(hand.value.reads) == 2
 
 
-def test_a_read_retried_under_a_later_lease_is_read_again() -> None:
-    """Its first value may be old by now."""
+def test_a_read_that_missed_its_lease_goes_through_the_chain() -> None:
+    """Even under a later lease: its first value may be old by now, and it may be slow."""
     hand = reading_hand()
     (first,) = hand.read().reads
     hand.decide(link_of(write("y")))
 
     outbox = hand.retry(first)
 
-    assert [r.outcome for r in outbox.reads] == [Chosen(link=5, result="y")]
+    assert (outbox.reads, list(hand.value.queue.values())) == ((), [first.update])
 
 
-def test_a_retried_read_keeps_its_origin() -> None:
-    """Its client waits at the other server, not here."""
+def test_a_retried_read_of_another_server_is_answered_by_its_link() -> None:
+    """Its client waits there, not here."""
     hand = reading_hand()
+    hand.retry(local_read(origin="C"))
 
-    outbox = hand.retry(local_read(origin="C"))
+    outbox = hand.decide(hand.value.paxos.wish)
 
-    assert outbox.reads == (local_read(origin="C"),)
+    assert (outbox.learned, outbox.answers) == ((link_of(local_read().update),), ())
 
 
 def master_with_reads() -> Hand:

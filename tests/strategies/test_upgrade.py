@@ -51,10 +51,23 @@ def test_a_chain_of_the_second_release_gets_the_new_machine_and_a_quota() -> Non
     report(hand, B=RELEASE, C=RELEASE)
 
     assert hand.value.snapshot.charter == replace(
-        SECOND, rules=replace(SECOND_RULES, machine_version=3, quota_mib=2048), since=8
+        SECOND, rules=replace(SECOND_RULES, machine_version=4, quota_mib=2048), since=8
     )
     assert hand.value.paxos.wish is None
     assert hand.timeout(Timer.UPGRADE).send == ()
+
+
+def test_a_chain_moves_only_as_far_as_its_oldest_member_can_follow() -> None:
+    """It goes on asking, and takes the last step when that member is upgraded too."""
+    hand, versions = member(), []
+
+    for release in (3, 3, 3, RELEASE):
+        report(hand, B=RELEASE, C=release)
+        if hand.value.paxos.wish is not None:
+            hand.decide(hand.value.paxos.wish)
+        versions.append(hand.value.machine.version)
+
+    assert versions == [3, 3, 3, 4]
 
 
 def test_one_older_member_holds_the_upgrade_back() -> None:
@@ -86,7 +99,9 @@ def test_an_expected_member_holds_the_upgrade_back() -> None:
     assert hand.value.paxos.wish is None
 
 
-@pytest.mark.parametrize("release, version, quota_mib", [(2, 2, 0), (RELEASE, 3, 2048)])
+@pytest.mark.parametrize(
+    "release, version, quota_mib", [(2, 2, 0), (3, 3, 2048), (RELEASE, 4, 2048)]
+)
 def test_a_new_chain_has_the_rules_that_all_founders_know(
     release: int, version: int, quota_mib: int
 ) -> None:

@@ -74,7 +74,7 @@ class Declaration:
         result: Any = self.function(keys, *self.syntax.parse(command))
         if self.is_exempt:
             keys.exempt += max(0, keys.growth - growth)
-        return finished(result) if self.walks else result  # type: ignore[no-any-return]
+        return finished(result) if self.walks else result
 
 
 Commands: TypeAlias = Mapping[str, Declaration]
